@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -47,6 +47,25 @@ pub struct HostPath {
     _pinned: Option<Pinned>,
 }
 
+impl HostPath {
+    /// Opens a file in a folder that containers can write.
+    ///
+    /// # Errors
+    /// Returns an error if the path is a link, or anything else but a regular file.
+    pub fn of_regular_file(path: &Path) -> io::Result<Self> {
+        let file = openat(CWD, path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+        if FileType::from_raw_mode(fstat(&file)?.st_mode) != FileType::RegularFile {
+            return Err(io::Error::other(format!("{} is not a regular file", path.display())));
+        }
+        Ok(Self { path: path_for_children(&file)?, _pinned: Some(Pinned { file, is_created: false }) })
+    }
+}
+
+/// Returns a path of an open file that also works in child processes.
+pub(crate) fn path_for_children(file: &impl AsRawFd) -> io::Result<PathBuf> {
+    Ok(fs::canonicalize("/proc/self")?.join(format!("fd/{}", file.as_raw_fd())))
+}
+
 impl HostPaths {
     /// Resolves a path as a container's start would. Blocks the thread.
     ///
@@ -55,7 +74,7 @@ impl HostPaths {
     pub fn open(&self, path: &Path) -> io::Result<HostPath> {
         let pinned = DeployerFolders::read(&self.0)?.pin(path, false)?;
         let path = match &pinned {
-            Some(pinned) => fs::canonicalize("/proc/self")?.join(format!("fd/{}", pinned.file.as_raw_fd())),
+            Some(pinned) => path_for_children(&pinned.file)?,
             None => fs::canonicalize(path)?,
         };
         Ok(HostPath { path, _pinned: pinned })

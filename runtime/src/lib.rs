@@ -31,6 +31,7 @@ mod state;
 mod sys;
 mod tied;
 mod used_disks;
+mod used_folder;
 mod user;
 mod user_map;
 mod user_namespace;
@@ -50,8 +51,9 @@ pub use plan::{
 };
 pub use rswarm_image::{Blocking, blocking, blocking_in};
 pub use runtime::{
-    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Frozen, InwardHalf, LayerSlot, OpenError,
-    OperateError, Outcome, OutwardHalf, Runtime, RuntimeConfig, StartError, StartErrorKind, Started, States,
+    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Frozen, InwardHalf, Journal, LayerSlot,
+    OpenError, OperateError, Outcome, OutwardHalf, Runtime, RuntimeConfig, Shelf, StartError, StartErrorKind, Started,
+    States,
 };
 pub use shim::shim_main;
 pub use spec::{Defaults, NodePaths, OpenFiles, PlanError, Sandbox, all_mounts, container_plan, stop_signal};
@@ -60,6 +62,7 @@ pub use state::Backend;
 pub use sys::use_built_in_lookups;
 pub use sys::{limit_arenas, release_free_memory};
 pub use tied::tied_main;
+pub use used_folder::UsedFolder;
 pub use user::{User, UserError, resolve as resolve_user};
 pub use user_map::{IdRange, Unmapped, UserMap};
 pub use user_namespace::RemapError;

@@ -94,18 +94,33 @@ impl Runtime {
     }
 
     /// Looks beside the mount points of a volume's single file for a non-empty file with one of these suffixes, as
-    /// SQLite creates them. Returns its container and its path there. Blocks the thread.
+    /// SQLite creates them, that no copy can include. Returns its container and its path there. Blocks the thread.
+    ///
+    /// A copy includes a journal in the recorded layer of the file's only writer. With several writers, the copy could
+    /// not say which of them gets the journal back.
     ///
     /// # Errors
     /// Returns an error if the files of a container cannot be read.
-    pub fn find_journal(&self, volume: &str, suffixes: &[&str]) -> io::Result<Option<(String, String)>> {
+    pub fn find_stray_journal(
+        &self,
+        volume: &str,
+        database: &Path,
+        suffixes: &[&str],
+    ) -> io::Result<Option<(String, String)>> {
         let users = self.inner.file_users(volume)?;
         // The journal of a container that has a successor no longer fits the file.
         let last_start_ns = users.iter().map(|user| user.started_ns).max().unwrap_or(0);
+        let is_shared = users.iter().filter(|user| user.ended_ns == u64::MAX).count() > 1;
         for user in users.iter().filter(|user| user.ended_ns >= last_start_ns) {
             for target in &user.targets {
                 for path in suffixes.iter().map(|suffix| format!("{target}{suffix}")) {
-                    if examine(&user.root, &path)?.is_some_and(|about| about.len() > 0) {
+                    let has_content = || examine(&user.root, &path).map(|found| found.is_some_and(|it| it.len() > 0));
+                    if !has_content()? {
+                        continue;
+                    }
+                    let is_included = !is_shared && super::layers::has_journal(&self.inner, &user.id, database)?;
+                    // The journal may have ended or moved to its shelf meanwhile.
+                    if !is_included && has_content()? {
                         return Ok(Some((user.id.clone(), path)));
                     }
                 }
@@ -180,15 +195,6 @@ impl Inner {
             };
             let root = live_root.unwrap_or_else(|| self.dir(id).join("upper"));
             users.push(FileUser { id: id.clone(), targets, root, started_ns, ended_ns });
-        }
-        let is_source = |source: &Path| match file {
-            Some(file) => resolved(source) == resolved(Path::new(&file.path)),
-            None => source.ends_with(crate::volume::data_path(Path::new(""), volume).join(ARCHIVE_ROOT)),
-        };
-        for (id, root, files) in super::layers::parked_files(self)? {
-            let own = files.iter().filter(|mounted| is_source(&mounted.source));
-            let targets = own.map(|mounted| format!("/{}", mounted.target.display())).collect();
-            users.push(FileUser { id, targets, root, started_ns: 0, ended_ns: u64::MAX });
         }
         Ok(users)
     }

@@ -12,25 +12,30 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rswarm_files::sync_parent;
 use rswarm_image::Merged;
 use rswarm_image::rootfs::{Root, check_space};
-use rustix::fs::{AtFlags, OFlags};
+use rustix::fs::{AtFlags, CWD, OFlags};
 use serde::{Deserialize, Serialize};
 
+use super::gone;
 use crate::plan::{ContainerPlan, MountSource};
 
 const ENDINGS: [&str; 2] = ["-wal", "-journal"];
+/// Folder among the containers for the journals that fit no database.
+pub(super) const ASIDE: &str = ".journals";
+/// Name of a journal while it is being copied.
+pub(super) const UNFINISHED: &str = ".rswarm-journal";
 const NS_PER_S: i64 = 1_000_000_000;
 
 /// A single file that a container may write, as it was at the container's start.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct MountedFile {
     pub source: PathBuf,
     /// The path in the container, without links and without the first slash.
     pub target: PathBuf,
-    stamp: Stamp,
+    pub stamp: Stamp,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-struct Stamp {
+pub(super) struct Stamp {
     inode: u64,
     /// Tells apart two files that got the same inode.
     created: Option<SystemTime>,
@@ -39,12 +44,15 @@ struct Stamp {
     changed_ns: i64,
 }
 
-pub(super) struct Journal {
+/// An open journal that has content.
+pub struct Journal {
     file: File,
-    /// The path in its layer.
-    path: PathBuf,
-    /// The path in the next container, unless that one mounts another database.
-    next_path: Option<PathBuf>,
+    /// The layer or shelf that has the journal.
+    root: PathBuf,
+    /// The path of its database below `root`.
+    database: PathBuf,
+    ending: &'static str,
+    modified: SystemTime,
 }
 
 pub(super) fn mounted_files(plan: &ContainerPlan) -> io::Result<Vec<MountedFile>> {
@@ -63,49 +71,49 @@ pub(super) fn mounted_files(plan: &ContainerPlan) -> io::Result<Vec<MountedFile>
     Ok(files)
 }
 
-/// Returns the journals in the layer of a container that had the files `old`. Its successor has the files `new`.
-pub(super) fn find(
-    upper: &Path,
-    old: &[MountedFile],
-    exit_ns: Option<u64>,
-    new: &[MountedFile],
-) -> io::Result<Vec<Journal>> {
+/// Opens the journals beside the path `database` below `root`. Links cannot lead out of `root`.
+pub(super) fn find(root: &Path, database: &Path) -> io::Result<Vec<Journal>> {
     let mut journals = Vec::new();
-    if old.is_empty() || !upper.try_exists()? {
+    if !root.try_exists()? {
         return Ok(journals);
     }
-    let (layer, exit_ns) = (Merged::open(&[upper.to_owned()])?, exit_ns.map(u64::cast_signed));
-    for database in old {
-        for ending in ENDINGS {
-            let path = database.beside(ending);
-            let Some(file) = layer.open_file(&path)? else { continue };
-            if file.metadata()?.len() > 0 {
-                let next_path = database.find_among(new, exit_ns)?.map(|next| next.beside(ending));
-                journals.push(Journal { file, path, next_path });
-            }
+    let files = Merged::open(&[root.to_owned()])?;
+    for ending in ENDINGS {
+        let file = match files.open_file(&beside(database, ending)) {
+            // A running container has just ended its transaction.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            opened => opened?,
+        };
+        let Some(file) = file else { continue };
+        let about = file.metadata()?;
+        if about.len() > 0 {
+            let (root, database) = (root.to_owned(), database.to_owned());
+            journals.push(Journal { file, root, database, ending, modified: about.modified()? });
         }
     }
     Ok(journals)
 }
 
-/// Refuses to open a database without the journal that a running container has for it.
-pub(super) fn check_unshared(journals: &[Journal]) -> io::Result<()> {
-    let Some(journal) = journals.iter().find(|journal| journal.is_valid()) else { return Ok(()) };
-    Err(io::Error::other(format!(
-        "the previous task still runs, and has the latest commits in /{}; update with the order stop-first",
-        journal.path.display()
-    )))
+/// Returns the time of the last write to any of these journals.
+pub(super) fn last_write(journals: &[Journal]) -> Option<SystemTime> {
+    journals.iter().map(|journal| journal.modified).max()
+}
+
+/// Estimates the end of a container that has no exit status.
+pub(super) fn lost_at_ns(journals: &[Journal]) -> i64 {
+    let written = last_write(journals).and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    boot_ns().max(i64::try_from(written.as_nanos()).unwrap_or_default())
+}
+
+fn beside(database: &Path, ending: &str) -> PathBuf {
+    let mut path = database.as_os_str().to_owned();
+    path.push(ending);
+    path.into()
 }
 
 impl MountedFile {
-    fn beside(&self, ending: &str) -> PathBuf {
-        let mut path = self.target.clone().into_os_string();
-        path.push(ending);
-        path.into()
-    }
-
     /// Returns the mount of this database, or of an exact copy, unless it has changed since the container's exit.
-    fn find_among<'a>(&self, new: &'a [Self], exit_ns: Option<i64>) -> io::Result<Option<&'a Self>> {
+    pub fn find_among<'a>(&self, new: &'a [Self], exit_ns: Option<i64>) -> io::Result<Option<&'a Self>> {
         for next in new.iter().filter(|next| next.source == self.source || next.target == self.target) {
             let original = if next.source == self.source { Some(next.stamp) } else { Stamp::of(&self.source)? };
             // Without an original, the user has moved the file.
@@ -120,7 +128,7 @@ impl MountedFile {
 
 impl Stamp {
     /// Returns `None` unless the path is a regular file.
-    fn of(path: &Path) -> io::Result<Option<Self>> {
+    pub fn of(path: &Path) -> io::Result<Option<Self>> {
         let found = match fs::metadata(path) {
             Err(error) if crate::proc::is_gone(&error) => return Ok(None),
             found => found?,
@@ -134,19 +142,23 @@ impl Stamp {
         }))
     }
 
-    fn has_same_content(self, other: Self) -> bool {
+    pub fn is_same_file(self, other: Self) -> bool {
+        (self.inode, self.created) == (other.inode, other.created)
+    }
+
+    pub fn has_same_content(self, other: Self) -> bool {
         (self.bytes, self.modified_ns) == (other.bytes, other.modified_ns)
     }
 
     /// Returns whether only the container that started with this stamp can have written the file.
-    fn is_as_left(self, now: Self, exit_ns: Option<i64>) -> bool {
+    pub fn is_as_left(self, now: Self, exit_ns: Option<i64>) -> bool {
         if self.has_same_content(now) {
             return true;
         }
         // Some file systems number their files anew at each mount. A container without an exit has ended before the boot.
-        let is_same_file =
-            (self.inode, self.created) == (now.inode, now.created) || now.changed_ns <= exit_ns.unwrap_or_else(boot_ns);
-        is_same_file && (self.modified_ns..=exit_ns.unwrap_or(i64::MAX)).contains(&now.modified_ns)
+        let is_renumbered = self.created == now.created && now.changed_ns <= exit_ns.unwrap_or_else(boot_ns);
+        (self.is_same_file(now) || is_renumbered)
+            && (self.modified_ns..=exit_ns.unwrap_or(i64::MAX)).contains(&now.modified_ns)
     }
 }
 
@@ -156,19 +168,40 @@ fn boot_ns() -> i64 {
 }
 
 impl Journal {
-    pub fn is_valid(&self) -> bool {
-        self.next_path.is_some()
+    /// Returns the journal's path for a database at this path.
+    pub fn beside(&self, database: &Path) -> PathBuf {
+        beside(database, self.ending)
     }
 
-    /// Copies the journal into a layer that no container has used yet.
-    pub fn copy_to_layer(&self, upper: &Path, image_layers: &[PathBuf]) -> io::Result<()> {
-        let Some(path) = &self.next_path else { return Ok(()) };
+    /// Returns a path that works in child processes while this value exists, even if the journal is moved.
+    ///
+    /// # Errors
+    /// If `/proc` cannot be read.
+    pub fn open_path(&self) -> io::Result<PathBuf> {
+        crate::host_path::path_for_children(&self.file)
+    }
+
+    /// Returns the path in its layer or shelf.
+    pub(super) fn path(&self) -> PathBuf {
+        self.beside(&self.database)
+    }
+
+    pub(super) fn bytes(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    /// Copies the journal beside the path `database` of a layer that is not mounted.
+    pub(super) fn copy_to_layer(&self, upper: &Path, database: &Path, image_layers: &[PathBuf]) -> io::Result<()> {
         let image = Merged::open(image_layers)?;
         let mut folder = PathBuf::new();
-        for name in path.parent().unwrap_or(Path::new("")) {
+        for name in database.parent().unwrap_or(Path::new("")) {
             folder.push(name);
             let created = upper.join(&folder);
-            fs::create_dir_all(&created)?;
+            // An earlier container may have left a link here. That fails the next step.
+            if fs::symlink_metadata(&created).is_ok_and(|about| about.is_dir()) {
+                continue;
+            }
+            fs::create_dir(&created)?;
             // A folder in the layer hides the owner and the mode that it has in the image.
             if let Some(model) = image.member(&folder)? {
                 chown(&created, Some(model.uid), Some(model.gid))?;
@@ -176,30 +209,52 @@ impl Journal {
             }
             sync_parent(&created)?;
         }
-        self.copy_to(&upper.join(path))
+        self.copy_to(&upper.join(self.beside(database)))
     }
 
-    /// Moves the journal from its layer to a folder in which a person can find it.
-    pub fn set_aside(&self, upper: &Path, aside: &Path) -> io::Result<()> {
-        let (Some(folder), Some(name)) = (self.path.parent(), self.path.file_name()) else { return Ok(()) };
-        fs::create_dir_all(aside.join(folder))?;
-        let copy = aside.join(&self.path);
-        self.copy_to(&copy)?;
-        tracing::error!(path = %copy.display(), "set a journal aside, because its database was replaced or is not mounted");
-        let folder = Root::open(upper)?.open_in(Path::new("/").join(folder), OFlags::RDONLY | OFlags::DIRECTORY)?;
+    /// Moves the journal to a folder in which a person can find it.
+    pub(super) fn set_aside(&self, aside: &Path) -> io::Result<()> {
+        let path = aside.join(self.path());
+        fs::create_dir_all(path.parent().unwrap_or(aside))?;
+        self.move_to(&path)?;
+        tracing::error!(path = %path.display(), "set a journal aside, because its database was replaced or is not mounted");
+        Ok(())
+    }
+
+    /// Moves the journal. A crash may leave it in both places.
+    pub(super) fn move_to(&self, path: &Path) -> io::Result<()> {
+        // A link needs no space, but cannot reach another disk or quota.
+        match rustix::fs::linkat(CWD, self.open_path()?, CWD, path, AtFlags::SYMLINK_FOLLOW) {
+            Ok(()) => sync_parent(path)?,
+            Err(_) => self.copy_to(path)?,
+        }
+        self.remove()
+    }
+
+    pub(super) fn remove(&self) -> io::Result<()> {
+        let path = Path::new("/").join(self.path());
+        let (folder, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+        let folder = Root::open(&self.root)?.open_in(folder, OFlags::RDONLY | OFlags::DIRECTORY)?;
         rustix::fs::unlinkat(&folder, name, AtFlags::empty())?;
         File::from(folder).sync_all()
     }
 
-    fn copy_to(&self, path: &Path) -> io::Result<()> {
-        let model = self.file.metadata()?;
+    /// Replaces `path` with a complete copy, or leaves it as it is.
+    pub(super) fn copy_to(&self, path: &Path) -> io::Result<()> {
+        let (model, unfinished) = (self.file.metadata()?, path.with_file_name(UNFINISHED));
+        gone(fs::remove_file(&unfinished))?;
         check_space(path.parent().unwrap_or(path), model.len())?;
-        let mut copy = File::create(path)?;
+        let write = || {
+            let mut copy = File::create_new(&unfinished)?;
+            io::copy(&mut &self.file, &mut copy)?;
+            fchown(&copy, Some(model.uid()), Some(model.gid()))?;
+            copy.set_permissions(Permissions::from_mode(model.mode() & 0o777))?;
+            copy.set_modified(self.modified)?;
+            copy.sync_all()?;
+            fs::rename(&unfinished, path)
+        };
         // A failed removal is ignored, so that it does not hide why the copy failed.
-        io::copy(&mut &self.file, &mut copy).inspect_err(|_| drop(fs::remove_file(path)))?;
-        fchown(&copy, Some(model.uid()), Some(model.gid()))?;
-        copy.set_permissions(Permissions::from_mode(model.mode() & 0o777))?;
-        copy.sync_all()?;
+        write().inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
         sync_parent(path)
     }
 }
@@ -219,6 +274,7 @@ mod tests {
             (stamp(1, 30, 30), false, "written after the exit"),
             (stamp(1, 5, 30), false, "overwritten with a backup"),
             (stamp(2, 15, 30), false, "replaced with a backup"),
+            (Stamp { created: Some(UNIX_EPOCH), ..stamp(2, 15, 15) }, false, "replaced while the container ran"),
         ] {
             assert_eq!(stamp(1, 10, 10).is_as_left(now, Some(20)), fits, "{what}");
         }

@@ -8,6 +8,9 @@
 //!
 //! A layer only moves by renames. After each of them, it is beside its record or in the container that the record's
 //! folder names, so a crash at any point loses nothing.
+//!
+//! A thread that moves a layer locks its slot, and then its single files. The lock of a single file is thus enough to
+//! use that file's journals in any layer. No lock covers all slots, because any file may be on a dead file server.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -19,18 +22,18 @@ use std::time::{Duration, Instant};
 use rswarm_files::sync_parent;
 use serde::{Deserialize, Serialize};
 
-use super::journals::{self, Journal, MountedFile};
+use super::journals::{self, ASIDE, Journal, MountedFile, Stamp};
 use super::remove::{free_project, gone};
-use super::{ContainerState, Inner, Runtime, lock};
+use super::turns::Turn;
+use super::{ContainerState, Inner, Runtime, Shelf};
 use crate::plan::ContainerPlan;
 use crate::state::{AGAIN, StateDir};
 use crate::volume::quota::{self, project_of};
 
-/// No container has these names, because ids do not start with a dot.
+/// No container has this name, because ids do not start with a dot.
 const LAYERS: &str = ".layers";
-const ASIDE: &str = ".journals";
-/// Folder in [`LAYERS`] for a layer that is being created or removed.
-const SCRATCH: &str = "scratch";
+/// Start of the name of a slot's folder in [`LAYERS`] for a layer that is being created or removed.
+const SCRATCH: &str = "scratch.";
 const RECORD: &str = "record.json";
 const UPPER: &str = "upper";
 const EXIT: &str = "exit";
@@ -43,6 +46,10 @@ const RELEASE_POLL: Duration = Duration::from_millis(10);
 pub struct LayerSlot {
     /// Valid as the name of a file.
     pub name: String,
+    /// A name for the slot that stays the same after `down`, and in a renamed project.
+    pub owner: String,
+    /// The owners of the project's other tasks on this node. Their journals stay theirs, even if the file is shared.
+    pub neighbours: Vec<String>,
     pub image_id: String,
     /// The spec in the caller's encoding.
     pub spec: Vec<u8>,
@@ -54,6 +61,8 @@ pub struct LayerSlot {
 struct Record {
     /// Higher than that of the slot's earlier containers.
     run: u64,
+    #[serde(default)]
+    owner: String,
     image_id: String,
     spec: Vec<u8>,
     files: Vec<MountedFile>,
@@ -88,9 +97,9 @@ impl Runtime {
                 slot.image_id.clear();
             }
             let files = journals::mounted_files(&plan)?;
-            let _turn = lock(&inner.layers);
-            let scratch = new_scratch(&inner)?;
-            Record { run, image_id: slot.image_id, spec: slot.spec, files }.write(&scratch)?;
+            let _slot = lock_slot(&inner, &slot.name)?;
+            let scratch = new_scratch(&inner, &slot.name)?;
+            Record { run, owner: slot.owner, image_id: slot.image_id, spec: slot.spec, files }.write(&scratch)?;
             rename(&scratch, &folder_of(&inner, &id, &slot.name))
         };
         crate::blocking(adopt).await?
@@ -105,34 +114,138 @@ impl Runtime {
         Ok(parked.map(|layer| (layer.slot, layer.container)).collect())
     }
 
-    /// Removes the layers of these removed containers, unless other containers have taken them.
+    /// Removes the layers of these removed containers, unless other containers have taken them. Shelves their journals.
     ///
     /// # Errors
     /// If a layer cannot be removed.
     pub async fn discard_layers(&self, containers: BTreeSet<String>) -> io::Result<()> {
         let inner = Arc::clone(&self.inner);
         let discard = move || {
-            let _turn = lock(&inner.layers);
+            let mut result = clear_leftovers(&inner);
             for layer in list(&inner)?.iter().filter(|layer| containers.contains(&layer.container)) {
-                layer.discard(&inner)?;
+                result = result.and(layer.retire(&inner));
             }
-            clear_scratch(&inner)
+            result
         };
         crate::blocking(discard).await?
     }
+
+    /// Returns the [`LayerSlot::spec`] of a slot's latest container. Blocks the thread.
+    ///
+    /// # Errors
+    /// If a record cannot be read.
+    pub fn last_spec(&self, slot: &str) -> io::Result<Option<Vec<u8>>> {
+        let _slot = lock_slot(&self.inner, slot)?;
+        let own = records(&self.inner, |layer| layer.slot == slot)?;
+        Ok(own.into_iter().max_by_key(|(_, record)| record.run).map(|(_, record)| record.spec))
+    }
+
+    /// Opens the journals that belong to a single file now, wherever they are. Blocks the thread.
+    ///
+    /// # Errors
+    /// If the file, a layer or the shelf cannot be read.
+    pub fn open_journals(&self, database: &Path) -> io::Result<Vec<Journal>> {
+        let inner = &*self.inner;
+        let _database = inner.databases.take([database.to_owned()])?;
+        let Some(now) = Stamp::of(database)? else { return Ok(Vec::new()) };
+        let mut found = vec![shelf(inner, database).fitting(now)?];
+        for (layer, record) in records(inner, |_| true)? {
+            for file in record.files.iter().filter(|file| file.source == database) {
+                let is_open = layer.is_in_use(inner) && file.stamp.is_same_file(now);
+                if is_open || file.stamp.is_as_left(now, layer.exit_ns(inner)?) {
+                    found.push(layer.journals(inner, file)?);
+                }
+            }
+        }
+        Ok(found.into_iter().max_by_key(|journals| journals::last_write(journals)).unwrap_or_default())
+    }
+
+    /// Moves the journals of a single file from the layers of stopped containers to its shelf. Blocks the thread.
+    ///
+    /// # Errors
+    /// If a journal cannot be moved.
+    pub fn shelve_journals(&self, database: &Path) -> io::Result<()> {
+        let _database = self.inner.databases.take([database.to_owned()])?;
+        shelf(&self.inner, database).note_arrival()?;
+        shelve_stopped(&self.inner, database, &[])
+    }
 }
 
-/// Puts a layer into the folder of a new container: its predecessor's, or a fresh one with the predecessor's journals.
+/// Puts a layer into the folder of a new container: its predecessor's, or a fresh one. It has the journals of its files.
 pub(super) fn provide(inner: &Inner, plan: &ContainerPlan, slot: &LayerSlot) -> io::Result<()> {
     let files = journals::mounted_files(plan)?;
-    let mut record = Record { run: 0, image_id: slot.image_id.clone(), spec: slot.spec.clone(), files };
-    let _turn = lock(&inner.layers);
+    let _slot = lock_slot(inner, &slot.name)?;
+    let earlier = records(inner, |layer| layer.slot == slot.name)?;
+    if earlier.is_empty() {
+        files.iter().try_for_each(|file| shelve_from_other_slots(inner, file, slot))?;
+    }
+    let shelves = shelves_of(inner, &files)?;
+    let earlier_files = earlier.iter().flat_map(|(_, record)| record.sources());
+    let _databases =
+        inner.databases.take(earlier_files.chain(shelves.iter().map(|(shelf, _)| shelf.database.clone())))?;
+    let upper = continue_slot(inner, plan, slot, files.clone(), earlier)?.join(UPPER);
+    for (shelf, file) in shelves {
+        if shelf.owner()?.is_none_or(|owner| !slot.neighbours.contains(&owner)) {
+            shelf.hand_out(file, &upper, &plan.layers)?;
+        }
+    }
+    let dir = inner.dir(&plan.id);
+    sync_parent(&dir.0)?;
+    rename(&upper, &dir.join(UPPER))
+}
+
+/// Shelves a file's journals for a new slot. If `up` follows `down` at once, the old slot's layer still has them.
+fn shelve_from_other_slots(inner: &Inner, file: &MountedFile, slot: &LayerSlot) -> io::Result<()> {
+    let all = records(inner, |_| true)?.into_iter().flat_map(|(_, record)| record.files);
+    let former_paths = all.filter(|old| old.stamp.is_same_file(file.stamp)).map(|old| old.source);
+    for database in former_paths.chain([file.source.clone()]) {
+        let _database = inner.databases.take([database.clone()])?;
+        shelve_stopped(inner, &database, &slot.neighbours)?;
+    }
+    Ok(())
+}
+
+/// Shelves the journals that stopped containers have for a locked file, except those of these owners.
+fn shelve_stopped(inner: &Inner, database: &Path, except: &[String]) -> io::Result<()> {
+    for (layer, record) in records(inner, |layer| !layer.is_in_use(inner))? {
+        for file in record.files.iter().filter(|file| file.source == database && !except.contains(&record.owner)) {
+            layer.shelve(inner, file, &record.owner)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the shelf of each file, and those of the paths from which the user has moved it.
+fn shelves_of<'a>(inner: &Inner, files: &'a [MountedFile]) -> io::Result<Vec<(Shelf, &'a MountedFile)>> {
+    let mut shelves = Vec::new();
+    for file in files {
+        shelves.push((shelf(inner, &file.source), file));
+        for former in Shelf::former_ones(&inner.config.containers_dir, file)? {
+            // A copy of a project must leave the journals to the original.
+            let original = Stamp::of(&former.database)?.filter(|original| original.has_same_content(file.stamp));
+            if original.is_none_or(|original| original.is_same_file(file.stamp)) {
+                shelves.push((former, file));
+            }
+        }
+    }
+    Ok(shelves)
+}
+
+/// Replaces the stopped layers of a locked slot with the layer for its new container, and returns that layer's folder.
+fn continue_slot(
+    inner: &Inner,
+    plan: &ContainerPlan,
+    slot: &LayerSlot,
+    files: Vec<MountedFile>,
+    earlier: Vec<(Layer, Record)>,
+) -> io::Result<PathBuf> {
+    let LayerSlot { owner, image_id, spec, .. } = slot.clone();
+    let mut record = Record { run: 0, owner, image_id, spec, files };
     let (mut stopped, mut overlaps) = (Vec::new(), false);
-    for layer in list(inner)?.into_iter().filter(|layer| layer.slot == slot.name) {
-        let old = layer.record()?;
+    for (layer, old) in earlier {
         record.run = record.run.max(old.run + 1);
         if layer.container != plan.id && layer.is_in_use(inner) {
-            journals::check_unshared(&layer.journals(inner, &old, &record)?)?;
+            layer.check_unshared(inner, &old, &record)?;
             overlaps = true;
         } else {
             let is_same = old.image_id == slot.image_id && (slot.is_same_spec)(&old.spec, &slot.spec)?;
@@ -149,43 +262,56 @@ pub(super) fn provide(inner: &Inner, plan: &ContainerPlan, slot: &LayerSlot) -> 
     let own = folder_of(inner, &plan.id, &slot.name);
     match predecessor {
         Some((layer, _, true)) => layer.hand_over(inner, &record, &own)?,
-        _ => create(inner, plan, &record, journals, &own)?,
+        _ => create(inner, plan, &record, journals, &slot.name)?,
     }
     for (layer, ..) in stopped.iter().filter(|(layer, ..)| layer.folder != own) {
         layer.discard(inner)?;
     }
-    let dir = inner.dir(&plan.id);
-    sync_parent(&dir.0)?;
-    rename(&own.join(UPPER), &dir.join(UPPER))
+    Ok(own)
 }
 
 /// Saves the layer of a container whose folder is about to be removed, if its slot may continue with it.
 pub(super) fn park(inner: &Inner, id: &str) -> io::Result<()> {
     let Some(layer) = list(inner)?.into_iter().find(|layer| layer.container == id) else { return Ok(()) };
-    let _turn = lock(&inner.layers);
+    let _slot = lock_slot(inner, &layer.slot)?;
     // A successor may have taken the layer meanwhile.
-    if layer.folder.try_exists()? { layer.park(inner) } else { Ok(()) }
+    if !layer.folder.try_exists()? {
+        return Ok(());
+    }
+    // A damaged record must not keep the container. Nobody uses its journals, and the slot's next start reports it.
+    let _databases = inner.databases.take(layer.record().iter().flat_map(Record::sources))?;
+    layer.park(inner)
 }
 
-/// Creates a layer that contains only journals. A failure leaves nothing behind.
-fn create(inner: &Inner, plan: &ContainerPlan, record: &Record, journals: Vec<Journal>, to: &Path) -> io::Result<()> {
-    let scratch = new_scratch(inner)?;
+/// Creates a layer that contains only journals, each beside its database's path. A failure leaves nothing behind.
+fn create(
+    inner: &Inner,
+    plan: &ContainerPlan,
+    record: &Record,
+    journals: Vec<(Journal, PathBuf)>,
+    slot: &str,
+) -> io::Result<()> {
+    let scratch = new_scratch(inner, slot)?;
     let fill = || {
         let upper = scratch.join(UPPER);
         fs::create_dir(&upper)?;
         if plan.host.disk_bytes > 0 {
             quota::limit(&upper, plan.host.disk_bytes).map_err(io::Error::other)?;
         }
-        for journal in journals {
-            journal.copy_to_layer(&upper, &plan.layers)?;
+        for (journal, database) in journals {
+            journal.copy_to_layer(&upper, &database, &plan.layers)?;
         }
         record.write(&scratch)?;
-        rename(&scratch, to)
+        rename(&scratch, &folder_of(inner, &plan.id, slot))
     };
-    fill().and(clear_scratch(inner))
+    fill().and(clear_scratch(inner, slot))
 }
 
 impl Record {
+    fn sources(&self) -> impl Iterator<Item = PathBuf> {
+        self.files.iter().map(|file| file.source.clone())
+    }
+
     fn write(&self, folder: &Path) -> io::Result<()> {
         let path = folder.join(RECORD);
         rswarm_files::replace(&path, &path.with_extension("tmp"), &serde_json::to_vec(self)?, rswarm_files::PRIVATE)
@@ -218,19 +344,61 @@ impl Layer {
         Ok(if is_parked { StateDir(self.folder.clone()) } else { inner.dir(&self.container) })
     }
 
-    fn journals(&self, inner: &Inner, old: &Record, new: &Record) -> io::Result<Vec<Journal>> {
-        let holder = self.holder(inner)?;
-        journals::find(&holder.join(UPPER), &old.files, holder.exit()?.map(|exit| exit.at_ns), &new.files)
+    fn exit_ns(&self, inner: &Inner) -> io::Result<Option<i64>> {
+        Ok(self.holder(inner)?.exit()?.map(|exit| exit.at_ns.cast_signed()))
     }
 
-    /// Returns the journals whose databases the new container mounts, and moves the others out of the layer.
-    fn valid_journals(&self, inner: &Inner, old: &Record, new: &Record) -> io::Result<Vec<Journal>> {
-        let (valid, stale): (Vec<_>, Vec<_>) = self.journals(inner, old, new)?.into_iter().partition(Journal::is_valid);
-        let aside = inner.config.containers_dir.join(ASIDE).join(&self.container);
-        for journal in stale {
-            journal.set_aside(&self.holder(inner)?.join(UPPER), &aside)?;
+    fn journals(&self, inner: &Inner, file: &MountedFile) -> io::Result<Vec<Journal>> {
+        journals::find(&self.holder(inner)?.join(UPPER), &file.target)
+    }
+
+    /// Refuses to open a database without the journal that this running container has for it.
+    fn check_unshared(&self, inner: &Inner, old: &Record, new: &Record) -> io::Result<()> {
+        for file in &old.files {
+            if let Some(journal) = self.journals(inner, file)?.first()
+                && file.find_among(&new.files, self.exit_ns(inner)?)?.is_some()
+            {
+                return Err(io::Error::other(format!(
+                    "the previous task still runs, and has the latest commits in /{}; update with the order stop-first",
+                    journal.path().display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the journals whose databases the new container mounts, with their mount points. Sets the others aside.
+    fn valid_journals(&self, inner: &Inner, old: &Record, new: &Record) -> io::Result<Vec<(Journal, PathBuf)>> {
+        let mut valid = Vec::new();
+        for file in &old.files {
+            for journal in self.journals(inner, file)? {
+                match file.find_among(&new.files, self.exit_ns(inner)?)? {
+                    Some(next) => valid.push((journal, next.target.clone())),
+                    None => journal.set_aside(&inner.config.containers_dir.join(ASIDE).join(&self.container))?,
+                }
+            }
         }
         Ok(valid)
+    }
+
+    fn shelve(&self, inner: &Inner, file: &MountedFile, owner: &str) -> io::Result<()> {
+        let journals = self.journals(inner, file)?;
+        if journals.is_empty() {
+            return Ok(());
+        }
+        shelf(inner, &file.source).put(&journals, owner, file.stamp, self.exit_ns(inner)?)
+    }
+
+    /// Removes the layer of a slot that has ended, except for its journals.
+    fn retire(&self, inner: &Inner) -> io::Result<()> {
+        let _slot = lock_slot(inner, &self.slot)?;
+        if !self.folder.try_exists()? {
+            return Ok(());
+        }
+        let record = self.record()?;
+        let _databases = inner.databases.take(record.sources())?;
+        record.files.iter().try_for_each(|file| self.shelve(inner, file, &record.owner))?;
+        self.discard(inner)
     }
 
     /// Moves the layer out of its container's folder.
@@ -265,9 +433,9 @@ impl Layer {
 
     /// Removes the record. A layer that is not parked then goes with its container.
     fn discard(&self, inner: &Inner) -> io::Result<()> {
-        clear_scratch(inner)?;
-        gone(rename(&self.folder, &root(inner).join(SCRATCH)))?;
-        clear_scratch(inner)
+        clear_scratch(inner, &self.slot)?;
+        gone(rename(&self.folder, &scratch_of(inner, &self.slot)))?;
+        clear_scratch(inner, &self.slot)
     }
 }
 
@@ -286,20 +454,35 @@ fn await_release(dir: &StateDir) -> io::Result<File> {
     }
 }
 
-/// Returns each removed container whose layer its slot will continue with, with that layer and its single files.
-pub(super) fn parked_files(inner: &Inner) -> io::Result<Vec<(String, PathBuf, Vec<MountedFile>)>> {
-    let _turn = lock(&inner.layers);
-    let (all, mut parked) = (list(inner)?, Vec::new());
-    for layer in all.iter().filter(|layer| layer.folder.join(UPPER).exists()) {
-        let (record, mut has_successor) = (layer.record()?, false);
-        for other in all.iter().filter(|other| other.slot == layer.slot) {
-            has_successor |= other.record()?.run > record.run;
-        }
-        if !has_successor {
-            parked.push((layer.container.clone(), layer.folder.join(UPPER), record.files));
+/// Returns whether a container has a journal of this file in a layer that [`Runtime::open_journals`] looks at.
+pub(super) fn has_journal(inner: &Inner, container: &str, database: &Path) -> io::Result<bool> {
+    let _database = inner.databases.take([database.to_owned()])?;
+    for (layer, record) in records(inner, |layer| layer.container == container)? {
+        if let Some(file) = record.files.iter().find(|file| file.source == database) {
+            return Ok(!layer.journals(inner, file)?.is_empty());
         }
     }
-    Ok(parked)
+    Ok(false)
+}
+
+/// Reads the records of the wanted layers. Skips a layer that another thread moves meanwhile.
+fn records(inner: &Inner, is_wanted: impl Fn(&Layer) -> bool) -> io::Result<Vec<(Layer, Record)>> {
+    let mut records = Vec::new();
+    for layer in list(inner)?.into_iter().filter(is_wanted) {
+        match layer.record() {
+            Err(_) if !layer.folder.try_exists()? => {}
+            record => records.push((layer, record?)),
+        }
+    }
+    Ok(records)
+}
+
+fn lock_slot<'a>(inner: &'a Inner, slot: &str) -> io::Result<Turn<'a>> {
+    inner.slots.take([folder_of(inner, "*", slot)])
+}
+
+fn shelf(inner: &Inner, database: &Path) -> Shelf {
+    Shelf::of(&inner.config.containers_dir, database)
 }
 
 fn root(inner: &Inner) -> PathBuf {
@@ -321,14 +504,29 @@ fn list(inner: &Inner) -> io::Result<Vec<Layer>> {
     Ok(layers)
 }
 
-fn new_scratch(inner: &Inner) -> io::Result<PathBuf> {
-    clear_scratch(inner)?;
-    let scratch = root(inner).join(SCRATCH);
+fn scratch_of(inner: &Inner, slot: &str) -> PathBuf {
+    root(inner).join(format!("{SCRATCH}{slot}"))
+}
+
+fn new_scratch(inner: &Inner, slot: &str) -> io::Result<PathBuf> {
+    clear_scratch(inner, slot)?;
+    let scratch = scratch_of(inner, slot);
     fs::create_dir_all(&scratch).map(|()| scratch)
 }
 
-fn clear_scratch(inner: &Inner) -> io::Result<()> {
-    let scratch = root(inner).join(SCRATCH);
+/// Removes the scratch folders that a crash has left.
+fn clear_leftovers(inner: &Inner) -> io::Result<()> {
+    for folder in crate::disks::entries(&root(inner))? {
+        if let Some(slot) = folder.file_name().and_then(|name| name.to_str()?.strip_prefix(SCRATCH)) {
+            let _slot = lock_slot(inner, slot)?;
+            clear_scratch(inner, slot)?;
+        }
+    }
+    Ok(())
+}
+
+fn clear_scratch(inner: &Inner, slot: &str) -> io::Result<()> {
+    let scratch = scratch_of(inner, slot);
     let project = project_of(&scratch.join(UPPER));
     gone(fs::remove_dir_all(scratch))?;
     free_project(inner, project)

@@ -4,16 +4,18 @@ mod adopt;
 mod cgroups;
 mod enter;
 mod gates;
-mod journals;
 mod in_place;
+mod journals;
 mod keep_logs;
 mod layers;
 mod program;
 mod remove;
+mod shelf;
 mod shutdown;
 mod sleep;
 mod start;
 mod table;
+mod turns;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +54,9 @@ pub(crate) use remove::gone;
 
 pub use enter::{Entered, ExecError, ExecOutcome, InwardHalf, OutwardHalf};
 pub use gates::Frozen;
+pub use journals::Journal;
 pub use layers::LayerSlot;
+pub use shelf::Shelf;
 pub use start::{StartError, StartErrorKind, Started};
 pub use table::States;
 
@@ -164,8 +168,10 @@ struct Inner {
     hierarchies: Hierarchies,
     table: Mutex<Table>,
     gates: gates::Gates,
-    /// Locked while a layer changes its container.
-    layers: Mutex<()>,
+    /// The slots whose layers are changing. Lock a slot before its databases.
+    slots: turns::Turns,
+    /// The single files whose journals are being moved or opened.
+    databases: turns::Turns,
     /// Ids of the containers to which a client will attach at their next start.
     awaited: Mutex<BTreeSet<String>>,
     /// Containers whose log is forwarded to a server.
@@ -234,7 +240,8 @@ impl Runtime {
             hierarchies,
             table: Mutex::default(),
             gates: gates::Gates::default(),
-            layers: Mutex::default(),
+            slots: turns::Turns::default(),
+            databases: turns::Turns::default(),
             awaited: Mutex::default(),
             forwarded: Mutex::default(),
             packed: Mutex::default(),

@@ -51,8 +51,14 @@ pub use error::Error;
 pub use folder::{create_folder, remove_folder, usage};
 pub use refill::{check_refill, clear, refill};
 
-/// The name under which a copy has a single file, as the only entry of its volume.
+/// The name under which a copy has a single file in its volume.
 pub const FILE_ENTRY: &str = "item";
+
+/// Returns the folder in [`Order::state`] for the companions of a volume that is a single file: links to further files,
+/// which the copy gets under the links' names. These must sort after [`FILE_ENTRY`]. Each pass reads the folder anew.
+pub fn companions(state: &Path, volume: &str) -> PathBuf {
+    state.join("companions").join(volume)
+}
 
 /// The result of the copier's functions.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -116,20 +116,20 @@ impl Scan<'_, '_> {
         let old = self.catch_up(0, Some(volume.name.as_bytes()))?;
         self.path = vec![volume.name.clone().into_bytes()];
         if is_file {
-            return self.single_file(root, old, volume.metadata.clone());
+            return self.single_file(root, old, volume);
         }
         self.folder(&root, previous.as_ref(), old, volume.metadata.clone())
     }
 
-    /// Describes a file as a folder that contains nothing else.
-    fn single_file(&mut self, file: File, old: Option<Entry>, metadata: Vec<u8>) -> Result<()> {
+    /// Describes a file as a folder that contains only that file and its companions.
+    fn single_file(&mut self, file: File, old: Option<Entry>, volume: &Volume) -> Result<()> {
         let stat = stat(&file, b"").cannot("examine", show(&self.path))?;
         let folder = Entry {
             r#type: Type::Folder.into(),
             mode: libc::S_IFDIR | 0o755,
             uid: stat.stx_uid,
             gid: stat.stx_gid,
-            target: metadata,
+            target: volume.metadata.clone(),
             ..Entry::default()
         };
         self.put(folder, old.as_ref())?;
@@ -141,7 +141,22 @@ impl Scan<'_, '_> {
             self.file(file, &stat, None, old)?;
         }
         self.path.pop();
+        self.companions(&crate::companions(self.pass.scratch, &volume.name))?;
         self.catch_up(1, None).map(drop)
+    }
+
+    /// Reads each companion in full, because it may be on a file system without reliable stamps.
+    fn companions(&mut self, links: &Path) -> Result<()> {
+        self.volume.has_reliable_stamps = false;
+        for name in folder::names(links)? {
+            let old = self.catch_up(1, Some(name.as_bytes()))?;
+            self.path.push(name.clone().into_bytes());
+            let file = open(links.join(name), OFlags::NONBLOCK).cannot("open", show(&self.path))?;
+            let stat = stat(&file, b"").cannot("examine", show(&self.path))?;
+            self.file(file, &stat, None, old)?;
+            self.path.pop();
+        }
+        Ok(())
     }
 
     fn folder(&mut self, folder: &File, previous: Option<&File>, old: Option<Entry>, metadata: Vec<u8>) -> Result<()> {

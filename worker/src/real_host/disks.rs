@@ -1,12 +1,13 @@
-//! Keeps containers and `cp` from using the empty mount point of a disk.
+//! Keeps containers and `cp` from using the empty mount point of a disk, or the empty place of a project's folder.
 
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use rswarm_api::pb::EnterOrder;
 use rswarm_api::pb::enter_order::What;
 use rswarm_runtime::volume::{Held, Volume, VolumeError};
-use rswarm_runtime::{blocking, disks, uptime};
+use rswarm_runtime::{UsedFolder, blocking, disks, uptime};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
@@ -57,6 +58,60 @@ impl RealHost {
             recorded.map_err(|error| format!("cannot record the disk of {}: {error}", mount.source))?;
         }
         Ok(())
+    }
+
+    /// Fails if a restart would lack a project's folder. A new service or version comes from a deploy, which has its own
+    /// check and may be a deliberate reset.
+    pub(super) async fn check_folders(&self, task: &AssignedTask) -> Result<(), String> {
+        if self.project_folders(task).is_empty() {
+            return Ok(());
+        }
+        let is_restart = self.is_restart(task).await.map_err(|error| error.to_string())?;
+        if is_restart { self.for_each_folder(task, UsedFolder::check).await } else { Ok(()) }
+    }
+
+    /// Checks the project's folders again just before a start, and drops the records of an earlier version.
+    pub(super) async fn admit_folders(&self, task: &AssignedTask) -> Result<(), String> {
+        if self.project_folders(task).is_empty() {
+            return Ok(());
+        }
+        let is_restart = self.is_restart(task).await.map_err(|error| error.to_string())?;
+        self.for_each_folder(task, if is_restart { UsedFolder::check } else { UsedFolder::accept }).await
+    }
+
+    /// Records the project's folders after a start, which may have created them. An error leaves the container running.
+    pub(super) async fn remember_folders(&self, task: &AssignedTask) {
+        if let Err(error) = self.for_each_folder(task, UsedFolder::remember).await {
+            tracing::warn!(task.id = %task.id, error, "cannot record the folders of a project");
+        }
+    }
+
+    pub(super) async fn adopt_folders(&self, task: &AssignedTask) -> Result<(), String> {
+        self.for_each_folder(task, UsedFolder::adopt).await
+    }
+
+    async fn for_each_folder(
+        &self,
+        task: &AssignedTask,
+        work: fn(&UsedFolder) -> io::Result<()>,
+    ) -> Result<(), String> {
+        let service = format!("{}.{}", task.spec.name, task.slot);
+        for path in self.project_folders(task) {
+            let folder = UsedFolder::new(&self.runtime.host_paths().0, &path, &service);
+            let result = blocking(move || work(&folder)).await.map_err(|error| error.to_string())?;
+            result.map_err(|error| format!("cannot use {}: {error}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the paths of its project to which a task comes back. A job may find its last output deleted.
+    fn project_folders(&self, task: &AssignedTask) -> Vec<PathBuf> {
+        if !self.hands_layer_on(task) || task.spec.mode.is_job() {
+            return Vec::new();
+        }
+        let is_data =
+            |mount: &&Mount| mount.kind == MountKind::Bind && !mount.read_only && !mount.bind.project_path.is_empty();
+        task.spec.task.container.mounts.iter().filter(is_data).filter_map(|mount| on_host(&mount.source)).collect()
     }
 
     async fn check_same_disk(&self, folder: PathBuf) -> Result<(), String> {

@@ -13,6 +13,7 @@ use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{COMPOSE_LABEL, Mount, OnUpdate, Placement, TaskSpec, VolumeOptions};
+use rswarm_types::task_state::DesiredState;
 use tokio::time::{sleep, timeout};
 
 use super::RealHost;
@@ -45,15 +46,37 @@ impl RealHost {
         }
         // This spec has the unnamed volumes, whether or not the managers have added them yet.
         let spec = self.local_spec(&*self.with_volumes_from(task, orders)?, &image.config);
+        let owner_of = |task: &AssignedTask| format!("{}.{}", task.spec.name_in_stack(), task.slot);
+        let is_neighbour = |other: &&AssignedTask| {
+            other.spec.stack() == task.spec.stack()
+                && other.desired <= DesiredState::Running
+                && !other.state.is_terminal()
+                && owner_of(other) != owner_of(task)
+        };
         Ok(Some(LayerSlot {
-            name: format!("{}.{}", task.service, task.slot),
+            name: slot_name(task),
+            owner: owner_of(task),
+            neighbours: orders.tasks.iter().filter(is_neighbour).map(owner_of).collect(),
             image_id: image.id.to_string(),
             spec: spec.task.to_pb().encode_to_vec(),
             is_same_spec,
         }))
     }
 
-    /// Records the layers and disks of tasks that an earlier release has started.
+    /// Returns whether the slot's last container had this task's version, apart from mounts. `service restart` forces an
+    /// update, which counts as a restart here. The task's templates must not be filled in.
+    pub(super) async fn is_restart(&self, task: &AssignedTask) -> io::Result<bool> {
+        let (runtime, slot) = (self.runtime.clone(), slot_name(task));
+        let Some(last) = rswarm_runtime::blocking(move || runtime.last_spec(&slot)).await?? else { return Ok(false) };
+        let version = |mut spec: TaskSpec| {
+            spec.force_update = 0;
+            spec.container.mounts.clear();
+            version_of(spec)
+        };
+        Ok(version(read_spec(&last)?) == version(task.spec.task.clone()))
+    }
+
+    /// Records the layers, folders and disks of tasks that an earlier release has started.
     pub(crate) async fn adopt_files(&self, orders: &Assignments) {
         let containers = self.containers();
         let started = |task: &&AssignedTask| containers.contains_key(&task.id) && !task.state.is_terminal();
@@ -61,7 +84,7 @@ impl RealHost {
             for task in orders.tasks.iter().filter(started) {
                 let mut adopted = self.adopt_layer(task, orders).await;
                 if containers[&task.id].is_running() {
-                    adopted = adopted.and(self.remember_disks(task).await);
+                    adopted = adopted.and(self.remember_disks(task).await).and(self.adopt_folders(task).await);
                 }
                 if let Err(error) = adopted {
                     tracing::warn!(task.id = %task.id, error, "cannot record a container's files for its successor");
@@ -107,6 +130,10 @@ impl RealHost {
     }
 }
 
+fn slot_name(task: &AssignedTask) -> String {
+    format!("{}.{}", task.service, task.slot)
+}
+
 /// Reads [`LayerSlot::name`].
 fn service_slot(name: &str) -> Option<pb::ServiceSlot> {
     let (service, slot) = name.split_once('.')?;
@@ -114,8 +141,11 @@ fn service_slot(name: &str) -> Option<pb::ServiceSlot> {
 }
 
 fn is_same_spec(old: &[u8], new: &[u8]) -> io::Result<bool> {
-    let read = |bytes: &[u8]| TaskSpec::from_pb(pb::TaskSpec::decode(bytes)?).map_err(io::Error::other);
-    Ok(version_of(read(old)?) == version_of(read(new)?))
+    Ok(version_of(read_spec(old)?) == version_of(read_spec(new)?))
+}
+
+fn read_spec(bytes: &[u8]) -> io::Result<TaskSpec> {
+    TaskSpec::from_pb(pb::TaskSpec::decode(bytes)?).map_err(io::Error::other)
 }
 
 /// Removes everything from a spec that can change without an update.

@@ -224,8 +224,9 @@ impl Host for RealHost {
 
     async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError> {
         let expanded = self.expanded(task).map_err(PrepareError::Rejected)?;
-        let task = &*expanded;
+        let (ordered, task) = (task, &*expanded);
         self.check_disks(task).await?;
+        self.check_folders(ordered).await.map_err(PrepareError::Waiting)?;
         self.follow_cluster(task).await?;
         let image = self.bring_image(task).await?;
         self.make_volumes(task, &image).await?;
@@ -261,8 +262,9 @@ impl Host for RealHost {
     async fn mount(&self, task: &AssignedTask) -> Result<(), StartFailure> {
         let failed = |text: String| StartFailure { text, exit_code: None };
         let expanded = self.expanded(task).map_err(failed)?;
-        let task = &*expanded;
+        let (ordered, task) = (task, &*expanded);
         self.remember_disks(task).await.map_err(failed)?;
+        self.admit_folders(ordered).await.map_err(failed)?;
         let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
         let names = self.make_volumes(task, &image).await.map_err(|error| failed(error.to_string()))?;
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -334,6 +336,9 @@ impl Host for RealHost {
         let started =
             if is_again { self.runtime.start_again(plan).await } else { self.runtime.start_in(slot, plan).await };
         self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
+        if started.is_ok() {
+            self.remember_folders(ordered).await;
+        }
         started.map(drop).map_err(|error| {
             self.payloads.remove(task.id);
             StartFailure { exit_code: error.exit_code(), text: chain(&error) }

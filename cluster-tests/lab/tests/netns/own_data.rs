@@ -22,8 +22,9 @@ fn nodes_protect_the_data_of_projects() {
     a_task_waits_for_its_disk_after_a_power_cut(&cluster, &folder);
     an_update_keeps_only_the_journal(&cluster);
     a_replaced_database_gets_no_old_journal(&cluster, &folder);
-    cluster.run("down -p shop");
-    cluster.until("the layer is gone", || sh(cluster.manager(), &format!("ls {LAYERS}")).is_empty());
+    a_restart_waits_for_a_lost_folder(&cluster, &folder);
+    the_journal_outlives_down_unless_its_database_changes(&cluster, &folder);
+    down(&cluster);
     removing_the_record_accepts_a_lost_disk(&cluster, &folder);
     a_new_volume_does_not_expire_the_backups_of_a_removed_one(&cluster, &folder);
 }
@@ -49,15 +50,24 @@ fn deploy(cluster: &Cluster) -> PathBuf {
     image: {BUSYBOX}
     command: sleep 999
     stop_signal: SIGKILL
-    volumes: ['{0}/app.db:/home/app.db', '{0}/mnt:/disk', 'media:/media', /unnamed]
+    volumes: ['{0}/app.db:/home/app.db', '{0}/mnt:/disk', './data:/data', 'media:/media', /unnamed]
     deploy: {{restart_policy: {{delay: 100ms}}, update_config: {{monitor: 100ms}}}}
 volumes: {{media: {{}}}}",
         folder.display()
     );
     fs::write(folder.join("compose.yaml"), file).unwrap();
     plug(cluster, &folder);
-    cluster.run(&format!("up --project-directory {}", folder.display()));
+    up(cluster, &folder);
     folder
+}
+
+fn up(cluster: &Cluster, folder: &Path) {
+    cluster.run(&format!("up --project-directory {}", folder.display()));
+}
+
+fn down(cluster: &Cluster) {
+    cluster.run("down -p shop");
+    cluster.until("the layer is gone", || sh(cluster.manager(), &format!("ls {LAYERS}")).is_empty());
 }
 
 /// Waits for a task, and returns its own file and its journal.
@@ -163,6 +173,42 @@ fn a_replaced_database_gets_no_old_journal(cluster: &Cluster, folder: &Path) {
     cluster.run("service scale -d shop_db=1");
     assert_eq!(files(cluster), "");
     assert_eq!(sh(cluster.manager(), "cat /var/lib/rswarm/containers/.journals/*/home/app.db-wal"), "rows");
+}
+
+fn a_restart_waits_for_a_lost_folder(cluster: &Cluster, folder: &Path) {
+    let on_host = |script: &str| sh(cluster.manager(), &format!("cd {}; {script}", folder.display()));
+    on_host("echo rows > data/table; mv data old; mkdir data; touch data/.gitkeep");
+    cluster.run(&format!("kill {}", cluster.run("ps -q").trim()));
+    await_reason(cluster, "an empty one has replaced it");
+    on_host("rm -r data; mv old data");
+    cluster.await_running("shop_db", 1);
+    assert_eq!(cluster.run("exec shop_db cat /data/table"), "rows\n");
+
+    stop(cluster);
+    on_host("rm -r data");
+    cluster.run("service update -d --force --replicas 1 shop_db");
+    await_reason(cluster, "it is missing");
+    let tasks = cluster.run("service ps --no-trunc shop_db");
+    on_host(tasks.split_once("run on that node: ").unwrap().1.split(['"', '\n']).next().unwrap());
+    cluster.await_running("shop_db", 1);
+}
+
+fn the_journal_outlives_down_unless_its_database_changes(cluster: &Cluster, folder: &Path) {
+    cluster.run("exec shop_db sh -c 'echo key > /key; echo more > /home/app.db-wal; touch /data/table'");
+    cluster.run("down -p shop");
+    // A deliberate reset of a folder does not wait.
+    fs::remove_dir_all(folder.join("data")).unwrap();
+    fs::create_dir(folder.join("data")).unwrap();
+    up(cluster, folder);
+    assert_eq!(files(cluster), "more");
+    down(cluster);
+    up(cluster, folder);
+    assert_eq!(files(cluster), "more");
+    down(cluster);
+    fs::write(folder.join("app.db"), "SQLite format 3\0modified").unwrap();
+    up(cluster, folder);
+    assert_eq!(files(cluster), "");
+    assert_eq!(sh(cluster.manager(), "cat /var/lib/rswarm/containers/.journals/*/item-wal"), "more");
 }
 
 fn removing_the_record_accepts_a_lost_disk(cluster: &Cluster, folder: &Path) {

@@ -2,20 +2,15 @@
 
 use std::io;
 
-use rswarm_copier::Volume;
-use rswarm_runtime::HostPath;
+use rswarm_copier::{FILE_ENTRY, Volume};
+use rswarm_runtime::{HostPath, Shelf};
+use rswarm_types::GroupId;
 use rswarm_types::volume::{FolderInPlace, Progress, Restore, VolumeOrders};
-use rswarm_types::{GroupId, TaskId};
 use tokio::sync::watch;
 
 use super::folders::Folders;
-use super::{Managed, RealHost, blocking};
+use super::{Managed, RealHost};
 use crate::volumes::TransferError;
-
-/// Suffix of SQLite's write-ahead log. It has commits for as long as the database is open.
-pub const LOG: &[&str] = &["-wal"];
-/// Also the suffix of SQLite's rollback journal, which exists during each transaction.
-pub const LOG_AND_JOURNAL: &[&str] = &["-wal", "-journal"];
 
 /// Volumes as the copier needs them. The paths work while this value exists.
 #[derive(Default)]
@@ -25,6 +20,19 @@ pub struct Sources {
 }
 
 impl Sources {
+    /// Names the file instead of the folder for each volume of a single file, so that the copier adds its journals.
+    fn narrow_to_single_files(&mut self) -> io::Result<()> {
+        for volume in &mut self.volumes {
+            let file = volume.folder.join(FILE_ENTRY);
+            if Shelf::is_in_own_volume(&file) && Shelf::has_only_its_file(&volume.folder)? {
+                let opened = HostPath::of_regular_file(&file)?;
+                volume.folder.clone_from(&opened.path);
+                self.opened.push(opened);
+            }
+        }
+        Ok(())
+    }
+
     fn add(&mut self, folders: &Folders, name: &str, opened: HostPath) -> io::Result<()> {
         let metadata = folders.volume(name).settings()?;
         self.volumes.push(Volume { name: name.to_owned(), folder: opened.path.clone(), metadata });
@@ -53,6 +61,7 @@ impl Managed {
         }
         let opening = self.work(move |folders| {
             let mut sources = Sources { volumes: super::transfer::volumes(real.into_iter())?, opened: Vec::new() };
+            sources.narrow_to_single_files()?;
             for (group, folder) in in_place {
                 sources.add(folders, &folder.volume, folders.open_source(group, &folder)?)?;
             }
@@ -63,27 +72,6 @@ impl Managed {
 }
 
 impl RealHost {
-    /// Fails if a container has a part of a single file's data beside that file, where no copy would include it.
-    pub(super) async fn check_journals(
-        &self,
-        volumes: &[String],
-        suffixes: &'static [&'static str],
-    ) -> Result<(), String> {
-        let (runtime, volumes) = (self.runtime.clone(), volumes.to_vec());
-        let checking = blocking(move || {
-            for volume in &volumes {
-                let Some((id, path)) = runtime.find_journal(volume, suffixes)? else { continue };
-                let id = id.parse::<TaskId>().map_or(id, |id| id.short());
-                return Err(io::Error::other(format!(
-                    "{volume} is a single file, and container {id} has more of its data in {path}; \
-                     stop its service cleanly first, or mount the folder around the file instead"
-                )));
-            }
-            Ok(())
-        });
-        checking.await
-    }
-
     /// Copies the folders in place that a restore on their owner replaces or converts: as drafts while the tasks run,
     /// and completely once the restore is filled and they have stopped.
     pub(super) async fn save_in_place(

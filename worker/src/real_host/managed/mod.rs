@@ -3,6 +3,7 @@
 mod folders;
 mod hooks;
 mod in_place;
+mod journals;
 mod link;
 mod transfer;
 
@@ -200,6 +201,9 @@ impl RealHost {
     /// Moves the folders of a group that no container uses. `reason` is for the folders that are set aside.
     async fn change_places(&self, mark: &Mark, kind: Kind, reason: String) -> Result<(), String> {
         let kept = self.new_kept(reason);
+        let paths = |name: &String| [self.managed.single_file(name), self.managed.file_in_volume(name)];
+        let in_place = mark.in_place.iter().filter(|folder| folder.is_file).map(|folder| PathBuf::from(&folder.path));
+        let files: BTreeSet<PathBuf> = mark.volumes.iter().flat_map(paths).flatten().chain(in_place).collect();
         let (mark, marks) = (mark.clone(), Arc::clone(&self.managed.marks));
         let changed = self.managed.change(mark.group, move |folders| {
             // No container may start between the check and the end of the change.
@@ -207,10 +211,19 @@ impl RealHost {
                 allowed.remove(&mark.group);
                 marks.entry(mark.group).or_default().mark = Mark { role: MarkRole::Standby, ..mark.clone() };
             });
-            match marks.runtime.writers(&mark.volumes).first() {
-                Some(id) => Err(io::Error::other(format!("container {id} still uses a volume; stop it"))),
-                None => folders.change(&mark, kind, &kept),
+            if let Some(id) = marks.runtime.writers(&mark.volumes).first() {
+                return Err(io::Error::other(format!("container {id} still uses a volume; stop it")));
             }
+            // A journal must stay with the data that leaves. In a layer, it could pass for that of the new data.
+            files.iter().try_for_each(|file| marks.runtime.shelve_journals(file))?;
+            folders.change(&mark, kind, &kept)?;
+            for file in &files {
+                // The change is complete, and the journals work without their note.
+                if let Err(error) = marks.runtime.shelve_journals(file) {
+                    tracing::warn!(path = %file.display(), %error, "cannot record which file a journal belongs to");
+                }
+            }
+            Ok(())
         });
         changed.await
     }
@@ -426,7 +439,7 @@ impl VolumeHost for RealHost {
             _ => orders.group.volumes.clone(),
         };
         if orders.group.owner == Some(self.node) {
-            self.check_journals(&volumes, in_place::LOG).await.map_err(TransferError::Failed)?;
+            self.check_journals(&volumes, journals::LOG).await.map_err(TransferError::Failed)?;
         }
         let emptied = self.managed.work(move |folders| {
             folders.remove_restore(group)?;

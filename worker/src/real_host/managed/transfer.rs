@@ -10,7 +10,7 @@ use rswarm_api::pb::enter_message::{Message, Started};
 use rswarm_api::{Wire, pb};
 use rswarm_copier::{Kind, Order, Pause, Stage, Volume};
 use rswarm_runtime::volume::{VolumeFolder, check_quotas, size_limit};
-use rswarm_runtime::{Frozen, Runtime, uptime};
+use rswarm_runtime::{Frozen, Journal, Runtime, uptime};
 use rswarm_types::volume::{CopyId, CopyLabel, Progress};
 use rswarm_types::{Bytes, GroupId, NodeId};
 use tokio::process::Command;
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::folders::{decoded, make_folder};
 use super::hooks::Due;
-use super::in_place::{LOG, LOG_AND_JOURNAL};
+use super::journals::{LOG, LOG_AND_JOURNAL};
 use super::{Managed, RealHost, blocking, link};
 use crate::enter::{Caller, tell};
 use crate::host::Host;
@@ -80,7 +80,7 @@ impl RealHost {
             limit_bytes_per_s: Some(transfer.limit.0).filter(|limit| *limit > 0),
             is_compressed: !is_local,
         };
-        let mut writers = Writers::new(self, &transfer, began);
+        let mut writers = Writers::new(self, &transfer, &order, began).await?;
         let mut end = None;
         let stream = link::bytes(&mut caller, &mut end);
         let sent = rswarm_copier::send(copier(&managed.exe), &order, stream, &mut writers, |p| show(&progress, &p));
@@ -132,7 +132,7 @@ impl RealHost {
         let folder = self.managed.folders.saved(group);
         let (state, kind) = (folder.with_extension("sent"), if is_still { Kind::Still } else { Kind::Draft });
         let order = Order { volumes, state, kind, limit_bytes_per_s: None, is_compressed: false };
-        let mut writers = Writers::new(self, &transfer, uptime());
+        let mut writers = Writers::new(self, &transfer, &order, uptime()).await?;
         self.managed.copy_within(&order, &folder, &mut writers, &progress).await
     }
 
@@ -169,6 +169,9 @@ impl RealHost {
 struct Writers<'a> {
     host: &'a RealHost,
     transfer: &'a Transfer,
+    order: &'a Order,
+    /// The journals that the copier reads through links.
+    journals: Vec<Journal>,
     /// The uptime that belongs to the times in the transfer's label.
     began: Duration,
     frozen: Option<Frozen>,
@@ -181,17 +184,31 @@ struct Writers<'a> {
 }
 
 impl<'a> Writers<'a> {
-    fn new(host: &'a RealHost, transfer: &'a Transfer, began: Duration) -> Self {
-        Self {
+    async fn new(
+        host: &'a RealHost,
+        transfer: &'a Transfer,
+        order: &'a Order,
+        began: Duration,
+    ) -> Result<Self, TransferError> {
+        Ok(Self {
             host,
             transfer,
+            order,
+            journals: host.link_journals(order).await.map_err(TransferError::Failed)?,
             began,
             frozen: None,
             after: None,
             is_in_last_pass: false,
             refusal: None,
             after_error: None,
-        }
+        })
+    }
+
+    /// Gives the last pass the journals of this instant, or fails if one of them is out of reach.
+    async fn include_journals(&mut self, suffixes: &'static [&'static str]) -> Result<(), String> {
+        self.host.check_journals(&self.transfer.volumes, suffixes).await?;
+        self.journals = self.host.link_journals(self.order).await?;
+        Ok(())
     }
 }
 
@@ -201,8 +218,8 @@ impl Pause for Writers<'_> {
         let frozen = blocking(move || runtime.freeze_writers(&volumes, at_most)).await;
         let frozen = frozen.map_err(|why| format!("cannot pause the containers: {why}"))?;
         if self.is_in_last_pass {
-            // The pause may have hit a transaction. The error thaws the containers, and the node retries.
-            self.host.check_journals(&self.transfer.volumes, LOG_AND_JOURNAL).await?;
+            // The pause may have hit a transaction. An error thaws the containers, and the node retries.
+            self.include_journals(LOG_AND_JOURNAL).await?;
         }
         self.frozen = Some(frozen);
         Ok(())
@@ -227,7 +244,7 @@ impl Pause for Writers<'_> {
             }
             // The hook may have emptied a log.
             let suffixes = if self.transfer.kind == TransferKind::Still { LOG_AND_JOURNAL } else { LOG };
-            self.host.check_journals(&self.transfer.volumes, suffixes).await
+            self.include_journals(suffixes).await
         };
         let result: Result<(), String> = result.await;
         (self.is_in_last_pass, self.refusal) = (true, result.clone().err());

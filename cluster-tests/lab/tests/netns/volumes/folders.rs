@@ -7,6 +7,7 @@ use rswarm_lab::volume::folder;
 use super::{create_tree, has, kept, sh, tree};
 
 const DATA: &str = "shop_folder.data";
+const FILES: &str = "/data/note /photos/note /named/note /app.db /app.db-wal";
 const VOLUMES: &str = "/var/lib/rswarm/volumes";
 
 /// The stack `shop`, whose home is `m1`. Each step continues with the result of the previous one.
@@ -24,8 +25,10 @@ fn a_projects_folders_are_backed_up_and_restored_in_place_until_they_move() {
     shop.a_restore_writes_back_and_keeps_the_present_content();
     shop.a_missing_folder_fails_the_backup_and_is_restored();
     shop.data_that_no_copy_would_have_stops_no_task();
+    shop.a_restore_needs_space();
     shop.a_conversion_needs_space();
     shop.the_first_move_leaves_the_folder_behind();
+    shop.a_restore_drops_a_later_journal_of_the_same_file();
 }
 
 impl<'a> Shop<'a> {
@@ -66,15 +69,22 @@ impl<'a> Shop<'a> {
     }
 
     fn data_that_no_copy_would_have_stops_no_task(&self) {
-        self.in_task("echo commit > /app.db-wal");
-        for line in ["stack backup shop", "stack move shop w1", "stack restore shop"] {
-            self.fails_harmlessly(line, "/app.db-wal");
-        }
-        self.in_task("rm /app.db-wal");
+        self.cluster.run(&format!("run -d --name stranger -v {}/app.db:/own.db {BUSYBOX} sleep 999", self.project));
+        self.cluster.run("exec stranger sh -c 'echo commit > /own.db-wal'");
+        self.fails_harmlessly("stack backup shop", ".db-wal");
+        self.cluster.run("rm --force stranger");
         self.cluster.run(&format!("run -d --name stranger -v {}:/all {BUSYBOX} sleep 999", self.project));
         self.fails_harmlessly("stack move shop w1", "belongs to no service");
         self.cluster.run("rm --force stranger");
         self.fails_harmlessly(&format!("run --rm -v {DATA}:/data {BUSYBOX} true"), "is still in");
+    }
+
+    fn a_restore_needs_space(&self) {
+        self.on_host("yes | head -c 3M > photos/large");
+        self.cluster.run("stack backup shop");
+        self.on_host(&format!("rm photos/large; yes > {VOLUMES}/filler || truncate -s -2M {VOLUMES}/filler"));
+        self.fails_harmlessly(&format!("volume restore {DATA}"), "not enough space");
+        self.on_host(&format!("rm {VOLUMES}/filler"));
     }
 
     fn a_conversion_needs_space(&self) {
@@ -102,6 +112,14 @@ impl<'a> Shop<'a> {
         has(&self.on_host("cat data/note data/.rswarm-moved"), &["third", DATA]);
     }
 
+    fn a_restore_drops_a_later_journal_of_the_same_file(&self) {
+        self.in_task("rm /app.db-wal");
+        self.cluster.run("stack backup shop");
+        self.in_task("echo later > /app.db-wal");
+        self.cluster.run("stack restore shop");
+        self.in_task("test ! -e /app.db-wal");
+    }
+
     fn up(&self, flags: &str) -> String {
         format!("up {flags} --project-directory {}", self.project)
     }
@@ -119,12 +137,12 @@ impl<'a> Shop<'a> {
 
     #[track_caller]
     fn write(&self, word: &str) {
-        self.in_task(&format!("for file in /data/note /photos/note /named/note /app.db; do echo {word} > $file; done"));
+        self.in_task(&format!("for file in {FILES}; do echo {word} > $file; done"));
     }
 
     #[track_caller]
     fn expect(&self, word: &str) {
-        assert_eq!(self.in_task("cat /data/note /photos/note /named/note /app.db"), format!("{word}\n").repeat(4));
+        assert_eq!(self.in_task(&format!("cat {FILES}")), format!("{word}\n").repeat(5));
     }
 
     /// Checks that a command fails for this reason, and that the same container still runs.

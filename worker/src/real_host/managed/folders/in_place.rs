@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use rswarm_copier::{Copy, FILE_ENTRY};
-use rswarm_runtime::HostPath;
 use rswarm_runtime::volume::VolumeFolder;
+use rswarm_runtime::{HostPath, Shelf, UsedFolder};
 use rswarm_types::GroupId;
 use rswarm_types::volume::{FolderInPlace, KeptCopy, Mark};
 
@@ -98,6 +98,9 @@ impl Folders {
             let growth = growth_by_disk.entry(fs::metadata(&place.path)?.dev()).or_default();
             *growth += new_bytes.saturating_sub(old_bytes);
             rswarm_copier::check_refill(&place.path, *growth).map_err(io::Error::other)?;
+            if folder.is_file {
+                self.shelf(folder).check_restore(&self.restored_data(group, &folder.volume))?;
+            }
         }
         Ok(())
     }
@@ -154,7 +157,16 @@ impl Folders {
             // From now on, the folder may have the only instance of restored files.
             make_folder(&work)?;
         }
-        rswarm_copier::refill(&source, &target.path, &work).map_err(io::Error::other)
+        rswarm_copier::refill(&source, &target.path, &work).map_err(io::Error::other)?;
+        if folder.is_file {
+            self.shelf(folder).restore(&self.restored_data(group, &folder.volume))?;
+        }
+        // The restored folder is the right one, even if it is new and empty.
+        UsedFolder::accept_all_in(&self.1.0, Path::new(&folder.path))
+    }
+
+    fn shelf(&self, file: &FolderInPlace) -> Shelf {
+        Shelf::of(&self.1.0, Path::new(&file.path))
     }
 
     /// Returns the restored folder or file. A link in a backup must not make the node read another file.
