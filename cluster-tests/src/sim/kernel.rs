@@ -36,6 +36,9 @@ use crate::invariants::i12_convergence::Actual;
 use crate::invariants::i20_unique_addresses::InUse;
 use crate::invariants::i21_one_writer;
 
+/// Maximum time that a start waits for a closed volume, as in the real runtime.
+const CLOSED_WAIT: Duration = Duration::from_secs(10);
+
 /// Wall time at the start of every run.
 const BEGAN: TimestampMs = TimestampMs(1_790_000_000_000);
 /// Lowest published port that a host chooses itself.
@@ -330,6 +333,12 @@ impl Host for Handle {
         }
         let mounts = mounts::of_task(task);
         if let Some(storage) = self.kernel.inner.storage.get() {
+            let deadline = tokio::time::Instant::now() + CLOSED_WAIT;
+            while mounts.iter().any(|mount| storage.is_closed(self.process.host, &mount.source))
+                && tokio::time::Instant::now() < deadline
+            {
+                self.take_time(10, 30).await;
+            }
             storage
                 .mount_all(self.process.host, task, &mounts)
                 .map_err(|text| StartFailure { text, exit_code: None })?;

@@ -85,8 +85,16 @@ impl Access {
         self.disk.storage.trace.note(format!("disk {} {text}", self.disk.process.host.0));
     }
 
-    fn check_unused(&self, mark: &Mark) -> Result<(), String> {
-        if self.users(&mark.volumes).is_empty() { Ok(()) } else { Err("a container still uses the volume".into()) }
+    fn users_in(&self, folders: &Folders, volumes: &[String]) -> Vec<TaskId> {
+        volumes.iter().flat_map(|name| self.kernel.users(folders.source_of(name))).collect()
+    }
+
+    fn check_unused(&self, folders: &Folders, mark: &Mark) -> Result<(), String> {
+        if self.users_in(folders, &mark.volumes).is_empty() {
+            Ok(())
+        } else {
+            Err("a container still uses the volume".into())
+        }
     }
 
     /// Returns the content of a kept copy or a backup.
@@ -102,8 +110,8 @@ impl Access {
                 contents.retain(|name, _| wanted.volumes.contains(name));
                 Some(contents)
             }
-            // Only sequences on real hosts have `--to-volume`.
-            RestoreSource::Folder { .. } => None,
+            // `save_folders` adds the content when the tasks have stopped.
+            RestoreSource::Folder { .. } => Some(Contents::new()),
             // Only clusters below feature level 5 ask for this.
             RestoreSource::Backup { .. } => None,
         }
@@ -157,9 +165,7 @@ impl VolumeHost for Access {
 
     async fn size(&self, names: &[String]) -> Result<Bytes, String> {
         self.disk.take_time(1, 50).await;
-        Ok(self
-            .disk
-            .read(|folders| Bytes(names.iter().filter_map(|name| folders.volumes.get(name)).flatten().count() as u64)))
+        Ok(Bytes(self.disk.read(|folders| folders.copy(names))?.values().flatten().count() as u64))
     }
 
     async fn write_mark(&self, mark: &Mark) -> Result<(), String> {
@@ -174,16 +180,20 @@ impl VolumeHost for Access {
     async fn take_over(&self, mark: &Mark, source: Source) -> Result<(), String> {
         self.note(&format!("takes over {source:?}"));
         let change = |folders: &mut Folders| {
-            self.check_unused(mark)?;
+            self.check_unused(folders, mark)?;
             let new = match source {
                 Source::Copy => folders.of(mark.group).copy.take().map(|copy| copy.1),
                 Source::Restored(_) => folders.of(mark.group).restored.take().map(|restored| restored.1),
             };
             let new = new.ok_or("there is nothing to put in place")?;
             let is_replaced = |name: &&String| source == Source::Copy || new.contains_key(*name);
-            let old = folders.take(&mark.volumes.iter().filter(is_replaced).cloned().collect::<Vec<_>>());
+            // A folder that the new mark lacks stays as it is, and a volume gets the data.
+            let place = |name: &String| mark.folder(name).map_or(name, |folder| &folder.path).clone();
+            let replaced = mark.volumes.iter().filter(is_replaced);
+            let old = replaced.filter_map(|name| Some((name.clone(), folders.volumes.remove(&place(name))?))).collect();
             self.set_aside(folders, mark.group, old, "replaced");
-            folders.volumes.extend(new.into_iter().filter(|(name, _)| mark.volumes.contains(name)));
+            let own = new.into_iter().filter(|(name, _)| mark.volumes.contains(name));
+            folders.volumes.extend(own.map(|(name, writes)| (place(&name), writes)));
             put_mark(folders, mark);
             Ok(())
         };
@@ -193,7 +203,7 @@ impl VolumeHost for Access {
     async fn step_down(&self, mark: &Mark, leftover: Leftover) -> Result<(), String> {
         self.note(&format!("steps down to {leftover:?}"));
         let change = |folders: &mut Folders| {
-            self.check_unused(mark)?;
+            self.check_unused(folders, mark)?;
             match &leftover {
                 Leftover::Copy(label) => folders.of(mark.group).copy = Some((*label, folders.take(&mark.volumes))),
                 Leftover::Kept(reason) => {
@@ -253,7 +263,7 @@ impl VolumeHost for Access {
     }
 
     fn users(&self, volumes: &[String]) -> Vec<TaskId> {
-        volumes.iter().flat_map(|name| self.kernel.users(name)).collect()
+        self.disk.read(|folders| self.users_in(folders, volumes))
     }
 
     fn allow_starts(&self, group: GroupId, is_allowed: bool) {
@@ -292,7 +302,8 @@ impl VolumeHost for Access {
         let is_draft = transfer.kind == TransferKind::Draft;
         progress.send_modify(|progress| progress.pass = 1);
         self.disk.take_time(20, if is_draft { 1_200 } else { 150 }).await;
-        let writes = (!is_draft).then(|| self.disk.read(|folders| folders.clone().take(&transfer.volumes)));
+        let contents = self.disk.read(|folders| folders.copy(&transfer.volumes)).map_err(TransferError::Failed)?;
+        let writes = (!is_draft).then_some(contents);
         let parcel = Parcel { group: transfer.group, from: self.node, label: transfer.label, writes };
         let there = storage.disks().host_of(transfer.to).ok_or_else(|| broken("the receiver is unknown"))?;
         if !self.network.travel(here, there).await {
@@ -352,6 +363,21 @@ impl VolumeHost for Access {
         let snapshot = backup.id.clone();
         storage.disks().backups.push((backup, contents));
         BackupResult { entry, wall, snapshot, has_repository: true, ..BackupResult::default() }
+    }
+
+    async fn save_folders(
+        &self,
+        orders: &VolumeOrders,
+        restore: &Restore,
+        _: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let change = |folders: &mut Folders| {
+            let converted = folders.copy(restore.converts().cloned().as_slice())?;
+            let (_, restored) = folders.of(orders.group.id).restored.as_mut().ok_or("the restore is gone")?;
+            restored.extend(converted);
+            Ok(())
+        };
+        self.disk.change(change).await.map_err(TransferError::Failed)
     }
 
     async fn restore(

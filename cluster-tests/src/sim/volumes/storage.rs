@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use rswarm_types::volume::{CopyLabel, EntryId, KeptCopy, Mark, MarkRole};
+use rswarm_types::volume::{CopyLabel, EntryId, FolderInPlace, KeptCopy, Mark, MarkRole};
 use rswarm_types::{GroupId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -101,9 +101,47 @@ impl Folders {
         self.groups.entry(group).or_default()
     }
 
+    /// Returns the key of a volume's data in `volumes`: the path of its folder in place, or else its name.
+    pub fn source_of<'a>(&'a self, volume: &'a String) -> &'a String {
+        self.in_place().find(|folder| folder.volume == *volume).map_or(volume, |folder| &folder.path)
+    }
+
+    /// The reverse of [`Self::source_of`].
+    fn volume_at<'a>(&'a self, source: &'a str) -> &'a str {
+        self.in_place().find(|folder| folder.path == source).map_or(source, |folder| &folder.volume)
+    }
+
+    fn in_place(&self) -> impl Iterator<Item = &FolderInPlace> {
+        self.groups.values().flat_map(|group| &group.mark).flat_map(|mark| &mark.in_place)
+    }
+
+    /// Copies those of these volumes that exist. Fails if a folder in place is missing.
+    pub fn copy(&self, names: &[String]) -> Result<Contents, String> {
+        let mut contents = Contents::new();
+        for name in names {
+            let source = self.source_of(name);
+            match self.volumes.get(source) {
+                Some(writes) => drop(contents.insert(name.clone(), writes.clone())),
+                None if source != name => return Err(format!("{source} does not exist")),
+                None => {}
+            }
+        }
+        Ok(contents)
+    }
+
     /// Takes those of these volumes that exist out of their place.
     pub fn take(&mut self, names: &[String]) -> Contents {
         names.iter().filter_map(|name| self.volumes.remove_entry(name)).collect()
+    }
+}
+
+impl Machine {
+    /// Returns whether containers may start with a managed volume or folder, and its group.
+    fn gate(&self, source: &str) -> Option<(bool, GroupId)> {
+        let name = self.folders.volume_at(source).to_owned();
+        let marks = self.folders.groups.values().flat_map(|group| &group.mark);
+        let is_open = |mark: &Mark| mark.role == MarkRole::Owner && self.open.contains(&mark.group);
+        marks.filter(|mark| mark.volumes.contains(&name)).map(|mark| (is_open(mark), mark.group)).max()
     }
 }
 
@@ -145,28 +183,33 @@ impl Storage {
         self.trace.elapsed() * self.disks().of(host).speed / 100
     }
 
-    pub fn is_frozen(&self, host: HostId, volume: &str) -> bool {
+    pub fn is_frozen(&self, host: HostId, source: &str) -> bool {
         let uptime = self.uptime(host);
-        self.disks().of(host).leases.get(volume).is_some_and(|until| *until <= uptime)
+        let mut disks = self.disks();
+        let Machine { folders, leases, .. } = disks.of(host);
+        leases.get(folders.volume_at(source)).is_some_and(|until| *until <= uptime)
     }
 
-    /// Lets a container start with the volume, and creates the volume if the host has none.
+    pub fn is_closed(&self, host: HostId, source: &str) -> bool {
+        self.disks().of(host).gate(source).is_some_and(|(is_open, _)| !is_open)
+    }
+
+    /// Lets a container start with these volumes and folders, and creates those that the host lacks.
     ///
     /// # Errors
     /// Returns an error if the host has a mark, and its keeper has not allowed starts.
-    pub fn mount(&self, host: HostId, volumes: &[String]) -> Result<(), String> {
+    pub fn mount(&self, host: HostId, sources: &[String]) -> Result<(), String> {
         let mut disks = self.disks();
-        let Machine { folders, open, .. } = disks.of(host);
-        for name in volumes {
-            let marks =
-                folders.groups.values().flat_map(|group| &group.mark).filter(|mark| mark.volumes.contains(name));
-            let is_open = |mark: &Mark| mark.role == MarkRole::Owner && open.contains(&mark.group);
-            match marks.map(|mark| (is_open(mark), mark.group)).max() {
+        let machine = disks.of(host);
+        for source in sources {
+            let (gate, folders) = (machine.gate(source), &mut machine.folders);
+            let name = folders.volume_at(source).to_owned();
+            match gate {
                 Some((false, _)) => return Err("the volume is closed on this node".into()),
-                Some((true, group)) => drop(folders.of(group).existing.insert(name.clone())),
-                None => {}
+                Some((true, group)) if name == *source => drop(folders.of(group).existing.insert(name)),
+                _ => {}
             }
-            folders.volumes.entry(name.clone()).or_default();
+            folders.volumes.entry(source.clone()).or_default();
         }
         Ok(())
     }

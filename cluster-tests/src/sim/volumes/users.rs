@@ -25,7 +25,7 @@ impl Storage {
             if !is_on_all_hosts && !can_create && !self.has_path(host, Path::new(source)) {
                 return Err(format!("bind source path does not exist: {source}"));
             }
-            self.create_path(host, source);
+            self.mount(host, std::slice::from_ref(source))?;
         }
         let volumes = mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
         let volumes: Vec<String> = volumes.map(|mount| mount.source.clone()).collect();
