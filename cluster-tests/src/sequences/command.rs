@@ -4,6 +4,8 @@ use super::{File, STACK, TARGET};
 
 /// The lab's client serves the folder `$OPS` at this address.
 const REPOSITORY: &str = "git://10.99.0.100/.git";
+/// Limits each wait of a command that copies data.
+const TIMEOUT: &str = "--timeout 90s";
 
 /// A way to deploy a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +17,8 @@ pub enum Way {
     UpAsShop,
     /// `up -p shop --to-volume ./orders`.
     ToVolume,
+    /// `up -p shop` or `stack deploy`, with `--backup`.
+    WithBackup,
     Edit,
     /// The dashboard's upload.
     Upload,
@@ -52,6 +56,12 @@ pub enum Command {
     RemoveStack(&'static str),
     Down(&'static str),
     RollBackStack,
+    RollBackWithData,
+    BackUpStack,
+    RestoreStack,
+    MoveStack(String),
+    /// The leader finds a new digest for the tag of a service.
+    AutoUpdate(String),
     /// `docker service update`, to the image and the version of this file.
     DockerUpdate {
         service: String,
@@ -110,6 +120,13 @@ impl From<Command> for Typed {
 }
 
 impl Command {
+    /// Returns whether the command changes neither a service nor the content of its data.
+    pub fn leaves_stack_alone(&self) -> bool {
+        use Command::*;
+        matches!(self, Move { .. } | MoveStack(_) | BackUp(_) | BackUpStack)
+            || matches!(self, Drain(_) | Activate(_) | Join(_) | ShutDown(_) | PowerOn(_))
+    }
+
     /// Returns whether the command has the flag `--accept-data`.
     pub fn can_accept(&self) -> bool {
         match self {
@@ -150,10 +167,15 @@ impl Typed {
             Command::Down(stack) => format!("{rswarm} down -p {stack}"),
             Command::RemoveStack(stack) => format!("{rswarm} stack rm {stack}"),
             Command::RollBackStack => format!("{rswarm} stack rollback -d{accept} {STACK}"),
+            Command::RollBackWithData => format!("{rswarm} stack rollback --with-data -q {TIMEOUT} {STACK}"),
+            Command::BackUpStack => format!("{rswarm} stack backup -q {TIMEOUT} {STACK}"),
+            Command::RestoreStack => format!("{rswarm} stack restore -q {TIMEOUT} {STACK}"),
+            Command::MoveStack(host) => format!("{rswarm} stack move -q {TIMEOUT} {STACK} {host}"),
+            Command::AutoUpdate(service) => format!("# the leader updates the image of {service}"),
             Command::DockerUpdate { service, file } => format!(
                 "docker -H unix:///run/rswarm/docker.sock service update -d --no-resolve-image --image {} \
                  --env-add VERSION={} --env-add MARK={} {service}",
-                file.image.name(),
+                file.image_name(),
                 file.database_version,
                 file.data_mark()
             ),
@@ -171,7 +193,7 @@ impl Typed {
             Command::FailOver(volume) => format!("{rswarm} volume failover --owner-is-off {volume}"),
             Command::BackUp(volume) => format!("{rswarm} volume backup {volume}"),
             Command::Restore(volume) => format!("{rswarm} volume restore {volume}"),
-            Command::RestoreAll => format!("{rswarm} volume restore --all --timeout 90s"),
+            Command::RestoreAll => format!("{rswarm} volume restore --all {TIMEOUT}"),
             Command::ResumeTarget => format!("{rswarm} backup-target resume {TARGET}"),
             Command::Prune(host) => format!("{rswarm} volume prune --all --force # on {host}"),
             Command::Join(host) => format!("# {host} joins"),
@@ -194,6 +216,8 @@ fn deploy_words(deploy: &Deploy, rswarm: &str, accept: &str) -> String {
         Way::Up => up,
         Way::UpAsShop => format!("{up} -p {STACK}"),
         Way::ToVolume => format!("{up} -p {STACK} --to-volume ./orders"),
+        Way::WithBackup if deploy.file.is_compose => format!("{up} -p {STACK} --backup {TARGET}"),
+        Way::WithBackup => format!("{stack_deploy} --backup {TARGET} -c compose.yml {STACK}"),
         Way::Edit => format!("EDITOR='cp compose.yml' {rswarm} stack edit -d --yes --prune{accept} {STACK}"),
         Way::Upload => format!("# the dashboard of {rswarm} ui uploads the file{accept}"),
         Way::Follow => format!("{stack_deploy}{meaning} --git {REPOSITORY} --every 0s {STACK}"),

@@ -130,6 +130,11 @@ impl Image {
         }
     }
 
+    /// Returns the name of the next minor version, which has the same `VOLUME`.
+    pub fn upgraded_name(self) -> String {
+        format!("{}.1", self.name())
+    }
+
     /// Returns the image's `VOLUME`.
     pub fn volume(self) -> Option<&'static str> {
         match self {
@@ -173,6 +178,7 @@ pub struct File {
     pub is_renamed: bool,
     pub database_version: u64,
     pub image: Image,
+    pub is_upgraded: bool,
     pub store: Store,
     /// `None` = the default of one.
     pub replicas: Option<u64>,
@@ -202,6 +208,15 @@ impl File {
 
     pub fn database(&self) -> &'static str {
         if self.is_renamed { "postgres" } else { "db" }
+    }
+
+    pub fn image_name(&self) -> String {
+        if self.is_upgraded { self.image.upgraded_name() } else { self.image.name().into() }
+    }
+
+    /// Returns whether [`Place::Orders`] is data that a stack's backups and moves include.
+    pub fn has_own_data(&self) -> bool {
+        self.store.is_named() || self.is_compose && self.store != Store::HostPath
     }
 
     /// Returns the name by which commands know the volume at [`Place::Orders`], if there is such a volume.
@@ -245,8 +260,8 @@ impl File {
 
     /// Returns a word that changes with each setting that may give the database other data.
     pub fn data_mark(&self) -> String {
-        let Self { is_compose, image, store, has_localtime, has_second_volume, .. } = self;
-        format!("{store:?}-{image:?}-{is_compose}-{has_localtime}-{has_second_volume}")
+        let Self { is_compose, image, is_upgraded, store, has_localtime, has_second_volume, .. } = self;
+        format!("{store:?}-{image:?}-{is_upgraded}-{is_compose}-{has_localtime}-{has_second_volume}")
     }
 
     /// Returns the file as JSON, which is also YAML and fits on a line.
@@ -357,7 +372,7 @@ impl File {
         mounts.extend(self.has_second_volume.then(|| format!("photos:{}", Place::Photos.path())));
         mounts.extend(self.has_localtime.then(|| format!("{LOCALTIME}:{LOCALTIME}:ro")));
         service["volumes"] = json!(mounts);
-        service["image"] = json!(self.image.name());
+        service["image"] = json!(self.image_name());
         service["environment"]["STORE"] = json!(format!("{:?}", self.store));
         service["environment"]["MARK"] = json!(self.data_mark());
         self.let_write(service, &Place::OF_DATABASE);

@@ -16,6 +16,8 @@ use super::{
 };
 
 const PATIENCE: Duration = Duration::from_secs(120);
+/// Time limit of a command. A rollback with data waits for restores, for tasks and for backups.
+const COMMAND_MAX: Duration = Duration::from_secs(480);
 /// The folder with the projects. It is on the disk of the first manager, so other hosts do not see it.
 const PROJECTS: &str = "/var/lib/rswarm/projects";
 
@@ -85,11 +87,15 @@ fn make_images(cluster: &Cluster, offsite: &str) {
     cluster.run(&format!("create --pull never --name base {BUSYBOX} true"));
     cluster.run(&format!("export --output {offsite}/base.tar base"));
     cluster.run("rm base");
+    let mut names = Vec::new();
     for image in Image::ALL {
         let volume = image.volume().map(|path| format!("--change 'VOLUME {path}'")).unwrap_or_default();
-        cluster.run(&format!("import --change 'ENV IMAGE={image:?}' {volume} {offsite}/base.tar {}", image.name()));
+        for name in [image.name().to_owned(), image.upgraded_name()] {
+            cluster.run(&format!("import --change 'ENV IMAGE={name}' {volume} {offsite}/base.tar {name}"));
+            names.push(name);
+        }
     }
-    cluster.run(&format!("image save --output {offsite}/images.tar {}", Image::ALL.map(Image::name).join(" ")));
+    cluster.run(&format!("image save --output {offsite}/images.tar {}", names.join(" ")));
 }
 
 fn load_images(host: &Host, offsite: &str) {
@@ -150,7 +156,7 @@ impl Hosts {
         let variables = File::variables().into_iter().chain(own.map(|(name, value)| (name.into(), value.into())));
         let variables: Vec<String> = variables.map(|(name, value)| format!("{name}={value}")).collect();
         let words = ["env"].into_iter().chain(variables.iter().map(String::as_str)).chain(["sh", "-c", line]);
-        let output = host.exec_within(&words.collect::<Vec<_>>(), PATIENCE).expect("every command ends");
+        let output = host.exec_within(&words.collect::<Vec<_>>(), COMMAND_MAX).expect("every command ends");
         let text = format!("{}{}", output.stdout, output.stderr);
         assert!(!text.contains("Usage:"), "{line}: {text}");
         if output.is_success() { Ok(text) } else { Err(text) }

@@ -111,6 +111,10 @@ impl Rows {
         self.writers[moment as usize..].iter().cloned().collect()
     }
 
+    pub fn writer(&self, row: u64) -> &Writer {
+        &self.writers[row as usize]
+    }
+
     /// Returns the host on which the database ran last.
     pub fn database_host(&self) -> Option<String> {
         self.writers.iter().rfind(|writer| writer.is_database()).map(|writer| writer.host.clone())

@@ -33,6 +33,10 @@ pub enum Action {
     Rename,
     Mount(Store),
     Use(Image),
+    /// Changes the tag of the database's image.
+    Upgrade,
+    /// Deploys with `--backup`, for good.
+    ProtectStack,
     Localtime,
     /// Sets a finite `volume_wait`.
     LimitWait,
@@ -58,6 +62,7 @@ pub enum Action {
     Neighbour,
     /// Updates the database with Docker's client. An image with a `VOLUME` moves it.
     DockerUpdate,
+    AutoUpdate,
     RollBackDatabase,
     /// Prunes the volumes of all nodes.
     Prune,
@@ -75,6 +80,11 @@ pub enum Action {
     Move,
     BackUp,
     Restore,
+    BackUpStack,
+    RestoreStack,
+    MoveStack,
+    /// `stack rollback --with-data`. Upgrades the database first, unless that was the stack's last change.
+    UndoUpgrade,
 
     // The remaining actions affect the host on which the database ran last.
     Drain,
@@ -115,7 +125,8 @@ pub struct Script {
     pub steps: Vec<Step>,
 }
 
-/// Returns groups of related actions. Only real hosts have an edge, sites, Git and `--to-volume`.
+/// Returns groups of related actions. Only real hosts have an edge, sites and Git. `--to-volume` and the commands for
+/// all data of a stack need them too, because their logic is in the command line.
 fn themes(managers: u8, is_real: bool) -> Vec<Vec<Action>> {
     use Action::*;
     let copies = Protect(if managers == 3 { Protection::Failover } else { Protection::Standby });
@@ -137,13 +148,19 @@ fn themes(managers: u8, is_real: bool) -> Vec<Vec<Action>> {
         vec![Outage, Outage, LimitWait, Protect(Protection::Leave), Drain, Scale(0)],
         vec![backups, backups, BackUp, BackUp, Restore, Restore, AddVolume],
         vec![backups, backups, Localtime, LoseAll, LoseAll],
+        vec![ProtectStack, Upgrade, Upgrade, BackUp, Restore, Restore, declared],
+        vec![ProtectStack, folder, Move, Drain, Restore, LoseAll],
     ];
     if is_real {
         themes.push(vec![Sleep, UpdateWeb, BreakWeb, Rotate]);
         themes.push(vec![FormSite, FormSite, copies, Move, Drain, Activate, Reboot]);
         themes.push(vec![Edit, Edit, Follow, Follow, Sync, Sync, Unfollow, RollBackStack, Rotate]);
         themes.push(vec![folder, ToVolume, ToVolume, RemoveStack, StackDeploy]);
+        themes.push(vec![ProtectStack, BackUpStack, RestoreStack, RestoreStack, MoveStack, AddVolume]);
+        themes.push(vec![ProtectStack, Upgrade, UndoUpgrade, UndoUpgrade, MoveStack, declared]);
+        themes.push(vec![ProtectStack, folder, BackUpStack, RestoreStack, MoveStack, UndoUpgrade]);
     } else {
+        themes.push(vec![ProtectStack, AutoUpdate, AutoUpdate, Upgrade, RollBackDatabase, Restore]);
         themes.push(vec![Edit, Upload, Upload, FromCopy, DockerUpdate, RollBackStack]);
     }
     themes
@@ -162,12 +179,18 @@ impl Script {
         let needs_others = actions.contains(&Action::Rejoin) || actions.contains(&Action::Outage);
         let managers = if needs_others && workers == 0 { 3 } else { managers };
         let (is_compose, store) = (dice.chance(50), Store::ALL[dice.below(Store::ALL.len() as u64) as usize]);
-        let opening = match (dice.chance(35), is_compose) {
+        let mut opening = match (dice.chance(35), is_compose) {
             (true, true) => vec![Action::Mount(store), Action::Up],
             (true, false) => vec![Action::Mount(store)],
             (false, true) => vec![Action::Up],
             (false, false) => Vec::from_iter(dice.chance(70).then_some(Action::Deploy)),
         };
+        if actions.contains(&Action::ProtectStack) {
+            if dice.chance(40) {
+                opening = vec![Action::Mount(Store::ProjectFolder)];
+            }
+            opening.push(Action::ProtectStack);
+        }
         let step = |number: usize| Step {
             action: opening.get(number).or(dice.pick(&actions)).copied().unwrap_or(Action::Deploy),
             is_deployer: dice.chance(deployer_percent),

@@ -77,6 +77,14 @@ fn managing_an_empty_volume_does_not_hide_the_loss_of_the_old_one() {
 }
 
 #[test]
+fn a_stacks_backup_target_protects_its_folder() {
+    check_texts(&[
+        "1+1 Mount(ProjectFolder) ProtectStack Upgrade Restore Drain AutoUpdate Restore",
+        "1+0 Mount(ProjectFolder) Use(WithVolume) ProtectStack LoseAll",
+    ]);
+}
+
+#[test]
 fn a_second_replica_on_a_projects_folder_gets_a_warning() {
     check_texts(&["1+1 Mount(ProjectFolder) Scale(2)"]);
 }

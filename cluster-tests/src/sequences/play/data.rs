@@ -72,10 +72,7 @@ impl Player<'_> {
         if has_returned || permit.as_ref().is_some_and(Permit::is_choice) {
             user.reported.retain(|old| old.place != place);
         }
-        if !matches!(permit, Some(Permit::Restored(_))) && place == Place::Orders {
-            // A backup that rswarm makes by itself from now on may lack the rows of the user's last one.
-            user.backups.values_mut().for_each(|rows| rows.retain(|row| !loss.lost.contains(row)));
-        }
+        user.backups.note_loss(&loss);
         // `judge_findings` checks the finding about fleeting data, which comes before the loss.
         if permit.is_some() || has_returned || loss.before.is_fleeting(place) {
             return Ok(());

@@ -33,7 +33,7 @@ impl Player<'_> {
     fn edited(&self) -> File {
         let (number, mut file) = (self.played.steps as u64, self.user.file.clone());
         match self.step.action {
-            Action::Deploy | Action::StackDeploy | Action::Redeploy | Action::ToVolume => {}
+            Action::Deploy | Action::StackDeploy | Action::Redeploy | Action::ToVolume | Action::ProtectStack => {}
             Action::Up => file.is_compose = true,
             Action::UpdateDatabase
             | Action::FromCopy
@@ -51,6 +51,7 @@ impl Player<'_> {
                 file.is_compose |= store == Store::ProjectFolder;
             }
             Action::Use(image) => file.image = image,
+            Action::Upgrade => file.is_upgraded ^= true,
             Action::Localtime => file.has_localtime ^= true,
             Action::LimitWait => file.limits_wait ^= true,
             Action::Share => file.has_sharer ^= true,
@@ -87,6 +88,7 @@ impl Player<'_> {
             Action::Upload => Way::Upload,
             Action::Follow => Way::Follow,
             Action::Sync => Way::Sync,
+            Action::ProtectStack => Way::WithBackup,
             Action::ToVolume => Way::ToVolume,
             Action::StackDeploy if keeps_meaning && !self.may_have_changed_meaning() => Way::StackDeploy,
             _ if !file.is_compose => Way::StackDeploy,
@@ -100,11 +102,11 @@ impl Player<'_> {
         self.user.has_rolled_back && self.user.history.iter().any(|old| old.is_compose != self.user.file.is_compose)
     }
 
-    fn has_compose_data(&self) -> bool {
+    pub(super) fn has_compose_data(&self) -> bool {
         !self.user.may_lack_data && self.user.has_seen_compose_data
     }
 
-    fn is_running_as_asked(&self) -> bool {
+    pub(super) fn is_running_as_asked(&self) -> bool {
         self.user.is_calm && self.user.asked.is_some()
     }
 
@@ -116,8 +118,10 @@ impl Player<'_> {
         let file = deploy.file.clone();
         let changes_data = self.user.history.iter().any(|old| old.store != file.store)
             && (self.user.file.store != file.store || self.user.asked.is_none());
+        let backups = self.backups_after(&deploy);
         let answer = self.insist(Command::Deploy(deploy)).await?;
         if answer.is_ok() {
+            self.user.backups = backups;
             if changes_data && file.store.is_named() {
                 self.user.permits.grant(&[Place::Orders], &Permit::Replaced(file.store));
             }

@@ -1,11 +1,10 @@
-//! The steps that affect hosts, their volumes and their backups.
+//! The steps that affect hosts and their volumes.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{LONG_WAIT, Player, SHORT_WAIT, Verdict, fault};
 use crate::sequences::permits::Permit;
-use crate::sequences::{Action, Command, Place, Protection, Store};
+use crate::sequences::{Action, Command, Place, Protection};
 
 /// Time after which a task with Swarm's meaning has given up on its silent node.
 const OUTAGE: Duration = Duration::from_secs(30);
@@ -46,7 +45,7 @@ impl Player<'_> {
             Action::Drain => drop(self.administer(Command::Drain(host)).await),
             Action::FormSite => drop(self.administer(Command::FormSite(host)).await),
             Action::Move => {
-                if let Some(to) = self.user.nodes.iter().rfind(|other| **other != host).cloned() {
+                if let Some(to) = self.other_node(&host) {
                     self.administer(Command::Move { volume: self.user.file.volume(), to }).await;
                 }
             }
@@ -55,6 +54,27 @@ impl Player<'_> {
             _ => return self.turn_off(host).await,
         }
         Ok(())
+    }
+
+    fn other_node(&self, host: &str) -> Option<String> {
+        self.user.nodes.iter().rfind(|other| *other != host).cloned()
+    }
+
+    pub(super) async fn move_stack(&mut self) -> Verdict {
+        let Some(to) = self.database_host().and_then(|host| self.other_node(&host)) else { return Ok(()) };
+        let must_follow = self.runs_one_database() && self.user.file.has_own_data();
+        self.user.is_unsettled = true;
+        if self.administer(Command::MoveStack(to.clone())).await.is_none() || !must_follow || !self.step.waits {
+            self.user.may_be_stuck = true;
+            return Ok(());
+        }
+        self.rest().await?;
+        // Data that a later file mounts may have stayed on the old node.
+        self.user.may_be_stuck = true;
+        match self.database_host() {
+            Some(host) if host != to => fault("not moved", &format!("the database runs on {host}"), &to),
+            _ => Ok(()),
+        }
     }
 
     async fn rejoin(&mut self, host: String) {
@@ -102,9 +122,9 @@ impl Player<'_> {
     }
 
     /// The user cannot know what was on a removed node: any data may just have moved there.
-    fn note_node_gone(&mut self) {
+    pub(super) fn note_node_gone(&mut self) {
         self.user.may_lack_data = true;
-        self.user.backups.clear();
+        self.user.backups.forget_rows();
         self.user.reported.clear();
         self.user.permits.grant(&Place::ALL, &Permit::NodeGone);
     }
@@ -125,76 +145,6 @@ impl Player<'_> {
             let may_be_unmounted = user.has_rolled_back && user.history.iter().any(|file| !file.has(place));
             if !user.has_stack || !user.file.has(place) || may_be_unmounted {
                 user.give_up(place, &Permit::Pruned);
-            }
-        }
-        Ok(())
-    }
-
-    /// Backs up the database's volume. Returns the rows that the backup must contain.
-    pub(super) async fn back_up(&mut self) -> Option<BTreeSet<u64>> {
-        let (volume, mut rows) = (self.user.file.volume(), self.rows().owed(Place::Orders));
-        // The rows are only known to be in this volume while no change of data is under way.
-        let is_mounted = self.rows().owner(Place::Orders).is_some_and(|own| own.store == Some(self.user.file.store));
-        self.administer(Command::BackUp(volume.clone())).await?;
-        if !is_mounted || self.user.permits.has_any(Place::Orders) || !self.rows().incidents.is_empty() {
-            rows.clear();
-        }
-        self.user.backups.insert(volume, rows.clone());
-        Some(rows)
-    }
-
-    pub(super) async fn restore(&mut self) -> Verdict {
-        let (user, volume) = (&self.user, self.user.file.volume());
-        let saved = user.backups.get(&volume).cloned();
-        let is_protected = user.asked.as_ref().is_some_and(|file| file.protection == Protection::Backup);
-        let is_owed = user.is_calm && is_protected && saved.is_some();
-        match self.enter(&Command::Restore(volume).into()).await {
-            Ok(_) => {
-                self.user.permits.grant(&[Place::Orders], &Permit::Restored(saved.unwrap_or_default()));
-                // The volumes of one task are backed up and restored together.
-                self.user.permits.grant(&[Place::Photos, Place::Pages], &Permit::Restored(BTreeSet::new()));
-                Ok(())
-            }
-            Err(refusal) if is_owed => fault("no restore", &refusal, "a backup that has succeeded can be restored"),
-            Err(_) => Ok(()),
-        }
-    }
-
-    pub(super) async fn lose_all(&mut self) -> Verdict {
-        self.activate().await;
-        self.rest().await?;
-        let file = self.user.file.clone();
-        let is_running = self.user.is_calm && self.user.asked.as_ref().is_some_and(|file| file.replicas != Some(0));
-        let is_protected = is_running && file.protection == Protection::Backup && file.store.is_named();
-        let saved = if is_protected { self.back_up().await } else { None };
-        let notes = self.administer(Command::LoseAll(self.user.nodes.clone())).await.unwrap_or_default();
-        self.note_node_gone();
-        let restored = self.enter(&Command::RestoreAll.into()).await;
-        self.administer(Command::ResumeTarget).await;
-        self.user.may_be_stuck |= saved.is_none() || file.has_folder || self.user.has_neighbour;
-        if let Some(saved) = saved {
-            self.user.permits.expire(Place::Orders);
-            self.user.permits.grant(&[Place::Orders], &Permit::Restored(saved));
-            // The command also fails for other volumes, which have no backups.
-            if let Err(refusal) = restored
-                && refusal.lines().any(|line| line.contains("error") && line.contains(&file.volume()))
-            {
-                return fault("no restore", &refusal, "the joins and volume restore --all bring the database back");
-            }
-        } else if is_running && !self.user.has_set(Protection::Backup) {
-            return self.judge_notes_of_restore(&notes);
-        }
-        Ok(())
-    }
-
-    /// Checks that the restore of a cluster names the database's data, of which there is no backup.
-    fn judge_notes_of_restore(&self, notes: &str) -> Verdict {
-        for place in Place::OF_DATABASE.into_iter().filter(|place| self.user.file.has(*place)) {
-            let Some(owner) = self.rows().owner(place) else { continue };
-            let is_host_path = place == Place::Orders && owner.store == Some(Store::HostPath);
-            if !is_host_path && !owner.is_fleeting(place) && !place.is_named_in(notes) {
-                let happened = format!("{} of {owner} is gone, but the restore says only {notes:?}", place.path());
-                return fault("loss not listed", &happened, "backup restore names all data without a backup");
             }
         }
         Ok(())

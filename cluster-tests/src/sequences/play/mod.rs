@@ -1,14 +1,16 @@
 //! Plays a script, and holds what happens against what the user has asked for and was told.
 
+mod backups;
 mod data;
 mod deploys;
 mod machines;
 mod rest;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
+use self::backups::Backups;
 use super::permits::{Permit, Permits, values_of};
 use super::rows::Loss;
 use super::{Action, Command, File, Place, Protection, Rows, STACK, Script, Stage, Step, Typed};
@@ -70,8 +72,7 @@ struct User {
     permits: Permits,
     /// Losses that only a finding excuses. That finding must last.
     reported: Vec<Loss>,
-    /// The rows in the last backup of each volume.
-    backups: BTreeMap<String, BTreeSet<u64>>,
+    backups: Backups,
     /// A command has warned that several replicas write the same files.
     knows_of_replicas: bool,
     /// The user has done something after which rswarm may ask for `--accept-data`.
@@ -139,8 +140,9 @@ fn is_harmless(step: Step) -> bool {
     let of_web = [UpdateWeb, BreakWeb, Canary, Sleep, Promote, RollBackWeb, RestartWeb, Rotate];
     let of_stack = [Deploy, StackDeploy, FromCopy, Upload, Edit, UpdateDatabase, Share, Redeploy, RemoveStack];
     let others = [Scale(0), Scale(1), Neighbour, Join, Activate, Reboot, Rejoin, Move, BackUp];
+    let of_backups = [ProtectStack, Upgrade, AutoUpdate, BackUpStack, RestoreStack, MoveStack, UndoUpgrade];
     // A deployer's tasks must leave the managers.
-    !step.is_deployer && [&of_web[..], &of_stack, &others].concat().contains(&step.action)
+    !step.is_deployer && [&of_web[..], &of_stack, &of_backups, &others].concat().contains(&step.action)
 }
 
 /// Plays a script until its end or its first violation.
@@ -199,6 +201,11 @@ impl Player<'_> {
             Action::Prune => return self.prune().await,
             Action::BackUp => drop(self.back_up().await),
             Action::Restore => return self.restore().await,
+            Action::BackUpStack => return self.back_up_stack().await,
+            Action::RestoreStack => return self.restore_stack().await,
+            Action::MoveStack => return self.move_stack().await,
+            Action::UndoUpgrade => return self.undo_upgrade().await,
+            Action::AutoUpdate => drop(self.administer(Command::AutoUpdate(self.user.database())).await),
             Action::LoseAll => return self.lose_all().await,
             Action::Move
             | Action::Drain
@@ -276,6 +283,9 @@ impl Player<'_> {
         if answer.is_ok() {
             self.played.accepted += 1;
             self.user.is_calm = false;
+            if !typed.command.leaves_stack_alone() {
+                self.user.backups.upgrade = None;
+            }
             self.user.knows_of_replicas |= text.contains("same files");
             let places: BTreeSet<Place> = typed.accepted.iter().filter_map(|path| Place::named_in(path)).collect();
             places.into_iter().for_each(|place| self.user.give_up(place, &Permit::Accepted));

@@ -43,7 +43,9 @@ impl Player<'_> {
         for look in 1..=LOOKS_MAX {
             let running = self.look().await;
             unchanged = if running == last { unchanged + 1 } else { 0 };
-            let problems = self.stage.problems().await;
+            let mut problems = self.stage.problems().await;
+            // Every restore leaves a kept copy. Its report must not excuse missing tasks for the rest of the script.
+            problems.retain(|problem| !problem.contains("has the kept copy"));
             (self.user.is_calm, self.user.has_waited) = (problems.is_empty(), true);
             self.judge_incidents().await?;
             if unchanged >= LOOKS_WITH_PROBLEM && self.answer_waiting_tasks(&problems, &mut answered).await? {
@@ -62,6 +64,7 @@ impl Player<'_> {
                 if !problems.iter().any(|problem| short_service(problem).is_some()) {
                     self.user.is_unsettled = false;
                     self.expire_permits(&running);
+                    self.note_save_point();
                 }
                 break;
             }

@@ -6,7 +6,10 @@ use rswarm_api::pb::change_volume_request as volume;
 use rswarm_api::pb::control_api_server::ControlApi;
 use rswarm_api::{Wire, pb};
 use rswarm_client::service::Action;
+use rswarm_types::command::Body;
+use rswarm_types::follow::ImageReport;
 use rswarm_types::node::Node;
+use rswarm_types::parse::ImageName;
 use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Availability, ServiceSpec};
@@ -37,6 +40,7 @@ impl Simulated {
             | Command::RollBack(service)
             | Command::Accept(service)
             | Command::DockerUpdate { service, .. } => self.update_service(service, typed).await,
+            Command::AutoUpdate(service) => self.report_new_digest(service).await,
             Command::Promote => {
                 let promotion = pb::PromoteServiceRequest { name: format!("{STACK}_web"), revision: 0 };
                 Ok(api.promote_service(request(promotion, is_deployer)).await?.into_inner().warnings)
@@ -84,6 +88,26 @@ impl Simulated {
         };
         let update = pb::UpdateServiceRequest { accept_data: typed.accepted.clone(), ..update };
         Ok(api.update_service(request(update, typed.is_deployer)).await?.into_inner().warnings)
+    }
+
+    /// Sends the command of an automatic update. The schedule and the registry are not simulated.
+    async fn report_new_digest(&self, name: &str) -> Said {
+        let leader = self.cluster.leader().ok_or_else(|| Status::unavailable("no manager leads"))?;
+        let (consensus, dice) = (&leader.core.consensus, &self.cluster.dice);
+        let state = consensus.local().state;
+        let service = state.service_named(name).filter(|service| !rswarm_manager::follow::is_busy(&state, service));
+        let service = service.ok_or_else(|| Status::failed_precondition("the service is missing or busy"))?;
+        let tag = ImageName::of(&service.spec.task.container.image).name;
+        let report = ImageReport {
+            service: service.id,
+            version: service.meta.version,
+            available: format!("{tag}@sha256:{:064x}", dice.wide()),
+            updates: true,
+            ..ImageReport::default()
+        };
+        let admitted = rswarm_manager::admit(&state, Body::ReportImage(Box::new(report)), consensus.now());
+        let body = admitted.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
+        if self.cluster.order(body).await { Ok(Vec::new()) } else { Err(Status::aborted("the update has failed")) }
     }
 
     async fn rotate(&self, secret: u64, is_deployer: bool) -> Said {
@@ -147,7 +171,7 @@ impl Simulated {
 fn updated(spec: &ServiceSpec, file: &File) -> ServiceSpec {
     let mut spec = spec.clone();
     let container = &mut spec.task.container;
-    container.image = file.image.name().into();
+    container.image = file.image_name();
     container.env.retain(|entry| !entry.starts_with("VERSION=") && !entry.starts_with("MARK="));
     container.env.extend([format!("VERSION={}", file.database_version), format!("MARK={}", file.data_mark())]);
     spec

@@ -12,7 +12,7 @@ use rswarm_types::source::StackSource;
 use tonic::Status;
 
 use super::Simulated;
-use crate::sequences::{Deploy, File, Typed, Way};
+use crate::sequences::{Deploy, File, TARGET, Typed, Way};
 
 const FILE_NAME: &str = "compose.yml";
 
@@ -62,7 +62,9 @@ impl Simulated {
         let daemon = self.daemon(typed.is_deployer)?;
         let options = Options {
             stack: deploy.stack().into(),
-            compose: deploy.file.is_compose && matches!(deploy.way, Way::Up | Way::UpAsShop | Way::Upload),
+            compose: deploy.file.is_compose
+                && matches!(deploy.way, Way::Up | Way::UpAsShop | Way::WithBackup | Way::Upload),
+            backup: (deploy.way == Way::WithBackup).then(|| TARGET.into()),
             prune: true,
             lookup: Some(Lookup::Never),
             accept_data: typed.accepted.clone(),
@@ -84,7 +86,7 @@ impl Simulated {
     async fn project(&self, daemon: &Daemon, deploy: &Deploy) -> Result<Project, Status> {
         let (bytes, env) = (deploy.file.text().into_bytes(), File::variables());
         match deploy.way {
-            Way::StackDeploy | Way::Up | Way::UpAsShop => {
+            Way::StackDeploy | Way::Up | Way::UpAsShop | Way::WithBackup => {
                 let dir = format!("/{}", deploy.folder);
                 self.storage.create_path(self.desk().id, &format!("{dir}/{FILE_NAME}"));
                 let files = vec![ComposeFile { path: FILE_NAME.into(), dir: dir.into(), bytes }];
