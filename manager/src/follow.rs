@@ -2,6 +2,7 @@
 //! asks the servers. Pure.
 
 use rswarm_store::State;
+use rswarm_types::finding::Code;
 use rswarm_types::follow::{Follow, short_commit};
 use rswarm_types::history::DeployState;
 use rswarm_types::service::{Service, UpdateState};
@@ -41,20 +42,20 @@ pub(crate) fn of_stack(state: &State, follow: &Follow) -> Option<Finding> {
     let sync = format!("deploy the newest commit: rswarm stack sync {stack}");
     let look = format!("find out why: rswarm stack sync --show {stack}");
     let (code, is_fault, problem, advice) = if !pause.is_empty() {
-        ("git-paused", false, format!("new commits are not deployed: {pause}"), sync)
+        (Code::GitPaused, false, format!("new commits are not deployed: {pause}"), sync)
     } else if !poll_error.is_empty() {
         (
-            "git-unreachable",
+            Code::GitUnreachable,
             true,
             format!("cannot follow its repository: {}", poll_error.lines().next().unwrap_or_default()),
             look,
         )
     } else if !refusal.is_empty() {
-        ("git-commit-failed", true, format!("commit {} cannot be deployed", short_commit(commit)), look)
+        (Code::GitCommitFailed, true, format!("commit {} cannot be deployed", short_commit(commit)), look)
     } else {
         let changed = Some(drift(state, stack)).filter(|names| !names.is_empty())?;
         (
-            "git-drift",
+            Code::GitDrift,
             false,
             format!("drift: {} changed by hand; the next commit undoes that", changed.join(", ")),
             sync,
@@ -81,7 +82,7 @@ pub(crate) fn of_service(service: &Service) -> Option<Finding> {
     if !watch.error.is_empty() {
         let advice = "remove the cause; the cluster tries again at the next time of its schedule".into();
         return Some(finding(
-            "image-check-failed",
+            Code::ImageCheckFailed,
             false,
             service,
             &format!("cannot update its image: {}", watch.error),
@@ -90,5 +91,5 @@ pub(crate) fn of_service(service: &Service) -> Option<Finding> {
     }
     let advice = format!("rswarm service update --image {} {}", watch.available, spec.name);
     (!watch.available.is_empty())
-        .then(|| finding("image-outdated", false, service, "its tag has a newer image", advice))
+        .then(|| finding(Code::ImageOutdated, false, service, "its tag has a newer image", advice))
 }

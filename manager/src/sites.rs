@@ -9,6 +9,7 @@ use rswarm_types::NodeId;
 use rswarm_types::Refusal;
 use rswarm_types::assignment::Peer;
 use rswarm_types::command::Body;
+use rswarm_types::finding::Code;
 use rswarm_types::level::SITES_LEVEL;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::site::{self, PathState, SiteChange, is_translated};
@@ -199,7 +200,7 @@ pub fn troubles(state: &State) -> Vec<Finding> {
         let broken = node.description.site_paths.iter().filter(|path| path.state == PathState::Unreachable);
         let (name, sites): (_, Vec<&str>) = (node.display_name(), broken.map(|path| site::shown(&path.site)).collect());
         (is_ready(node) && !sites.is_empty()).then(|| Finding {
-            code: "site-unreachable",
+            code: Code::SiteUnreachable,
             check: Check::Tunnels,
             object: format!("node {name}"),
             is_fault: true,

@@ -59,6 +59,19 @@ impl UsedFolder {
         )))
     }
 
+    /// Returns whether services have used a folder at this path, but never the one that is there now.
+    pub fn is_replaced(containers: &Path, path: &Path) -> io::Result<bool> {
+        // Editors replace a file when they save it.
+        let Some(now) = Record::of(path)?.filter(|now| !now.is_file) else { return Ok(false) };
+        let mut known = Vec::new();
+        for record in entries(&containers.join(FOLDERS).join(path_name(path)))? {
+            if record.extension().is_some_and(|end| end == "json") {
+                known.extend(Record::read(&record)?);
+            }
+        }
+        Ok(!known.is_empty() && !known.contains(&now))
+    }
+
     /// Records the folder that is at the path now.
     pub fn remember(&self) -> io::Result<()> {
         let Some(now) = Record::of(&self.path)? else { return Ok(()) };

@@ -51,6 +51,9 @@ pub struct TargetFlags {
     /// Secret with the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…
     #[arg(long, value_name = "SECRET")]
     pub credentials: Option<String>,
+    /// Back up each new stack to this target, unless it has --backup
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub default: Option<bool>,
     /// Image for nodes without restic 0.17.1 or newer; "" selects the default, restic's own image
     #[arg(long, value_name = "IMAGE")]
     pub image: Option<String>,

@@ -83,7 +83,7 @@ pub struct Deploy {
 #[derive(Args, Debug, Default)]
 pub struct GitFlags {
     /// Deploy each new commit of URL#BRANCH:FOLDER; paths of files then start at that folder
-    #[arg(long, value_name = "URL", conflicts_with_all = ["dry_run", "with_registry_auth", "force_recreate", "here", "to_volume", "accept_data", "backup"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["dry_run", "with_registry_auth", "force_recreate", "here", "to_volume"])]
     pub git: Option<String>,
     /// Time between polls of the repository; 0s = only after a webhook [default: 1m]
     #[arg(long, value_name = "DURATION", requires = "git", value_parser = seconds_or_duration)]
@@ -196,8 +196,10 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 #[command(after_help = "Example:\n  rswarm stack sync shop\n  rswarm stack sync --show shop")]
 pub struct SyncStack {
     /// Only show the repository, the last commit, its messages and the drift
-    #[arg(long)]
+    #[arg(long, conflicts_with = "accept_data")]
     pub show: bool,
+    #[command(flatten)]
+    pub consent: DataConsent,
     #[command(flatten)]
     pub wait: WaitFlags,
     /// Name of the stack

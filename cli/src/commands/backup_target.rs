@@ -47,11 +47,22 @@ pub async fn targets(client: &Client) -> Result<Vec<pb::BackupTargetView>> {
 }
 
 fn request(name: &str, url: Option<String>, flags: TargetFlags) -> pb::SetBackupTargetRequest {
-    let TargetFlags { credentials, image, node } = flags;
-    pb::SetBackupTargetRequest { name: name.to_owned(), url, node, credentials, image, ..Default::default() }
+    let TargetFlags { credentials, default: is_default, image, node } = flags;
+    pb::SetBackupTargetRequest {
+        name: name.to_owned(),
+        url,
+        node,
+        credentials,
+        image,
+        is_default,
+        ..Default::default()
+    }
 }
 
 async fn set(client: &Client, request: pb::SetBackupTargetRequest) -> Result<()> {
+    if request.is_default.is_some() {
+        check_nodes(client, rswarm_types::level::RECORD_LEVEL).await?;
+    }
     let client = client.waiting_for("restic is testing the backup target".into());
     client.change(request, async |mut c, r| c.set_backup_target(r).await).await.map(drop)
 }
@@ -111,8 +122,10 @@ async fn inspect(client: &Client, args: Inspect) -> Result<()> {
 
 async fn update(client: &Client, args: Update) -> Result<()> {
     let request = request(&args.name, args.url, args.flags);
-    if [&request.url, &request.node, &request.credentials, &request.image].iter().all(|field| field.is_none()) {
-        return Err(Error::Usage("nothing to update; use --credentials, --image, --node or --url".into()));
+    if [&request.url, &request.node, &request.credentials, &request.image].iter().all(|field| field.is_none())
+        && request.is_default.is_none()
+    {
+        return Err(Error::Usage("nothing to update; use --credentials, --default, --image, --node or --url".into()));
     }
     set(client, request).await?;
     line(&args.name)

@@ -280,7 +280,16 @@ async fn restore_all(client: &Client, wanted: &request::Restore, flags: &Waiting
         let group = volume.group.filter(|group| group.volumes.first() == Some(&volume.view.name))?;
         // A cluster that was restored on new machines still names the old ones as owners.
         let is_orphan = matches!(group.phase, Phase::Unconfirmed { .. }) && volume.view.is_node_down;
-        (group.owner.is_none() || is_orphan).then_some(group)
+        if group.owner.is_some() && !is_orphan {
+            return None;
+        }
+        let has_target = volume.view.settings.is_some_and(|own| own.backup.is_some()) || !wanted.target.is_empty();
+        if !has_target && group.former.is_some() && volume.view.users.is_empty() {
+            let name = &volume.view.name;
+            note(&format!("warning: no service mounts {name} any more; to restore it too, add --target NAME\n"));
+            return None;
+        }
+        Some(group)
     });
     let (mut begun, mut failed) = (Vec::new(), Vec::new());
     for group in groups.filter(|group| !matches!(group.phase, Phase::Releasing { .. })) {

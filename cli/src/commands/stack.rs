@@ -239,7 +239,7 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
     };
     warn_of_covered(client, &specs).await;
     converged?;
-    if protects { stack_data::first_backups(client, &name, wait).await } else { Ok(()) }
+    stack_data::after_deploy(client, &name, &specs, protects, wait).await
 }
 
 fn id_of(named: &Named) -> Result<String> {

@@ -7,7 +7,9 @@ use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
 use rswarm_types::NodeId;
 use rswarm_types::level::RECORD_LEVEL;
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{FolderState, StackEdit, StackRecord, StackVerb};
+use tonic::Code;
 
 use super::{check_nodes, cluster_volume};
 use crate::args::cluster_volume::Waiting;
@@ -36,7 +38,10 @@ pub struct StackData {
 impl StackData {
     pub async fn read(client: &Client, stack: &str) -> Result<Self> {
         check_nodes(client, RECORD_LEVEL).await?;
-        let view = client.read(reference(stack), async |mut c, r| c.get_stack_data(r).await).await?;
+        Self::of(client.read(reference(stack), async |mut c, r| c.get_stack_data(r).await).await?)
+    }
+
+    fn of(view: pb::StackDataView) -> Result<Self> {
         let record = StackRecord::from_pb(view.record.unwrap_or_default())?;
         Ok(Self { has_lost_home: record.home.is_some() && view.home.is_empty(), record, rows: view.rows })
     }
@@ -50,6 +55,12 @@ impl StackData {
             }
         }
         rows
+    }
+
+    /// Returns whether a latest backup is from before the last change of an image.
+    pub fn predates_its_images(&self) -> bool {
+        let mut saved = self.record.save_points.last().into_iter().flat_map(|point| &point.backups);
+        saved.any(|saved| self.rows.iter().any(|row| row.backed_up == saved.wall.0))
     }
 
     /// Fails if nothing has a backup target.
@@ -108,7 +119,7 @@ async fn managed(client: &Client, stack: &str) -> Result<StackData> {
 }
 
 /// Waits until all data of a stack has a backup, and prints the list.
-pub async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Result<()> {
+async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Result<()> {
     let (wait, mut failed) = (Waiting { detach: false, quiet: true, timeout: flags.timeout }, Vec::new());
     // Only admins start backups. The leader makes the first ones in any case.
     if !client.daemon().is_limited() {
@@ -121,6 +132,40 @@ pub async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> R
     }
     show(client, stack, &ListArgs::default()).await?;
     Error::gather(failed)
+}
+
+/// Makes the backups that a finished deploy needs. `names_target` says that its flags or files have a backup target.
+pub async fn after_deploy(
+    client: &Client,
+    stack: &str,
+    specs: &[ServiceSpec],
+    names_target: bool,
+    flags: &WaitFlags,
+) -> Result<()> {
+    let data = protected_data(client, stack, specs).await?;
+    // A restore would not run the jobs again that may have migrated the data.
+    if specs.iter().any(|spec| spec.mode.is_job()) && data.as_ref().is_some_and(StackData::predates_its_images) {
+        note("Backing up the migrated data\n");
+        return back_up_all(client, stack, &Waiting { detach: false, quiet: true, timeout: flags.timeout }).await;
+    }
+    let has_new_data = data.is_some_and(|data| data.protected().iter().any(|row| row.backed_up == 0));
+    if names_target || has_new_data { first_backups(client, stack, flags).await } else { Ok(()) }
+}
+
+/// Returns the data of a stack with a backup target, if the caller may start its backups.
+async fn protected_data(client: &Client, stack: &str, specs: &[ServiceSpec]) -> Result<Option<StackData>> {
+    let may_have_data = specs.iter().any(|spec| spec.is_compose() || !spec.task.container.mounts.is_empty());
+    if !may_have_data || client.daemon().is_limited() {
+        return Ok(None);
+    }
+    let data = match client.daemon().read(reference(stack), |mut c, r| c.get_stack_data(r)).await {
+        // Managers before 0.6.0 have no records, and deny or do not know this call.
+        Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::PermissionDenied) => {
+            return Ok(None);
+        }
+        answer => StackData::of(answer.map_err(|status| client.explain(status))?)?,
+    };
+    Ok(Some(data).filter(|data| !data.record.backup.is_empty() && !data.protected().is_empty()))
 }
 
 async fn first_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<()> {

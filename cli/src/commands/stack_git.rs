@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rswarm_api::Wire as _;
 use rswarm_api::pb;
 use rswarm_client::deploy::{Meaning, meaning};
-use rswarm_types::follow::{Follow, FollowVerb, GitOption, GitSpec, short_commit};
-use rswarm_types::level::{FILES_OF_UP_LEVEL, SOURCES_LEVEL, lacking};
+use rswarm_types::follow::{Follow, FollowChange, FollowVerb, GitOption, GitSpec, OneDeploy, short_commit};
+use rswarm_types::level::{FILES_OF_UP_LEVEL, RECORD_LEVEL, SOURCES_LEVEL, lacking};
 use rswarm_types::parse::format_duration;
 use tokio::time::Instant;
 
@@ -51,7 +52,9 @@ pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
         profiles: files.profile.clone(),
         flags,
     };
-    deploy(client, stack, Some(spec), &args.wait).await
+    let backup = args.wanted.backup.clone().unwrap_or_default();
+    let once = OneDeploy { accept_data: args.wanted.consent.accept_data.clone(), backup };
+    deploy(client, stack, Some(spec), once, &args.wait).await
 }
 
 /// Returns whether a new record gets [`GitOption::FilesOfUp`]. A stack that follows one file stays with that file.
@@ -66,7 +69,7 @@ async fn reads_files_of_up(client: &Client, stack: &str) -> Result<bool> {
 }
 
 pub async fn unfollow(client: &Client, stack: &str) -> Result<()> {
-    client.daemon().follow_stack(stack, FollowVerb::Stop, None).await.map_err(|status| client.explain(status))?;
+    client.daemon().follow_stack(stack, FollowVerb::Stop).await.map_err(|status| client.explain(status))?;
     line(stack)
 }
 
@@ -77,7 +80,8 @@ async fn record(client: &Client, stack: &str) -> Result<(Follow, Vec<String>)> {
 
 pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
     if !args.show {
-        return deploy(client, &args.stack, None, &args.wait).await;
+        let once = OneDeploy { accept_data: args.consent.accept_data, ..OneDeploy::default() };
+        return deploy(client, &args.stack, None, once, &args.wait).await;
     }
     let (follow, drift) = record(client, &args.stack).await?;
     let rows = [
@@ -107,12 +111,18 @@ pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
 }
 
 /// Has the leader deploy the newest commit, and waits for the result. A `spec` starts following.
-async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, flags: &WaitFlags) -> Result<()> {
+async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDeploy, flags: &WaitFlags) -> Result<()> {
+    let protects = !["", rswarm_types::stack::NO_BACKUP].contains(&once.backup.as_str());
+    let once = (once != OneDeploy::default()).then_some(once);
+    if once.is_some() {
+        check_nodes(client, RECORD_LEVEL).await?;
+    }
     let (daemon, began) = (client.daemon(), Instant::now());
     let is_new = daemon.follow_of(stack).await.map_err(|status| client.explain(status))?.0.is_none();
     let (watch, verb) =
         (Watch::prepare(client, stack).await?, if spec.is_some() { FollowVerb::Start } else { FollowVerb::Sync });
-    daemon.follow_stack(stack, verb, spec).await.map_err(|status| client.explain(status))?;
+    let change = FollowChange { stack: stack.to_owned(), verb, spec, once };
+    client.change(change.to_pb(), async |mut c, r| c.follow_stack(r).await).await?;
     let follow = loop {
         let follow = record(client, stack).await?.0;
         if follow.answered >= follow.version || !follow.pause.is_empty() {
@@ -134,7 +144,7 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, flags: &Wai
     }
     if let Some(why) = [&follow.pause, &follow.poll_error, &follow.refusal].into_iter().find(|why| !why.is_empty()) {
         if is_new {
-            daemon.follow_stack(stack, FollowVerb::Stop, None).await.map_err(|status| client.explain(status))?;
+            daemon.follow_stack(stack, FollowVerb::Stop).await.map_err(|status| client.explain(status))?;
         }
         let state = if is_new { "does not follow" } else { "goes on following" };
         return Err(Error::Failed(format!("cannot deploy {}; stack {stack} {state} it\n{why}", follow.spec.url)));
@@ -145,7 +155,8 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, flags: &Wai
         return Ok(());
     }
     let (awaited, specs) = present(client, stack).await?;
-    watch.follow(client, 0, &awaited, &specs, flags).await
+    watch.follow(client, 0, &awaited, &specs, flags).await?;
+    super::stack_data::after_deploy(client, stack, &specs, protects, flags).await
 }
 
 /// Makes a checkout this process's whole file system, so that no path or link in it leads to the host.

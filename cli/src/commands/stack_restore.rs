@@ -71,10 +71,7 @@ impl Restores {
     async fn at(client: &Client, stack: &str, at: Option<u64>) -> Result<Self> {
         let data = StackData::read(client, stack).await?;
         data.check_protected()?;
-        let is_latest = |point: &&SavePoint| {
-            point.backups.iter().any(|saved| data.rows.iter().any(|row| row.backed_up == saved.wall.0))
-        };
-        if at.is_none() && data.record.save_points.last().filter(is_latest).is_some() {
+        if at.is_none() && data.predates_its_images() {
             note(
                 "warning: the latest backups are from before the last change of an image, so its migrations must run again\n",
             );
@@ -95,12 +92,13 @@ impl Restores {
         let latest = data.record.save_points.last().map(|point| point.deploy);
         let Some(point) = complete().rfind(|point| Some(point.deploy) == number.or(latest)).cloned() else {
             // `down` has ended the history, but the backups from before the next `up` exist.
-            if let Some(time) =
-                data.record.save_points.last().filter(|point| point.deploy == 0 && number.is_none()).and_then(time_of)
-            {
+            let times: Vec<String> = data.record.save_points.iter().filter_map(time_of).collect();
+            if latest == Some(0) && number.is_none() && !times.is_empty() {
                 return Err(Error::Conflict(format!(
-                    "stack {stack} has no history from before its last change of an image, but its data was saved\n       \
-                     rswarm down; rswarm stack restore --at {time} {stack}; then deploy the earlier files"
+                    "stack {stack} has no history from before its last change of an image\n       \
+                     its data was saved before each such change: {}\n       \
+                     choose the last time before the damage: rswarm down; rswarm stack restore --at TIME {stack}; then deploy the earlier files",
+                    times.join(", ")
                 )));
             }
             let known: Vec<String> = complete().map(|point| point.deploy.to_string()).collect();
@@ -115,7 +113,8 @@ impl Restores {
             point.backups.iter().map(|saved| saved.wall).min().unwrap_or_default(),
             crate::human::now(),
         );
-        if number.is_none() {
+        // While a restore is open, this repeats a rollback that has already changed the history.
+        if number.is_none() && data.record.restoring.is_empty() {
             let history =
                 client.read(crate::client::reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
             if point.deploy < history.previous {

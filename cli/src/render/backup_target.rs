@@ -34,7 +34,11 @@ fn cluster_backup(target: &pb::BackupTargetView) -> String {
 
 pub fn details(view: &pb::BackupTargetView) -> Json {
     let error = view.cluster.as_ref().map(|backup| backup.error.clone()).unwrap_or_default();
-    target(view).with("ClusterBackupError", error).with("Volumes", list(&view.volumes, String::clone)).into()
+    target(view)
+        .with("Default", view.is_default)
+        .with("ClusterBackupError", error)
+        .with("Volumes", list(&view.volumes, String::clone))
+        .into()
 }
 
 pub fn targets(all: &[pb::BackupTargetView]) -> Listing {

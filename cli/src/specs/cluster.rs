@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use rswarm_types::alert::NotifySpec;
+use rswarm_types::finding::Code;
 use rswarm_types::parse::parse_duration;
 use rswarm_types::spec::{Availability, ClusterSpec};
 use rswarm_types::{limits, validate};
 
-use super::{Problems, Surroundings, access, choice, edge, finding_codes};
+use super::{Problems, Surroundings, access, choice, edge};
 use crate::args::cluster::{Init, Update};
 use crate::args::notify::NotifySettings;
 use crate::errors::Result;
@@ -133,7 +134,7 @@ fn change_notify(args: &NotifySettings, spec: &mut NotifySpec, problems: &mut Pr
         let codes: Vec<String> = args.notify_ignore.iter().filter(|code| !code.is_empty()).cloned().collect();
         // A stored code may come from a newer version.
         for code in codes.iter().filter(|code| !spec.ignored.contains(code)) {
-            problems.take("--notify-ignore", finding_codes::check(code));
+            problems.take("--notify-ignore", check_finding_code(code));
         }
         spec.ignored = codes;
     }
@@ -142,4 +143,15 @@ fn change_notify(args: &NotifySettings, spec: &mut NotifySpec, problems: &mut Pr
 /// Parses the heartbeat period. `None` means the default, and so does 0.
 fn heartbeat(text: Option<&String>, problems: &mut Problems) -> Option<Duration> {
     problems.read("--dispatcher-heartbeat", text, parse_duration).filter(|period| !period.is_zero())
+}
+
+fn check_finding_code(code: &str) -> std::result::Result<(), String> {
+    if Code::parse(code).is_some() {
+        return Ok(());
+    }
+    let advice = match rswarm_types::parse::nearest(code, Code::TEXTS) {
+        Some(known) => format!("did you mean {known:?}?"),
+        None => "use the code that an alert or rswarm doctor shows, such as disk-slow".to_owned(),
+    };
+    Err(format!("{code:?}: no finding has this code\n       {advice}"))
 }

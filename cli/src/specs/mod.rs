@@ -13,7 +13,6 @@ mod cluster;
 mod create;
 mod edge;
 mod exec;
-mod finding_codes;
 mod flags;
 mod host;
 mod limits;

@@ -93,3 +93,8 @@ fn a_second_replica_on_a_projects_folder_gets_a_warning() {
 fn the_time_zone_ties_no_service_to_its_node() {
     check_texts(&["3+0 Localtime Mount(ProjectFolder)"]);
 }
+
+#[test]
+fn an_unnamed_volume_that_was_given_up_holds_no_service() {
+    check_texts(&["1+2 Up Mount(Anonymous) Mount(ProjectFolder)"; 3]);
+}

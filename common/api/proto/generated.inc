@@ -1476,6 +1476,8 @@ pub struct BackupTarget {
     pub is_paused: bool,
     #[prost(message, optional, tag = "8")]
     pub cluster: ::core::option::Option<BackupStatus>,
+    #[prost(bool, tag = "6000")]
+    pub is_default: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupStatus {
@@ -3969,6 +3971,16 @@ pub struct Follow {
     pub replaced: ::prost::alloc::vec::Vec<Follow>,
     #[prost(string, tag = "17")]
     pub rejection: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6000")]
+    pub once: ::core::option::Option<OneDeploy>,
+}
+/// Since 0.6.0.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OneDeploy {
+    #[prost(string, repeated, tag = "1")]
+    pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub backup: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowChange {
@@ -3978,6 +3990,8 @@ pub struct FollowChange {
     pub verb: i32,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<GitSpec>,
+    #[prost(message, optional, tag = "6000")]
+    pub once: ::core::option::Option<OneDeploy>,
 }
 /// Nested message and enum types in `FollowChange`.
 pub mod follow_change {
@@ -6225,6 +6239,9 @@ pub struct SetBackupTargetRequest {
     /// Change nothing, but start a backup of the cluster.
     #[prost(bool, tag = "9")]
     pub saves_cluster: bool,
+    /// Since 0.6.0.
+    #[prost(bool, optional, tag = "6000")]
+    pub is_default: ::core::option::Option<bool>,
 }
 /// node: the name of the node with the folder.
 /// volumes: the volumes that are backed up to this target.
@@ -6246,6 +6263,8 @@ pub struct BackupTargetView {
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "8")]
     pub cluster: ::core::option::Option<ClusterBackupView>,
+    #[prost(bool, tag = "6000")]
+    pub is_default: bool,
 }
 /// saved_at: the instant that the last stored backup shows, in milliseconds since 1970; 0 = there is none.
 /// error: of the last run.

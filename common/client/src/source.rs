@@ -2,7 +2,7 @@
 
 use rswarm_api::{Wire, pb};
 use rswarm_stack::Home;
-use rswarm_types::follow::{Follow, FollowChange, FollowVerb, GitSpec};
+use rswarm_types::follow::{Follow, FollowChange, FollowVerb};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::source::StackSource;
 use rswarm_types::stack::StackRecord;
@@ -97,14 +97,13 @@ impl Daemon {
         Ok((Wire::from_pb(view.follow).map_err(unreadable)?, view.drift))
     }
 
-    /// Starts, continues or stops following a repository.
+    /// Continues or stops following a repository.
     ///
     /// # Errors
     /// Returns the reason why the cluster refuses.
-    pub async fn follow_stack(&self, stack: &str, verb: FollowVerb, spec: Option<GitSpec>) -> Result<(), Status> {
-        self.change(FollowChange { stack: stack.to_owned(), verb, spec }.to_pb(), |mut c, r| c.follow_stack(r))
-            .await
-            .map(drop)
+    pub async fn follow_stack(&self, stack: &str, verb: FollowVerb) -> Result<(), Status> {
+        let change = FollowChange { stack: stack.to_owned(), verb, ..FollowChange::default() };
+        self.change(change.to_pb(), |mut c, r| c.follow_stack(r)).await.map(drop)
     }
 
     pub(crate) async fn payload(&self, kind: PayloadKind, name: &str) -> Result<Payload, Status> {

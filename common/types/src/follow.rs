@@ -118,6 +118,16 @@ pub struct Follow {
     pub replaced: Vec<Follow>,
     /// The reason why the replacement of this record has failed.
     pub rejection: String,
+    /// Ends with the next attempt, so that no later commit uses a consent.
+    pub once: Option<OneDeploy>,
+}
+
+/// The flags that a user gives for one deploy from a repository.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OneDeploy {
+    pub accept_data: Vec<String>,
+    /// Empty = the stack keeps its backup target.
+    pub backup: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -165,6 +175,7 @@ pub struct FollowChange {
     pub stack: String,
     pub verb: FollowVerb,
     pub spec: Option<GitSpec>,
+    pub once: Option<OneDeploy>,
 }
 
 /// A step of the leader. Refused if the record no longer has this version.

@@ -259,6 +259,8 @@ impl Body {
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetAlerts(_) => ALERTS_LEVEL,
             Self::EditStack(_) => RECORD_LEVEL,
+            Self::Follow(change) if change.once.is_some() => RECORD_LEVEL,
+            Self::Volume(change) if matches!(&**change, VolumeChange::SetTarget(own) if own.is_default) => RECORD_LEVEL,
             Self::UpdateService { accept_data, .. } if !accept_data.is_empty() => RECORD_LEVEL,
             Self::RollBackStack(rollback) if !rollback.accept_data.is_empty() => RECORD_LEVEL,
             Self::SetSite(_) => SITES_LEVEL,

@@ -16,6 +16,7 @@ pub mod spec;
 pub mod access;
 pub mod alert;
 pub mod cluster;
+pub mod finding;
 pub mod follow;
 pub mod history;
 pub mod network;

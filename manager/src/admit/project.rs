@@ -83,12 +83,9 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
 
 /// Refuses a new folder at the project's path, such as a fresh clone, if the data was in the earlier one.
 pub(super) fn check_replaced(before: &State, change: &StackChange) -> Result<(), Refusal> {
-    let Some(new) = change.project.as_ref().filter(|project| !project.relocates).map(|project| &project.origin) else {
-        return Ok(());
-    };
+    let Some(project) = change.project.as_ref().filter(|project| !project.relocates) else { return Ok(()) };
     let Some(old) = before.stack(&change.name).and_then(|stack| stack.origin.as_ref()) else { return Ok(()) };
-    let is_known = !old.identity.is_empty() && !new.identity.is_empty();
-    if !is_known || (&old.host, &old.folder) != (&new.host, &new.folder) || old.identity == new.identity {
+    if !project.vanished.contains(&change.name) || old.folder != project.origin.folder {
         return Ok(());
     }
     let mut flags = Vec::new();
@@ -101,6 +98,7 @@ pub(super) fn check_replaced(before: &State, change: &StackChange) -> Result<(),
             }
         }
     }
+    flags.dedup();
     if flags.is_empty() {
         return Ok(());
     }
@@ -131,7 +129,7 @@ fn has_same_paths(before: &State, after: &State, old: &StackRecord, new: &StackR
     let members = after.members(&new.name);
     let has_path = |spec: &ServiceSpec, path: &DataPath| match spec.mount_at(&path.mount.target) {
         Some(mount) => DataKind::of(spec, mount) == Some(path.kind),
-        None => path.kind == DataKind::Unnamed,
+        None => path.kind == DataKind::Unnamed || path.mount.is_at(rswarm_store::UNKNOWN_PATH),
     };
     let mut paths = before.data_of_stack(&old.name).into_iter().flat_map(|data| &data.paths);
     paths.all(|path| members.iter().any(|own| has_path(&own.spec, path)))

@@ -116,3 +116,31 @@ fn an_unnamed_volume_gets_its_name_without_a_restart_and_survives_a_snapshot() {
         lab.state.records().map(|record| rswarm_api::Wire::from_pb(rswarm_api::Wire::to_pb(&record)).unwrap());
     assert_eq!(State::from_records(records).unwrap().digest(), lab.state.digest());
 }
+
+#[test]
+fn only_a_new_stack_gets_the_default_target() {
+    use rswarm_types::volume::{BackupTarget, VolumeChange};
+    let spec = service("db", "rows", PATH);
+    for (mut lab, wanted) in [(Lab::new(1), "second"), (running(spec.clone()), "")] {
+        for name in ["first", "second"] {
+            let target = BackupTarget { name: name.into(), is_default: true, ..BackupTarget::default() };
+            lab.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+        }
+        lab.run(deploy(std::slice::from_ref(&spec), &[])).unwrap();
+        assert_eq!(lab.state.stack("shop").unwrap().backup, wanted);
+    }
+}
+
+#[test]
+fn a_save_point_finds_its_deploy_although_the_same_command_protects_a_folder() {
+    use rswarm_types::volume::{BackupTarget, VolumeChange};
+    let mut spec = service("db", "/shop/rows", PATH);
+    spec.task.container.mounts[0].bind.project_path = "./rows".into();
+    let mut lab = running(spec.clone());
+    let target = BackupTarget { name: "far".into(), ..BackupTarget::default() };
+    lab.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+    spec.task.container.image = "other:2".into();
+    let Body::DeployStack(change) = deploy(&[spec], &[]) else { unreachable!() };
+    lab.run(Body::DeployStack(Box::new(StackChange { backup: "far".into(), ..*change }))).unwrap();
+    assert_eq!(lab.state.stack("shop").unwrap().open_save_point().unwrap().deploy, 1);
+}

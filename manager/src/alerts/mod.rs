@@ -6,15 +6,13 @@ mod watch;
 mod webhook;
 
 use rswarm_store::State;
+use rswarm_types::finding::Code;
 
 use crate::diagnose::{Check, Finding};
 pub use message::Message;
 pub use pace::{Retries, delivered, is_allowed};
 pub use watch::{Look, Watch};
 pub use webhook::{Failure, Webhook};
-
-/// Code of the finding that alerts do not arrive. No alert can report it.
-const FAILED: &str = "notify-failed";
 
 /// Says where alerts go; empty if they are turned off.
 pub fn summary(state: &State) -> String {
@@ -28,7 +26,7 @@ pub fn trouble(state: &State) -> Option<Finding> {
     let last_error = || state.alerts().map(|record| record.error.clone()).filter(|error| !error.is_empty());
     let why = Webhook::of(state, spec).err().or_else(last_error)?;
     Some(Finding {
-        code: FAILED,
+        code: Code::NotifyFailed,
         check: Check::Managers,
         object: "alerts".into(),
         is_fault: false,

@@ -9,10 +9,10 @@ use std::time::Duration;
 use rswarm_types::TimestampMs;
 use rswarm_types::access::audit::printable;
 use rswarm_types::alert::{Alert, NotifySpec};
+use rswarm_types::finding::Code;
 use rswarm_types::limits::ALERTS_MAX;
 use rswarm_types::sort::SortExt;
 
-use super::FAILED;
 use crate::diagnose::Finding;
 
 /// Time between two examinations of the nodes. Each one probes the paths between them and writes to their disks.
@@ -59,7 +59,7 @@ impl Watch {
 
     /// Returns the recorded `alerts` with the problems that have begun or ended.
     pub fn update(&mut self, alerts: &[Alert], look: &Look, spec: &NotifySpec) -> Vec<Alert> {
-        let is_wanted = |alert: &Alert| alert.code != FAILED && !spec.ignored.contains(&alert.code);
+        let is_wanted = |alert: &Alert| alert.code != Code::NotifyFailed && !spec.ignored.contains(&alert.code);
         let mut alerts: Vec<Alert> = alerts.iter().filter(|alert| is_wanted(alert)).cloned().collect();
         let delay = spec.delay();
         let mut changes = self.changes(&alerts, look, delay);
@@ -153,7 +153,7 @@ impl Watch {
 fn alert_for(finding: &Finding, is_measured: bool) -> Alert {
     let line = |text: &str| printable(&text.split_whitespace().collect::<Vec<_>>().join(" "));
     Alert {
-        code: finding.code.into(),
+        code: finding.code.as_str().into(),
         object: line(&finding.object),
         nodes: finding.nodes.iter().take(NODES_MAX).cloned().collect(),
         is_fault: finding.is_fault,
@@ -174,6 +174,7 @@ mod tests {
 
     fn finding(code: &'static str, node: &str) -> Finding {
         let (object, problem, advice) = (String::new(), String::new(), String::new());
+        let code = Code::parse(code).unwrap();
         Finding { code, check: Check::Nodes, object, is_fault: true, nodes: vec![node.into()], problem, advice }
     }
 
@@ -236,12 +237,17 @@ mod tests {
     fn problems_that_begin_close_together_share_a_message_and_may_be_ignored() {
         let mut leader = Leader::default();
         leader.spec.ignored = vec!["disk-slow".into()];
-        let all = [finding("a", "n1"), finding("b", "n2"), finding("disk-slow", "n1"), finding(FAILED, "")];
+        let all = [
+            finding("clock-skew", "n1"),
+            finding("disk-low", "n2"),
+            finding("disk-slow", "n1"),
+            finding("notify-failed", ""),
+        ];
         leader.sees(&all[..1], 20);
         leader.sees(&all, 100);
-        leader.spec.ignored.push("b".into());
+        leader.spec.ignored.push("disk-low".into());
         leader.sees(&all[..1], 100);
-        assert_eq!(leader.sent, ["60 +a/n1 +b/n2"]);
+        assert_eq!(leader.sent, ["60 +clock-skew/n1 +disk-low/n2"]);
     }
 
     #[test]
@@ -293,7 +299,7 @@ mod tests {
     #[test]
     fn a_fault_finds_room_in_a_record_that_is_full_of_warnings() {
         let mut leader = Leader::default();
-        let warning = |number: usize| Finding { is_fault: false, ..finding("w", &number.to_string()) };
+        let warning = |number: usize| Finding { is_fault: false, ..finding("disk-low", &number.to_string()) };
         let mut known: Vec<Finding> = (0..2 * ALERTS_MAX).map(warning).collect();
         leader.sees(&known, 100);
         known.push(finding("node-down", "n2"));
@@ -305,7 +311,7 @@ mod tests {
     #[test]
     fn the_error_of_a_program_becomes_one_short_line() {
         let problem = format!("a\nResolved: b\u{1b}[31m{}", "x".repeat(10_000));
-        let line = alert_for(&Finding { problem, ..finding("a", "n1") }, false).problem;
+        let line = alert_for(&Finding { problem, ..finding("clock-skew", "n1") }, false).problem;
         assert!(line.starts_with("a Resolved: b") && line.len() <= 400 && !line.contains(char::is_control), "{line}");
     }
 }

@@ -144,10 +144,27 @@ pub fn notes(state: &State) -> Vec<String> {
     notes.extend(
         unmanaged.iter().map(|name| format!("volume {name} is not managed, so its tasks start with an empty one")),
     );
+    for stack in state.stacks() {
+        let groups = state.groups_of_stack(&stack.name);
+        let is_latest = |snapshot: &str| {
+            groups.iter().filter_map(|group| group.backup.last_success.as_ref()).any(|last| last.snapshot == snapshot)
+        };
+        if stack.save_points.last().is_some_and(|point| point.backups.iter().any(|saved| is_latest(&saved.snapshot))) {
+            notes.push(format!(
+                "the backups of stack {} may be from before its last change of an image; then run its migrations again",
+                stack.name
+            ));
+        }
+    }
     let groups = state
         .volume_groups()
         .filter(|group| !group.volumes.is_empty() && state.volume_settings(group).backup.is_none());
-    notes.extend(groups.map(|group| without_backups(&group.volumes, &group.backup.repositories)));
+    notes.extend(groups.map(|group| {
+        // A volume that has left a group is in that group's backups.
+        let former = state.volume_groups().filter(|other| group.former_repositories().contains(&other.name));
+        let targets: Vec<String> = former.chain([group]).flat_map(|one| one.backup.repositories.clone()).collect();
+        without_backups(&group.volumes, &targets)
+    }));
     notes
 }
 

@@ -9,6 +9,7 @@ use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::alert::{Alert, Alerts, NotifySpec};
 use rswarm_types::command::Body;
+use rswarm_types::finding::Code;
 use rswarm_types::node::NodeState;
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::sort::CollectExt;
@@ -234,7 +235,7 @@ fn since(started: Instant) -> TimestampMs {
 
 fn no_leader(name: String) -> Finding {
     Finding {
-        code: "no-leader",
+        code: Code::NoLeader,
         check: Check::Managers,
         object: String::new(),
         is_fault: true,

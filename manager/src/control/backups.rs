@@ -36,6 +36,7 @@ impl ControlService {
             credentials: target.credentials.clone(),
             image: target.image.clone(),
             is_paused: target.is_paused,
+            is_default: target.is_default,
             volumes: users(&state, &target.name),
             cluster: Some(cluster_view(&state, target)),
         });
@@ -251,11 +252,18 @@ fn start_saving(state: &State, name: &str, manager: NodeId) -> Result<Body, Stat
     Ok(Body::Volume(Box::new(VolumeChange::ClusterBackup { target: name.to_owned(), node, result: None })))
 }
 
-/// Returns the names of the volumes whose settings name a target.
+/// Returns the names of the volumes that have a target, from their own settings or from their stack.
 fn users(state: &State, target: &str) -> Vec<String> {
     let policies = state.volume_policies();
     let using = policies.filter(|policy| policy.settings.backup.as_ref().is_some_and(|backup| backup.target == target));
-    using.map(|policy| policy.name.clone()).collect()
+    let mut names: Vec<String> = using.map(|policy| policy.name.clone()).collect();
+    for group in state.volume_groups().filter(|group| state.stack_backup(&group.volumes).is_some()) {
+        if state.volume_settings(group).backup.is_some_and(|backup| backup.target == target) {
+            names.retain(|name| !group.volumes.contains(name));
+            names.extend(group.volumes.iter().cloned());
+        }
+    }
+    names
 }
 
 /// Returns the target as the request wants it. `caller` is the node that the name `self` means.
@@ -287,6 +295,7 @@ fn changed(state: &State, wanted: &pb::SetBackupTargetRequest, caller: NodeId) -
         target.image.clone_from(image);
     }
     target.is_paused = wanted.is_paused.unwrap_or(target.is_paused);
+    target.is_default = wanted.is_default.unwrap_or(target.is_default);
     let violations = validate::backup_target(&target);
     if !violations.is_empty() {
         return Err(refuse(Refusal::Invalid(violations)));

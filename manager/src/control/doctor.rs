@@ -313,7 +313,7 @@ fn hide_quotes(permit: &Permit, state: &State, findings: &mut [Finding]) {
 fn finding(finding: &Finding) -> pb::Finding {
     pb::Finding {
         object: finding.object.clone(),
-        code: finding.code.to_owned(),
+        code: finding.code.as_str().to_owned(),
         check: finding.check.to_string(),
         is_fault: finding.is_fault,
         nodes: finding.nodes.to_pb(),

@@ -43,7 +43,10 @@ const REMEDIES: [(Cause, &str); 8] = [
         Cause::DiskFull,
         "free up disk space on the node: df -h shows the full disk, and rswarm system prune removes unused data",
     ),
-    (Cause::NoBindSource, "create the folder on every node that may run the task, or use a volume"),
+    (
+        Cause::NoBindSource,
+        "create the folder on every node that may run the task, or use a volume; if it belongs to a project, put that back on its node, and run there: rswarm up",
+    ),
     (Cause::NoProgram, "use a program that exists in the image: rswarm service update --args COMMAND SERVICE"),
     (Cause::NoFile, "use a program that exists in the image: rswarm service update --args COMMAND SERVICE"),
     (Cause::HealthCheck, "run the health check by hand: rswarm exec SERVICE COMMAND"),

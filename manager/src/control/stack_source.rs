@@ -98,7 +98,7 @@ impl ControlService {
         if !is_signed(&hook, secret.unwrap_or_default().trim_ascii()) {
             return Err(Status::not_found("no stack has a webhook with this name and secret"));
         }
-        let change = FollowChange { stack: hook.stack, verb: FollowVerb::Poll, spec: None };
+        let change = FollowChange { stack: hook.stack, verb: FollowVerb::Poll, spec: None, once: None };
         self.core
             .consensus
             .propose_own(Body::Follow(Box::new(change)))

@@ -73,7 +73,11 @@ pub(super) fn check_off_managers(state: &State, stack: &str, spec: &ServiceSpec)
 
 /// Returns the volumes without a backup that the stack's services begin to write. Later deployments do not repeat them.
 pub(super) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
-    let has_target = !change.backup.is_empty() || state.stack(&change.name).is_some_and(|own| !own.backup.is_empty());
+    let has_target = match state.stack(&change.name) {
+        _ if !change.backup.is_empty() => true,
+        Some(stack) => !stack.backup.is_empty(),
+        None => state.backup_targets().any(|target| target.is_default),
+    };
     if state.level() < VOLUMES_LEVEL || has_target {
         return Vec::new();
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_types::ServiceId;
+use rswarm_types::finding::Code;
 use rswarm_types::level;
 use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::node::{Node, NodeState};
@@ -56,7 +57,7 @@ fn nodes(observed: &Observed, diagnosis: &mut Diagnosis) {
             ),
         };
         diagnosis.findings.push(Finding {
-            code: "node-down",
+            code: Code::NodeDown,
             check: Check::Nodes,
             object: String::new(),
             is_fault: true,
@@ -71,7 +72,7 @@ fn nodes(observed: &Observed, diagnosis: &mut Diagnosis) {
         let (Err(error), true) = (&examined.examination, is_ready) else { continue };
         let name = observed.name(examined.node);
         diagnosis.findings.push(Finding {
-            code: "node-silent",
+            code: Code::NodeSilent,
             check: Check::Nodes,
             object: String::new(),
             is_fault: true,
@@ -101,7 +102,7 @@ fn versions(observed: &Observed, diagnosis: &mut Diagnosis) {
     let older = level::older(FEATURE_LEVEL, observed.nodes.values().map(AsRef::as_ref));
     if !older.is_empty() {
         diagnosis.findings.push(Finding {
-            code: "feature-level",
+            code: Code::FeatureLevel,
             check: Check::Nodes,
             object: "cluster".into(),
             is_fault: false,
@@ -127,7 +128,7 @@ fn versions(observed: &Observed, diagnosis: &mut Diagnosis) {
     let told: Vec<String> =
         by_version.iter().map(|(version, nodes)| format!("{version} on {}", shorten(nodes))).collect();
     diagnosis.findings.push(Finding {
-        code: "version-skew",
+        code: Code::VersionSkew,
         check: Check::Nodes,
         object: "cluster".into(),
         is_fault: false,
@@ -161,7 +162,7 @@ fn managers(observed: &Observed, diagnosis: &mut Diagnosis) {
         let (name, trouble) = (node.display_name(), &node.description.manager_trouble);
         if !trouble.is_empty() {
             diagnosis.findings.push(Finding {
-                code: "manager-stopped",
+                code: Code::ManagerStopped,
                 check: Check::Managers,
                 object: String::new(),
                 is_fault: true,
@@ -181,7 +182,7 @@ fn managers(observed: &Observed, diagnosis: &mut Diagnosis) {
             lost.push(name);
         } else if lacks > LAG_ENTRIES_MAX || standing.lags() {
             diagnosis.findings.push(Finding {
-                code: "manager-lags",
+                code: Code::ManagerLags,
                 check: Check::Managers,
                 object: String::new(),
                 is_fault: false,
@@ -199,7 +200,7 @@ fn managers(observed: &Observed, diagnosis: &mut Diagnosis) {
         let lacks = observed.progress.get(&node.membership.member).map(|standing| standing.lacks);
         let lacks = lacks.map_or_else(String::new, |lacks| format!(": it is missing {}", entries(lacks)));
         diagnosis.findings.push(Finding {
-            code: "manager-waits",
+            code: Code::ManagerWaits,
             check: Check::Managers,
             object: String::new(),
             is_fault: false,
@@ -216,8 +217,8 @@ fn managers(observed: &Observed, diagnosis: &mut Diagnosis) {
     let majority = voters.len() / 2 + 1;
     let spare = (voters.len() - lost.len()).saturating_sub(majority);
     let (code, is_fault, means) = match spare {
-        0 => ("quorum-at-risk", true, "if one more fails, the cluster accepts no changes".to_owned()),
-        spare => ("manager-lost", false, format!("the cluster survives {}", count(spare, "more failure"))),
+        0 => (Code::QuorumAtRisk, true, "if one more fails, the cluster accepts no changes".to_owned()),
+        spare => (Code::ManagerLost, false, format!("the cluster survives {}", count(spare, "more failure"))),
     };
     diagnosis.findings.push(Finding {
         code,
@@ -243,7 +244,7 @@ fn ports(observed: &Observed, diagnosis: &mut Diagnosis) {
         for problem in &node.description.port_problems {
             let (port, protocol) = (problem.port, problem.protocol);
             diagnosis.findings.push(Finding {
-                code: "port-taken",
+                code: Code::PortTaken,
                 check: Check::Ports,
                 object: String::new(),
                 is_fault: true,
@@ -273,7 +274,7 @@ fn services(observed: &Observed, diagnosis: &mut Diagnosis) {
         diagnosis.findings.extend(crate::troubles::failing(service, &own, observed.now, &|node| observed.name(node)));
         if let Some(task) = waiting.get(&service.id) {
             diagnosis.findings.push(Finding {
-                code: "task-unplaced",
+                code: Code::TaskUnplaced,
                 check: Check::Services,
                 object: format!("service {name}"),
                 is_fault: true,

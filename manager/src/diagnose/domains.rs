@@ -6,6 +6,7 @@ use std::time::Duration;
 use rswarm_domains::probe::{Probed, Reach};
 use rswarm_domains::status::{self, Condition, Status};
 use rswarm_types::TimestampMs;
+use rswarm_types::finding::Code;
 use rswarm_types::message::Cause;
 use rswarm_types::node::Node;
 
@@ -61,8 +62,10 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     };
     for (problem, nodes) in problems {
         let (code, advice) = match Cause::EdgePortTaken.is_in(problem) {
-            true => ("edge-port-taken", "free the port, or exclude the node: rswarm swarm update --edge-constraint …"),
-            false => ("edge-error", "see the daemon's log on the node: journalctl -u rswarm"),
+            true => {
+                (Code::EdgePortTaken, "free the port, or exclude the node: rswarm swarm update --edge-constraint …")
+            }
+            false => (Code::EdgeError, "see the daemon's log on the node: journalctl -u rswarm"),
         };
         add(code, "edge".to_owned(), true, nodes.clone(), format!("on {}: {problem}", shorten(nodes)), advice);
     }
@@ -72,7 +75,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         if status.condition == Condition::Refused || status.condition == Condition::Failed && !is_explained {
             let problem = format!("{name} of service {service} is not served: {}", status.detail);
             add(
-                "route-refused",
+                Code::RouteRefused,
                 format!("domain {name} of service {service}"),
                 status.condition == Condition::Failed,
                 Vec::new(),
@@ -90,20 +93,20 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         let left = status.validity.map(|(start, end)| (end.since(observed.now), end.since(start)));
         if status.condition == Condition::Failed {
             let problem = format!("{name} has no valid certificate: {}", status.detail);
-            add("domain-certificate-missing", format!("domain {name}"), true, Vec::new(), problem, &advice);
+            add(Code::DomainCertificateMissing, format!("domain {name}"), true, Vec::new(), problem, &advice);
         } else if let Some((left, _)) = left.filter(|(left, life)| *left < EXPIRY_WARNING.min(*life / 4)) {
             let hours = usize::try_from(left.as_secs() / 3_600).unwrap_or(usize::MAX);
             let time = if hours < 48 { count(hours, "hour") } else { count(hours / 24, "day") };
             let why = if status.detail.is_empty() { String::new() } else { format!(": {}", status.detail) };
             let problem = format!("the certificate of {name} expires in {time}{why}");
-            add("domain-certificate-expiring", format!("domain {name}"), false, Vec::new(), problem, &advice);
+            add(Code::DomainCertificateExpiring, format!("domain {name}"), false, Vec::new(), problem, &advice);
         }
     }
     for Probed { name, addresses } in probes {
         if addresses.is_empty() {
             let advice = "add an A or AAAA record with the address of a node that runs the edge";
             add(
-                "domain-no-record",
+                Code::DomainNoRecord,
                 format!("domain {name}"),
                 true,
                 Vec::new(),
@@ -121,7 +124,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
                     let problem =
                         format!("{name} leads to {at}, where another server than the edge answers on port 80");
                     add(
-                        "domain-wrong-record",
+                        Code::DomainWrongRecord,
                         format!("domain {name}"),
                         true,
                         node.into_iter().collect(),
@@ -133,7 +136,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
                     let problem = format!("{name} leads to {at}, but port 80 is closed there ({why})");
                     let advice = "open port 80/tcp in the node's firewall, and check that --edge-constraint selects it";
                     add(
-                        "domain-port-closed",
+                        Code::DomainPortClosed,
                         format!("domain {name}"),
                         true,
                         node.into_iter().collect(),
@@ -147,7 +150,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
                         format!("{name} leads to {at}, which is no node's address, and port 80 is closed ({why})");
                     let advice =
                         format!("correct the {record} record, or forward ports 80 and 443 from it to the nodes");
-                    add("domain-unreachable", format!("domain {name}"), false, Vec::new(), problem, &advice);
+                    add(Code::DomainUnreachable, format!("domain {name}"), false, Vec::new(), problem, &advice);
                 }
             }
         }
@@ -174,7 +177,7 @@ mod tests {
         let nodes = [(node.id, Arc::new(node))].into();
         let mut diagnosis = Diagnosis::default();
         judge(&Observed { nodes, domains, now: TimestampMs(80 * DAY_MS), ..Observed::default() }, &mut diagnosis);
-        diagnosis.findings.into_iter().map(|finding| (finding.code, finding.problem)).collect()
+        diagnosis.findings.into_iter().map(|finding| (finding.code.as_str(), finding.problem)).collect()
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use rswarm_types::NodeId;
+use rswarm_types::finding::Code;
 use rswarm_types::level::{IMAGE_NAMES_LEVEL, version_of};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::task_state::TaskState;
@@ -36,7 +37,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
                 let lost = names(&shortage.lost);
                 let problem = format!("{image}, and the nodes that have it are down: {}", shorten(&lost));
                 let advice = "bring one of them back, or build or load the image again and update the service";
-                finding("image-lost", true, lost, problem, advice.to_owned())
+                finding(Code::ImageLost, true, lost, problem, advice.to_owned())
             }
             [only] => {
                 let problem = format!("{image} and only on {only}; without that node, no task can start");
@@ -46,7 +47,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
                               failure: journalctl -u rswarm"
                         .to_owned(),
                 };
-                finding("image-on-one-node", false, vec![only.clone()], problem, advice)
+                finding(Code::ImageOnOneNode, false, vec![only.clone()], problem, advice)
             }
             _ => continue,
         });
@@ -72,7 +73,11 @@ mod tests {
             let services = lab.state.services().cloned().collect();
             let mut diagnosis = Diagnosis::default();
             judge(&Observed { nodes, services, images: shortages(&lab.state), ..Observed::default() }, &mut diagnosis);
-            diagnosis.findings.into_iter().map(|it| (it.code, it.is_fault, it.nodes.join(" "))).collect::<Vec<_>>()
+            diagnosis
+                .findings
+                .into_iter()
+                .map(|it| (it.code.as_str(), it.is_fault, it.nodes.join(" ")))
+                .collect::<Vec<_>>()
         };
         assert_eq!(found(&lab), [("image-on-one-node", false, "n2".to_owned())]);
         lab.lose(NodeId(2));

@@ -17,6 +17,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use rswarm_types::examination::Examination;
+use rswarm_types::finding::Code;
 use rswarm_types::network::Network;
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
@@ -103,7 +104,7 @@ impl fmt::Display for Check {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// Identifies the kind of problem for programs. Codes never change their meaning.
-    pub code: &'static str,
+    pub code: Code,
     pub check: Check,
     /// The affected object, for example `service web`; empty = the nodes. Alerts recognise a problem by this text and
     /// the code, so it must not change while the problem lasts.

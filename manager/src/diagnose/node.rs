@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::examination::{DiskProbe, Examination, KernelDifference, KernelKind, Validity};
+use rswarm_types::finding::Code;
 use rswarm_types::message::Cause;
 use rswarm_types::sort::SortExt;
 
@@ -69,7 +70,7 @@ fn clock(examined: &Examined, found: &Examination, name: &str) -> Option<Finding
     let skew = skew_ms(examined, found);
     let is_fault = skew > SKEW_MS_FAULT;
     (skew > SKEW_MS_WARN).then(|| Finding {
-        code: "clock-skew",
+        code: Code::ClockSkew,
         check: Check::Clocks,
         object: String::new(),
         is_fault,
@@ -101,7 +102,7 @@ fn certificate(validity: Validity, now: TimestampMs, name: &str) -> Option<Findi
         format!("the certificate of {name} expires in {} and was not renewed", left(validity.to, now))
     };
     (rest < life / CERTIFICATE_SHARE_WARN).then(|| Finding {
-        code: "certificate-ends",
+        code: Code::CertificateEnds,
         check: Check::Certificates,
         object: String::new(),
         is_fault,
@@ -126,7 +127,7 @@ fn disk(disk: &DiskProbe, name: &str) -> Option<Finding> {
     };
     if !disk.error.is_empty() {
         return Some(finding(
-            "disk-error",
+            Code::DiskError,
             true,
             format!("cannot write to the disk of {path} on {name}: {}", disk.error),
             format!("on {name}: dmesg | tail; mount | grep ' ro,'; df {path}"),
@@ -134,11 +135,11 @@ fn disk(disk: &DiskProbe, name: &str) -> Option<Finding> {
     }
     if let Some((is_full, problem)) = disk.lack_of_space(name) {
         let advice = format!("on {name}: rswarm image ls; rswarm volume ls; du -xh {path} | sort -h | tail");
-        return Some(finding(if is_full { "disk-full" } else { "disk-low" }, is_full, problem, advice));
+        return Some(finding(if is_full { Code::DiskFull } else { Code::DiskLow }, is_full, problem, advice));
     }
     (disk.sync_us > SYNC_US_WARN).then(|| {
         finding(
-            "disk-slow",
+            Code::DiskSlow,
             false,
             format!("a small write to {path} on {name} takes {} ms to reach the disk", disk.sync_us / 1_000),
             format!("on {name}: check what else writes to the disk (iostat -x 1), or move the folder to a faster disk"),
@@ -147,39 +148,40 @@ fn disk(disk: &DiskProbe, name: &str) -> Option<Finding> {
 }
 
 /// Returns the finding's code and the usual cause for a kind of kernel state.
-fn kernel_words(kind: KernelKind) -> (&'static str, &'static str) {
+fn kernel_words(kind: KernelKind) -> (Code, &'static str) {
     match kind {
         KernelKind::Setting => (
-            "kernel-setting",
+            Code::KernelSetting,
             "another program changes kernel settings: sysctl --system; grep -r forward /etc/sysctl.d",
         ),
         KernelKind::Interface => (
-            "kernel-interface",
+            Code::KernelInterface,
             "another program removes or changes rswarm's interfaces: configure NetworkManager or networkd to ignore rsw*",
         ),
         KernelKind::Address => (
-            "kernel-address",
+            Code::KernelAddress,
             "another program changes addresses of rswarm's interfaces: configure NetworkManager or networkd to ignore rsw*",
         ),
         KernelKind::Route => (
-            "kernel-route",
+            Code::KernelRoute,
             "another program changes routes of rswarm's interfaces: configure NetworkManager or networkd to ignore rsw*",
         ),
-        KernelKind::Neighbour => {
-            ("kernel-neighbour", "another program changes neighbour entries of rswarm's interfaces: ip monitor neigh")
-        }
+        KernelKind::Neighbour => (
+            Code::KernelNeighbour,
+            "another program changes neighbour entries of rswarm's interfaces: ip monitor neigh",
+        ),
         KernelKind::Forwarding => {
-            ("kernel-forwarding", "another program changes where VXLAN frames are sent: bridge monitor fdb")
+            (Code::KernelForwarding, "another program changes where VXLAN frames are sent: bridge monitor fdb")
         }
         KernelKind::Ruleset => (
-            "kernel-ruleset",
+            Code::KernelRuleset,
             "a firewall deletes all rules when it starts: let it keep the tables named rswarm (remove flush ruleset from /etc/nftables.conf)",
         ),
         KernelKind::Namespace => {
-            ("kernel-namespace", "another program unmounted rswarm's network namespaces: ls /run/rswarm/netns")
+            (Code::KernelNamespace, "another program unmounted rswarm's network namespaces: ls /run/rswarm/netns")
         }
         KernelKind::Netd => (
-            "netd-died",
+            Code::NetdDied,
             "the process for DNS and published ports has exited: journalctl -u rswarm; dmesg | grep -i oom",
         ),
     }
@@ -187,14 +189,14 @@ fn kernel_words(kind: KernelKind) -> (&'static str, &'static str) {
 
 /// Code and advice if rswarm tries to repair the kernel's state and the kernel refuses. In this case, no other program
 /// is the cause.
-const REFUSED: (&str, &str) = (
-    "kernel-refused",
+const REFUSED: (Code, &str) = (
+    Code::KernelRefused,
     "this kernel lacks a feature that rswarm needs, or a security module blocks it: uname -r; dmesg | tail; lsmod | grep -E 'nf_|nft_|vxlan'",
 );
 
 /// Code and advice if another program uses the UDP port.
-const PORT_TAKEN: (&str, &str) = (
-    "vxlan-port-taken",
+const PORT_TAKEN: (Code, &str) = (
+    Code::VxlanPortTaken,
     "another program uses a UDP port that container networks need; stop it, or change its port: ss -lunp",
 );
 
@@ -239,7 +241,7 @@ fn kernel(differences: &[KernelDifference], name: &str) -> Vec<Finding> {
 
 fn names(found: &Examination, name: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (code, is_answered) in [("dns-silent", false), ("dns-wrong", true)] {
+    for (code, is_answered) in [(Code::DnsSilent, false), (Code::DnsWrong, true)] {
         let problems: Vec<_> = found.names.problems.iter().filter(|p| p.is_answered == is_answered).collect();
         let Some(first) = problems.first() else { continue };
         findings.push(Finding {
@@ -263,7 +265,7 @@ fn names(found: &Examination, name: &str) -> Vec<Finding> {
 
 fn unseen(what: &str, name: &str) -> Finding {
     Finding {
-        code: "unseen",
+        code: Code::Unseen,
         check: Check::Kernel,
         object: String::new(),
         is_fault: true,
@@ -275,7 +277,7 @@ fn unseen(what: &str, name: &str) -> Finding {
 
 fn foreign_drop(name: &str) -> Finding {
     Finding {
-        code: "foreign-drop",
+        code: Code::ForeignDrop,
         check: Check::Kernel,
         object: String::new(),
         is_fault: true,

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use rswarm_types::NodeId;
 use rswarm_types::examination::{Echo, Echoes, Examination, PathProbe};
+use rswarm_types::finding::Code;
 use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::message::Cause;
 use rswarm_types::node::NodeState;
@@ -63,7 +64,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             |e: &Examination| e.kernel.iter().any(|difference| Cause::VxlanPortTaken.is_in(&difference.refused));
         if lacks_port(found) || lacks_port(there) {
             // Another program uses the VXLAN port on one of the nodes. Do not blame a firewall for this.
-            findings.retain(|finding| finding.code != "vxlan-blocked");
+            findings.retain(|finding| finding.code != Code::VxlanBlocked);
         }
         gossips += usize::from(pair.way.gossip.is_some() || pair.back.gossip.is_some());
         tunnels += usize::from(pair.way.tunnel.is_some() || pair.back.tunnel.is_some());
@@ -80,7 +81,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
     }
     if unlisted > 0 {
         diagnosis.findings.push(Finding {
-            code: "paths-unlisted",
+            code: Code::PathsUnlisted,
             check: Check::DataPath,
             object: "cluster".into(),
             is_fault: has_unlisted_fault,
@@ -124,7 +125,7 @@ fn silence(observed: &Observed, nodes: &BTreeMap<NodeId, &Examination>, diagnosi
         let name = observed.name(*node);
         if found.gossip.as_ref().is_some_and(|gossip| !gossip.is_running) {
             diagnosis.findings.push(Finding {
-                code: "gossip-off",
+                code: Code::GossipOff,
                 check: Check::Gossip,
                 object: String::new(),
                 is_fault: true,
@@ -140,7 +141,7 @@ fn silence(observed: &Observed, nodes: &BTreeMap<NodeId, &Examination>, diagnosi
         if !by.is_empty() {
             let who = by.join(", ");
             diagnosis.findings.push(Finding {
-                code: "gossip-dead",
+                code: Code::GossipDead,
                 check: Check::Gossip,
                 object: String::new(),
                 is_fault: true,
@@ -181,7 +182,7 @@ fn control_port(observed: &Observed, diagnosis: &mut Diagnosis) {
     for (address, (nodes, error)) in refused {
         let (from, port) = (nodes.join(", "), address.port());
         diagnosis.findings.push(Finding {
-            code: "control-port",
+            code: Code::ControlPort,
             check: Check::ControlPort,
             object: format!("manager {address}"),
             is_fault: true,
@@ -263,7 +264,7 @@ impl Pair {
             return self.gossip().or_else(|| (pings.is_whole() && !full.is_whole()).then(|| self.too_small(full)));
         }
         Some(Finding {
-            code: "no-path",
+            code: Code::NoPath,
             check: Check::DataPath,
             object: String::new(),
             is_fault: true,
@@ -279,7 +280,7 @@ impl Pair {
         }
         let path = self.path();
         // If the nodes cannot reach each other at all, do not report each blocked port as well.
-        let is_whole = !path.as_ref().is_some_and(|finding| ["no-path", "path-one-way"].contains(&finding.code));
+        let is_whole = !path.as_ref().is_some_and(|finding| [Code::NoPath, Code::PathOneWay].contains(&finding.code));
         let ports = [self.gossip(), self.tunnel()].into_iter().flatten().filter(|_| is_whole);
         path.into_iter().chain(ports).collect()
     }
@@ -298,7 +299,7 @@ impl Pair {
         };
         let direction = self.direction(open);
         Some(Finding {
-            code: "gossip-blocked",
+            code: Code::GossipBlocked,
             check: Check::Gossip,
             object: String::new(),
             is_fault: true,
@@ -316,7 +317,7 @@ impl Pair {
         let open = Open::of(self.way.tunnel?, self.back.tunnel?);
         let (port, direction) = (self.encrypted_port, self.direction(open));
         (!open.is_whole()).then(|| Finding {
-            code: "tunnel-blocked",
+            code: Code::TunnelBlocked,
             check: Check::Tunnels,
             object: String::new(),
             is_fault: true,
@@ -380,17 +381,17 @@ impl Pair {
         let is_host_open = if frames.is_shut() { !hosts.is_shut() } else { hosts.is_whole() };
         let (code, what, advice) = match (frames.is_shut(), is_host_open) {
             (true, true) => (
-                "vxlan-blocked",
+                Code::VxlanBlocked,
                 format!("UDP {port} is blocked {direction}: other packets pass, but VXLAN frames do not"),
                 true,
             ),
-            (false, true) => ("vxlan-one-way", format!("UDP {port} is blocked one way, {direction}"), true),
+            (false, true) => (Code::VxlanOneWay, format!("UDP {port} is blocked one way, {direction}"), true),
             (true, false) => (
-                "no-path",
+                Code::NoPath,
                 format!("nothing passes {direction}, neither VXLAN frames (UDP {port}) nor pings nor gossip"),
                 false,
             ),
-            (false, false) => ("path-one-way", format!("nothing passes one way, {direction}"), false),
+            (false, false) => (Code::PathOneWay, format!("nothing passes one way, {direction}"), false),
         };
         let advice = if advice {
             format!(
@@ -418,7 +419,7 @@ impl Pair {
         let frames = self.underlay_bytes.saturating_sub(bytes);
         let fits = self.carries().unwrap_or(SMALL_MTU).saturating_sub(frames);
         Finding {
-            code: "path-mtu",
+            code: Code::PathMtu,
             check: Check::PathMtu,
             object: String::new(),
             is_fault: true,
@@ -437,7 +438,7 @@ impl Pair {
         let (one, other, needed) = (&self.one, &self.other, self.underlay_bytes);
         let less = needed.saturating_sub(carries);
         Finding {
-            code: "path-narrow",
+            code: Code::PathNarrow,
             check: Check::PathMtu,
             object: String::new(),
             is_fault: false,
@@ -454,7 +455,7 @@ impl Pair {
     fn fragmented(&self, full: Open) -> Finding {
         let (bytes, direction) = (self.underlay_bytes, self.direction(full));
         Finding {
-            code: "path-fragments",
+            code: Code::PathFragments,
             check: Check::PathMtu,
             object: String::new(),
             is_fault: false,

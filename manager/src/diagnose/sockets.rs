@@ -1,5 +1,6 @@
 //! Finds services that mount Docker's socket with `ro`, which does not limit the requests that they can send.
 
+use rswarm_types::finding::Code;
 use rswarm_types::spec::{Mount, MountKind};
 
 use super::{Check, Diagnosis, Finding, Observed};
@@ -14,7 +15,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             continue;
         };
         diagnosis.findings.push(Finding {
-            code: "socket-not-read-only",
+            code: Code::SocketNotReadOnly,
             check: Check::Services,
             object: format!("service {}", service.spec.name),
             is_fault: false,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rswarm_types::finding::Code;
 use rswarm_types::host_network::SubnetClash;
 
 use super::cluster::shorten;
@@ -15,7 +16,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         }
     }
     diagnosis.findings.extend(nodes.into_iter().map(|(clash, nodes)| Finding {
-        code: "subnet-clash",
+        code: Code::SubnetClash,
         check: Check::DataPath,
         object: clash.to_string(),
         is_fault: clash.cuts_off(),

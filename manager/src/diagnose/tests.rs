@@ -114,7 +114,7 @@ fn check(change: impl FnOnce(&mut Observed), code: &str, is_fault: bool, nodes: 
     let mut observed = healthy();
     change(&mut observed);
     let findings = diagnose(&observed).findings;
-    let codes: Vec<_> = findings.iter().map(|f| f.code).collect();
+    let codes: Vec<_> = findings.iter().map(|f| f.code.as_str()).collect();
     assert_eq!(codes, [code], "{findings:#?}");
     let finding = &findings[0];
     assert_eq!(
@@ -242,7 +242,11 @@ fn unlisted_pairs_are_a_fault_only_if_one_of_them_has_a_fault() {
     };
     let mut observed = Observed { examined: (1..=143).map(examined).collect(), ..healthy() };
     let is_fault = |observed: &Observed| {
-        diagnose(observed).findings.iter().find(|finding| finding.code == "paths-unlisted").map(|it| it.is_fault)
+        diagnose(observed)
+            .findings
+            .iter()
+            .find(|finding| finding.code.as_str() == "paths-unlisted")
+            .map(|it| it.is_fault)
     };
     assert_eq!(is_fault(&observed), Some(false));
     way(&mut observed, 142, 143).overlay.full = SHUT;
@@ -321,7 +325,7 @@ fn each_kind_of_kernel_problem_has_a_code_and_a_repaired_one_is_only_a_warning()
             !finding.is_fault && finding.problem.contains("repaired 3 s ago: thing 0, thing 1, thing 2 and 2 more"),
             "{finding:?}"
         );
-        codes.insert(finding.code);
+        codes.insert(finding.code.as_str());
         found(&mut observed, 1).kernel.push(differs(9, None));
         let finding = &diagnose(&observed).findings[0];
         assert!(finding.is_fault && finding.problem.contains("the kernel state on n1 is wrong: "), "{finding:?}");
@@ -330,13 +334,13 @@ fn each_kind_of_kernel_problem_has_a_code_and_a_repaired_one_is_only_a_warning()
         let refused = "the kernel refused: Operation not supported".to_owned();
         found(&mut observed, 1).kernel.push(KernelDifference { refused, ..differs(9, None) });
         let finding = &diagnose(&observed).findings[0];
-        assert_eq!((finding.code, finding.is_fault), ("kernel-refused", true));
+        assert_eq!((finding.code.as_str(), finding.is_fault), ("kernel-refused", true));
         assert!(finding.problem.ends_with("cannot be repaired: the kernel refused: Operation not supported"));
         assert!(!finding.advice.contains("firewall") && !finding.advice.contains("another program"), "{finding:?}");
         let mut observed = healthy();
         let refused = "the kernel refused: Address already in use (os error 98)".to_owned();
         found(&mut observed, 1).kernel.push(KernelDifference { refused, ..differs(9, None) });
-        assert_eq!(diagnose(&observed).findings[0].code, "vxlan-port-taken");
+        assert_eq!(diagnose(&observed).findings[0].code.as_str(), "vxlan-port-taken");
     }
     assert_eq!(codes.len(), 9);
 }
@@ -361,7 +365,7 @@ fn lost_nodes_and_managers_are_reported() {
         found(&mut observed, other).managers.push(ManagerReach { address, error: "no answer".into() });
     }
     let findings = diagnose(&observed).findings;
-    let codes: Vec<_> = findings.iter().map(|f| f.code).collect();
+    let codes: Vec<_> = findings.iter().map(|f| f.code.as_str()).collect();
     assert_eq!(codes, ["node-down", "quorum-at-risk"], "a closed port of a node that is down says nothing new");
     assert!(findings[1].problem.contains("1 of 3 managers unreachable: n3; if one more fails"), "{findings:?}");
 

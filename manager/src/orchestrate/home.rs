@@ -58,15 +58,15 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
     // A task that could not even start has left only an empty folder.
     let has_failed =
         || state.restarts(service, slot).is_some_and(|all| all.failures.iter().any(|(on, _)| *on == home.id));
-    if located.is_some_and(|one| one.service.is_empty() && is_since(state, service, one.at))
+    if located.is_some_and(|one| one.is_report() && is_since(state, service, one.at))
         && has_failed()
         && !spec.is_compose()
     {
         return Bond::Free;
     }
-    let is_only_data = |one: &VolumeLocation| match one.service.as_str() {
-        "" => state.locations_of(&one.volume).all(|other| other.node == one.node),
-        name => one.has_run || name != spec.name,
+    let is_only_data = |one: &VolumeLocation| match one.is_report() {
+        true => state.locations_of(&one.volume).all(|other| other.node == one.node),
+        false => one.has_run || one.service != spec.name,
     };
     let must_stay = has_own_data(whole) && located.is_some_and(is_only_data) && !is_sent_away(state, whole, home);
     let (since, wait) = match home.status.state {

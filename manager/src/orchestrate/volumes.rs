@@ -198,14 +198,21 @@ pub(crate) fn explanation(state: &State, task: &Task) -> Option<(String, Vec<Str
     let owner = tie.group.owner.and_then(|id| state.node(id));
     let rescue = |node: &Node| {
         let host = node.display_name();
-        match tie.group.replicas.iter().any(|replica| tie.group.usable_copy(replica.node).is_some()) {
+        match crate::volumes::backups::has_better_copy(tie.group) {
             true => format!("bring node {host} back, or continue with a copy: rswarm volume failover {name}"),
             false => format!("bring node {host} back, or remove it and restore a backup: rswarm volume restore {name}"),
         }
     };
     if task.status.state == TaskState::Pending && !task.status.error.is_empty() {
+        let owners =
+            state.groups_of(task.service, task.slot, &task.spec).into_iter().filter_map(|(_, group)| group.owner);
+        let apart = owners.filter(|other| Some(*other) != tie.group.owner).min();
         let advice = match owner {
             None => format!("restore a backup: rswarm volume restore {name}"),
+            Some(_) if tie.group.phase == Phase::Ready && apart.is_some() => {
+                let host = state.node_name(apart.unwrap_or_default());
+                format!("bring the volumes together: rswarm volume move {name} {host}")
+            }
             Some(_) if tie.is_blocked() => inspect,
             Some(node) if node.is_lost() => rescue(node),
             Some(node) => {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_store::State;
+use rswarm_types::finding::Code;
 use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::spec::{Availability, Mount, STACK_LABEL, ServiceSpec};
@@ -24,13 +25,13 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
     let mut written: BTreeMap<String, BTreeSet<BTreeSet<NodeId>>> = BTreeMap::new();
     for service in services.iter().filter(|service| service.spec.named_volumes().next().is_some()) {
         for (problem, advice) in second_writers(state, service) {
-            found.push(finding("volume-writers", false, service, &problem, advice));
+            found.push(finding(Code::VolumeWriters, false, service, &problem, advice));
         }
         for (problem, advice) in undivided(state, service) {
-            found.push(finding("data-left-behind", false, service, &problem, advice));
+            found.push(finding(Code::DataLeftBehind, false, service, &problem, advice));
         }
         for (problem, advice) in ignored_options(state, service) {
-            found.push(finding("volume-options", false, service, &problem, advice));
+            found.push(finding(Code::VolumeOptions, false, service, &problem, advice));
         }
         let own = nodes(state, service);
         for (name, _) in service.spec.located_volumes(service.id, Slot::Number(1)) {
@@ -45,13 +46,13 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
                     "volume {name} is split: this service has one on {own}, and another service writes one on {theirs}"
                 );
                 let advice = "give the services the same constraint, or give each its own volume".to_owned();
-                found.push(finding("volume-split", false, service, &problem, advice));
+                found.push(finding(Code::VolumeSplit, false, service, &problem, advice));
             }
-            let reports = || own.iter().filter_map(|node| state.location(&name, "", Slot::Node(*node)));
+            let reports = || own.iter().filter_map(|node| state.report_on(&name, *node));
             for container in reports().flat_map(|one| &one.containers).filter(|_| writes(service, &name)) {
                 let problem = format!("volume {name} allows one writer, but container {container} writes to it too");
                 found.push(finding(
-                    "volume-writers",
+                    Code::VolumeWriters,
                     true,
                     service,
                     &problem,
@@ -69,7 +70,7 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
                     "{path} is not in volume {name}: the image puts an anonymous volume there, which every update, move and backup leaves out"
                 );
                 found.push(finding(
-                    "volume-covered",
+                    Code::VolumeCovered,
                     false,
                     service,
                     &problem,
@@ -169,7 +170,7 @@ fn shared_folders(spec: &ServiceSpec) -> Vec<String> {
 /// Returns whether another node may have the data that a service is about to take over from this location.
 fn is_in_doubt(state: &State, chosen: &VolumeLocation, spec: &ServiceSpec) -> bool {
     let is_rival = |other: &VolumeLocation| {
-        chosen.service.is_empty()
+        chosen.is_report()
             || other.has_run && other.at > chosen.at && other.service != spec.name && !state.is_in_use(other)
     };
     state.locations_of(&chosen.volume).any(|other| other.node != chosen.node && is_rival(other))
@@ -187,7 +188,7 @@ pub(super) fn left_folder(state: &State, service: &Service) -> Option<Finding> {
     let advice = format!(
         "add a constraint for the node with the data; if both nodes share the folder: rswarm service update --force {name}"
     );
-    Some(finding("folder-left-behind", false, service, &problem, advice))
+    Some(finding(Code::FolderLeftBehind, false, service, &problem, advice))
 }
 
 /// Returns a problem and advice for each volume that a service has left because `stateful` changes the volume's name.
@@ -224,8 +225,7 @@ fn ignored_options(state: &State, service: &Service) -> Vec<(String, String)> {
             (service.spec.volume_name(mount, service.id, Slot::Number(1))?, storage(&mount.volume.options));
         // A mount that only names its volume takes it as it is.
         let is_defined = !wanted.is_empty() || mount.volume.labels.contains_key(STACK_LABEL);
-        let mut reports =
-            state.locations_of(&name).take_while(|one| one.service.is_empty() && is_defined && !wanted.contains("{{"));
+        let mut reports = state.reports_of(&name).take_while(|_| is_defined && !wanted.contains("{{"));
         let node = state.node_name(reports.find(|one| one.storage != wanted)?.node);
         Some((
             format!(

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::constraint::Constraint;
+use rswarm_types::finding::Code;
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::message::{StopReason, bare_error};
 use rswarm_types::parse::format_duration;
@@ -63,7 +64,7 @@ fn undone_deploy(state: &State, stack: &str) -> Option<Finding> {
     let (failed, _) = state.undone_deploy(stack)?;
     let object = format!("stack {stack}");
     Some(Finding {
-        code: "update-rolled-back",
+        code: Code::UpdateRolledBack,
         check: Check::Services,
         problem: format!("{object}: deploy {} was rolled back: {}", failed.number, failed.reason),
         object,
@@ -88,7 +89,7 @@ pub(crate) fn unplaced_job(state: &State, service: &Service) -> Option<Finding> 
     let task = state.tasks_of_service(service.id).find(|task| task.is_live() && task.is_unplaced())?;
     let problem = format!("{} cannot be placed: {}", task.short_name(), task.status.error);
     let advice = format!("rswarm service ps --explain {}", service.spec.name);
-    Some(finding("task-unplaced", true, service, &problem, advice))
+    Some(finding(Code::TaskUnplaced, true, service, &problem, advice))
 }
 
 /// Reports tasks that keep failing. A version without live tasks does not count, so an update that helps ends the problem.
@@ -112,13 +113,13 @@ pub(crate) fn failing(
     let why = if last.status.error.is_empty() { cause(last) } else { last.status.error.clone() };
     let problem = format!("{} tasks failed within 5 minutes, the last one: {why}", failed.len());
     let advice = format!("rswarm service ps --no-trunc {0}; rswarm service logs {0}", service.spec.name);
-    Some(Finding { nodes: nodes.into_iter().collect(), ..finding("tasks-failing", true, service, &problem, advice) })
+    Some(Finding { nodes: nodes.into_iter().collect(), ..finding(Code::TasksFailing, true, service, &problem, advice) })
 }
 
 /// Reports a service that has fewer tasks than it should. `status` shows the same from the numbers of tasks.
 pub(crate) fn missing_tasks(service: &Service, running: u64, desired: u64) -> Finding {
     let advice = format!("find out why: rswarm service ps --explain {}", service.spec.name);
-    finding("tasks-missing", true, service, &format!("{running} of {desired} tasks run"), advice)
+    finding(Code::TasksMissing, true, service, &format!("{running} of {desired} tasks run"), advice)
 }
 
 /// Returns why a service's update or rollback makes no progress. `None`: it does, or there is none.
@@ -182,7 +183,7 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
     Some(cause.unwrap_or_else(|| format!("no slot was updated for {}s", now.since(due).as_secs())))
 }
 
-pub(crate) fn finding(code: &'static str, is_fault: bool, service: &Service, problem: &str, advice: String) -> Finding {
+pub(crate) fn finding(code: Code, is_fault: bool, service: &Service, problem: &str, advice: String) -> Finding {
     let object = format!("service {}", service.spec.name);
     let problem = format!("{object}: {problem}");
     Finding { code, check: Check::Services, object, is_fault, nodes: Vec::new(), problem, advice }
@@ -200,19 +201,19 @@ fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding>
     );
     let is_old = |task: &Arc<Task>| task.is_live() && task.spec_version != service.spec_version;
     let (code, problem) = match status.state {
-        UpdateState::Paused | UpdateState::RollbackPaused => ("update-paused", status.message.clone()),
+        UpdateState::Paused | UpdateState::RollbackPaused => (Code::UpdatePaused, status.message.clone()),
         UpdateState::Updating => {
-            ("update-stalled", format!("the update makes no progress: {}", stall(state, service, now)?))
+            (Code::UpdateStalled, format!("the update makes no progress: {}", stall(state, service, now)?))
         }
         UpdateState::RollbackStarted => {
-            ("update-stalled", format!("the rollback makes no progress: {}", stall(state, service, now)?))
+            (Code::UpdateStalled, format!("the rollback makes no progress: {}", stall(state, service, now)?))
         }
         _ if !status.failures.is_empty() && state.tasks_of_service(service.id).any(is_old) => {
-            ("update-incomplete", format!("{}; the previous version still runs", status.message))
+            (Code::UpdateIncomplete, format!("{}; the previous version still runs", status.message))
         }
         UpdateState::RollbackCompleted if status.is_automatic_rollback() && !is_told_by_stack(state, service) => {
             let advice = format!("find out why: rswarm service logs {name}; then update the service again");
-            return Some(finding("update-rolled-back", false, service, &status.message, advice));
+            return Some(finding(Code::UpdateRolledBack, false, service, &status.message, advice));
         }
         _ => return None,
     };
@@ -244,7 +245,7 @@ fn old_secret(state: &State, service: &Service) -> Option<Finding> {
         (live.find_map(|task| outdated(&state.running_spec(task)))?, advice)
     };
     let problem = format!("tasks still use version {version} of secret {secret}; the latest is {latest}");
-    Some(finding("secret-outdated", false, service, &problem, advice))
+    Some(finding(Code::SecretOutdated, false, service, &problem, advice))
 }
 
 fn failed_run(state: &State, service: &Service) -> Option<Finding> {
@@ -259,7 +260,7 @@ fn failed_run(state: &State, service: &Service) -> Option<Finding> {
     let advice = format!("rswarm service logs {name}; to run it again: rswarm service update --force {name}");
     // Users see the result of a job that they start by hand, but nobody watches a recurring one.
     let is_fault = spec.schedule.is_some() || spec.is_periodic();
-    Some(Finding { nodes: vec![node], ..finding("job-failed", is_fault, service, &problem, advice) })
+    Some(Finding { nodes: vec![node], ..finding(Code::JobFailed, is_fault, service, &problem, advice) })
 }
 
 /// Reports a slot that stays empty, because the restart policy does not replace its failed task.
@@ -276,7 +277,7 @@ fn given_up(state: &State, service: &Service) -> Option<Finding> {
     let node = name_of(state, task.node);
     let problem = format!("{} failed on {node}: {}; {why}", task.short_name(), cause(task));
     let advice = format!("rswarm service logs {name}; to start it again: rswarm service update --force {name}");
-    Some(Finding { nodes: vec![node], ..finding("task-given-up", false, service, &problem, advice) })
+    Some(Finding { nodes: vec![node], ..finding(Code::TaskGivenUp, false, service, &problem, advice) })
 }
 
 /// Returns a task that the cluster stopped, for example in a drain, and whose slot stays empty. Also returns why.
@@ -295,7 +296,7 @@ fn not_replaced(state: &State, service: &Service) -> Option<Finding> {
     let (task, why) = stopped_for_good(state, service)?;
     let problem = format!("{} {why}", task.short_name());
     let advice = format!("to start it again: rswarm service update --force {}", service.spec.name);
-    Some(finding("task-not-replaced", false, service, &problem, advice))
+    Some(finding(Code::TaskNotReplaced, false, service, &problem, advice))
 }
 
 fn left_data(state: &State, service: &Service) -> Option<Finding> {
@@ -339,7 +340,7 @@ fn left_data(state: &State, service: &Service) -> Option<Finding> {
         all.iter().flat_map(|(_, left)| [left.runs_on, left.home]).map(|id| name_of(state, Some(id))).collect();
     nodes.order();
     nodes.dedup();
-    Some(Finding { nodes, ..finding("data-left-behind", false, service, &shorten(&told), advice) })
+    Some(Finding { nodes, ..finding(Code::DataLeftBehind, false, service, &shorten(&told), advice) })
 }
 
 /// Describes with which data a slot runs, and where its previous data is.

@@ -1,6 +1,7 @@
 //! Tells users what the records of stacks and their data show. Stacks without the gate get lasting findings instead.
 
 use rswarm_store::{Replacement, State};
+use rswarm_types::finding::Code;
 use rswarm_types::message::HELD;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, Risk};
@@ -18,7 +19,7 @@ pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
     for twin in state.twins(service).into_iter().filter(|twin| twin.service.id != service.id) {
         let advice =
             format!("{}; if this is intended: {}", twin.obstacle.remedy, accept(service, &twin.obstacle.consent.path));
-        found.push(finding("volume-writers", false, service, &twin.obstacle.problem, advice));
+        found.push(finding(Code::VolumeWriters, false, service, &twin.obstacle.problem, advice));
     }
     if !stack.restoring.is_empty() {
         let problem = format!("no task starts until a restore has replaced {}", stack.restoring.join(", "));
@@ -26,10 +27,14 @@ pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
             "if the restore has failed, repeat it; or start with the present data: rswarm stack restore --cancel {}",
             stack.name
         );
-        found.push(finding("task-held", false, service, &problem, advice));
+        found.push(finding(Code::TaskHeld, false, service, &problem, advice));
     }
     found.extend(lost_home(state, service));
     found
+}
+
+fn shown(path: &str) -> &str {
+    if path == rswarm_store::UNKNOWN_PATH { "a path" } else { path }
 }
 
 fn accept(service: &Service, path: &str) -> String {
@@ -42,10 +47,13 @@ fn replaced_data(state: &State, service: &Service) -> Vec<Finding> {
     let Some(data) = state.data_of(spec) else { return found };
     for old in data.left.iter().filter(|old| state.exists(data, old)) {
         let path = &old.mount.target;
-        let problem =
-            format!("{path} has other data than before; its earlier data is in {}", state.describe(&spec.name, old));
+        let problem = format!(
+            "{} has other data than before; its earlier data is in {}",
+            shown(path),
+            state.describe(&spec.name, old)
+        );
         let advice = format!("mount it there again; or accept the present data: {}", accept(service, path));
-        found.push(finding("data-replaced", false, service, &problem, advice));
+        found.push(finding(Code::DataReplaced, false, service, &problem, advice));
     }
     for path in data.paths.iter().filter(|own| own.kind == DataKind::Temporary).map(|own| &own.mount.target) {
         // `volume-covered` reports a path inside a named volume.
@@ -56,7 +64,7 @@ fn replaced_data(state: &State, service: &Service) -> Vec<Finding> {
                 "save its files, and mount a named volume there; if it is only a cache: {}",
                 accept(service, path)
             );
-            found.push(finding("volume-unnamed", false, service, &problem, advice));
+            found.push(finding(Code::VolumeUnnamed, false, service, &problem, advice));
         }
     }
     found
@@ -67,7 +75,7 @@ fn held_task(state: &State, service: &Service) -> Option<Finding> {
         let why = gate::remark(state, task).unwrap_or_else(|| task.status.error.clone());
         let advice = format!("rswarm stack data {}", service.spec.stack()?);
         why.starts_with(HELD)
-            .then(|| finding("task-held", true, service, &format!("{} {why}", task.short_name()), advice))
+            .then(|| finding(Code::TaskHeld, true, service, &format!("{} {why}", task.short_name()), advice))
     })
 }
 
@@ -76,7 +84,7 @@ fn lost_home(state: &State, service: &Service) -> Option<Finding> {
     let home = stack.home.filter(|home| state.host_of(*home).is_none())?;
     let problem = format!("it needs the home of its stack, the removed node {}", home.short());
     let advice = format!("let that host join again, or choose another home: rswarm stack move {} NODE", stack.name);
-    Some(finding("task-held", true, service, &problem, advice))
+    Some(finding(Code::TaskHeld, true, service, &problem, advice))
 }
 
 /// Returns a warning for each path at which the new tasks of a service do not find what the old ones have written.
@@ -94,7 +102,7 @@ pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<
         let settings = if state.volume_policy(&old.mount.source).is_some() { ", and so do its settings" } else { "" };
         all.push(format!(
             "service {name}: {} {change}; its data stays in {}{settings}",
-            old.mount.target,
+            shown(&old.mount.target),
             state.describe(name, old)
         ));
     }

@@ -11,7 +11,10 @@ use crate::orchestrate::harness::{Fate, Lab, database, replicated};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn told(lab: &Lab) -> Vec<String> {
-    all(&lab.state, TimestampMs(lab.now)).into_iter().map(|found| format!("{} {}", found.code, found.problem)).collect()
+    all(&lab.state, TimestampMs(lab.now))
+        .into_iter()
+        .map(|found| format!("{} {}", found.code.as_str(), found.problem))
+        .collect()
 }
 
 #[test]

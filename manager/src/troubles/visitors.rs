@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_store::State;
+use rswarm_types::finding::Code;
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 
@@ -27,12 +28,12 @@ pub(super) fn findings(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec
     for service in failing.into_iter().filter_map(service) {
         let name = &service.spec.name;
         let advice = format!("see the requests: rswarm edge logs; find out why: rswarm service logs {name}");
-        found.push(finding("requests-failing", true, service, "many of its latest requests have failed", advice));
+        found.push(finding(Code::RequestsFailing, true, service, "many of its latest requests have failed", advice));
     }
     for (service, ports) in closed.into_iter().filter_map(|(id, ports)| Some((service(id)?, ports))) {
         let ports = shorten(&ports.iter().map(u16::to_string).collect::<Vec<_>>());
         let advice = "correct the target port, or let the program listen on 0.0.0.0 instead of localhost".to_owned();
-        found.push(finding("port-closed", false, service, &format!("nothing listens on its port {ports}"), advice));
+        found.push(finding(Code::PortClosed, false, service, &format!("nothing listens on its port {ports}"), advice));
     }
     found
 }

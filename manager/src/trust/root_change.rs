@@ -6,6 +6,7 @@ use rswarm_store::State;
 use rswarm_types::Refusal;
 use rswarm_types::cluster::JoinTokens;
 use rswarm_types::command::Body;
+use rswarm_types::finding::Code;
 use rswarm_types::node::{Node, NodeState};
 
 use crate::diagnose::{Check, Finding, shorten};
@@ -55,7 +56,7 @@ pub(crate) fn trouble(state: &State) -> Option<Finding> {
     let away = state.nodes().filter(|node| lags(node) && is_down(node.status.state));
     let nodes: Vec<String> = away.map(|node| node.display_name()).collect();
     (!nodes.is_empty()).then(|| Finding {
-        code: "rotation-waits",
+        code: Code::RotationWaits,
         check: Check::Certificates,
         object: "root certificate".into(),
         is_fault: false,

@@ -45,7 +45,11 @@ pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoption
         // A group with backups absorbs the others, because its repository stays in use.
         let groups = volumes.iter().filter_map(|name| state.group_of_volume(name));
         if let Some(group) = groups.min_by_key(|group| (group.backup.last_success.is_none(), group.owned_since)) {
-            let volumes: Vec<String> = volumes.into_iter().filter(|name| !group.volumes.contains(name)).collect();
+            let mut volumes: Vec<String> = volumes.into_iter().filter(|name| !group.volumes.contains(name)).collect();
+            // A new version's volume exists only after its first start, and that start waits for the group's backup.
+            if is_being_saved(state, group.id) {
+                volumes.retain(|name| state.protector_of(name).is_some() || state.has_data_in(name));
+            }
             if !volumes.is_empty() && group.phase == Phase::Ready {
                 let step = Step::Extend { volumes };
                 adoptions.add(state, VolumeChange::Step { group: group.id, after: group.entry, step });
@@ -105,6 +109,11 @@ pub(crate) fn cause(state: &State, volumes: &[String], node: Option<NodeId>) -> 
          or let the tasks start elsewhere without the data: rswarm volume update --drain leave {}",
         volumes.first()?,
     ))
+}
+
+fn is_being_saved(state: &State, group: GroupId) -> bool {
+    let saving = state.stacks().filter(|stack| stack.open_save_point().is_some());
+    saving.flat_map(|stack| state.groups_of_stack(&stack.name)).any(|own| own.id == group)
 }
 
 fn is_drained(state: &State, node: NodeId) -> bool {

@@ -97,6 +97,12 @@ pub fn last_whole(group: &VolumeGroup) -> Option<&BackupResult> {
     group.backup.last_success.as_ref().filter(|last| last.entry >= group.extended)
 }
 
+/// Returns whether a failover would lose less than a restore. The copy that a move leaves behind is never updated.
+pub fn has_better_copy(group: &VolumeGroup) -> bool {
+    let saved = last_whole(group).map(|last| last.wall).unwrap_or_default();
+    group.replicas.iter().filter_map(|replica| group.usable_copy(replica.node)).any(|copy| copy.wall >= saved)
+}
+
 /// Returns why a group gets no backup after this log index, unless somebody helps.
 pub fn failure_since(state: &State, group: &VolumeGroup, index: u64) -> Option<String> {
     let is_failure =

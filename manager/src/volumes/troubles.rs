@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rswarm_store::State;
+use rswarm_types::finding::Code;
 use rswarm_types::parse::format_duration;
 use rswarm_types::sort::SortExt;
 use rswarm_types::volume::Origin;
@@ -48,7 +49,7 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
             {
                 let problem = format!("volume {name} gets no backups and no standby copies: {why}");
                 let advice = "give each replica its own volume with --stateful, or keep the tasks on one node".into();
-                found.push(finding("volume-unmanageable", &format!("volume {name}"), true, problem, advice));
+                found.push(finding(Code::VolumeUnmanageable, &format!("volume {name}"), true, problem, advice));
             }
         }
     }
@@ -58,12 +59,12 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
         if let Some(damage) = target.cluster.damage_on(name) {
             let problem = format!("the backups of the cluster in {name} are damaged: {}", damage.message);
             let advice = format!("repair the repository with restic, and then: rswarm backup-target save {name}");
-            found.push(finding("backup-damaged", &object, true, problem, advice));
+            found.push(finding(Code::BackupDamaged, &object, true, problem, advice));
         }
         if target.is_paused {
             let problem = format!("backup target {name} is paused, so no backup runs");
             found.push(finding(
-                "backup-paused",
+                Code::BackupPaused,
                 &object,
                 false,
                 problem,
@@ -74,13 +75,13 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
             if let Some(last) = target.cluster.last.as_ref().filter(|last| !last.error.is_empty()) {
                 let what = if last.snapshot.is_empty() { "failed" } else { "was stored, but had an error" };
                 let problem = format!("the backup of the cluster to {name} {what}: {}", last.error);
-                found.push(finding("backup-failed", &object, last.snapshot.is_empty(), problem, again.clone()));
+                found.push(finding(Code::BackupFailed, &object, last.snapshot.is_empty(), problem, again.clone()));
             }
             if let Some(why) =
                 cluster_backup::overdue(state, target, wall).filter(|_| !has_only_failed(&target.cluster))
             {
                 let problem = format!("the backup of the cluster to {name} is overdue: {why}");
-                found.push(finding("backup-overdue", &object, true, problem, again));
+                found.push(finding(Code::BackupOverdue, &object, true, problem, again));
             }
         }
     }
@@ -93,7 +94,7 @@ fn has_only_failed(status: &BackupStatus) -> bool {
     status.last_success.is_none() && status.last.as_ref().is_some_and(|last| !last.error.is_empty())
 }
 
-fn finding(code: &'static str, object: &str, is_fault: bool, problem: String, advice: String) -> Finding {
+fn finding(code: Code, object: &str, is_fault: bool, problem: String, advice: String) -> Finding {
     Finding { code, check: Check::Volumes, object: object.into(), is_fault, nodes: Vec::new(), problem, advice }
 }
 
@@ -109,10 +110,10 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
     let is_up = group.owner.and_then(|owner| state.node(owner)).is_some_and(|node| !node.is_lost());
     if let Some(why) = steps::obstacle(state, group) {
         let (code, is_fault) = match group.phase {
-            Phase::Releasing { .. } => ("volume-releasing", false),
-            _ if !is_up || !group.may_start() => ("volume-unavailable", true),
-            _ if !group.problem.is_empty() => ("volume-error", true),
-            _ => ("standby-missing", false),
+            Phase::Releasing { .. } => (Code::VolumeReleasing, false),
+            _ if !is_up || !group.may_start() => (Code::VolumeUnavailable, true),
+            _ if !group.problem.is_empty() => (Code::VolumeError, true),
+            _ => (Code::StandbyMissing, false),
         };
         add(code, is_fault, why, inspect.clone());
     }
@@ -122,27 +123,27 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
         if let Some(former) = holders.find(|node| node.is_lost() && node.status.since <= outcome.at) {
             let node = former.display_name();
             let problem = format!("it has failed over to a copy, which lacks the last writes on {node}");
-            add("data-left-behind", false, problem, format!("start {node} to read them, or remove that node"));
+            add(Code::DataLeftBehind, false, problem, format!("start {node} to read them, or remove that node"));
         }
     }
     let again = format!("remove the cause, and try again: rswarm volume backup {name}");
     if let Some(last) = group.backup.last.as_ref().filter(|last| !last.error.is_empty() && settings.backup.is_some()) {
         let what = if last.snapshot.is_empty() { "failed" } else { "was stored, but had an error" };
         let problem = format!("the backup of {} {what}: {}", time(last.wall), last.error);
-        add("backup-failed", last.snapshot.is_empty(), problem, again.clone());
+        add(Code::BackupFailed, last.snapshot.is_empty(), problem, again.clone());
     }
     if let Some(damage) = settings.backup.as_ref().and_then(|backup| group.backup.damage_on(&backup.target)) {
         let problem = format!("its backups in {} are damaged: {}", damage.target, damage.message);
         let advice = format!("repair the repository with restic, and then: rswarm volume backups --verify {name}");
-        add("backup-damaged", true, problem, advice);
+        add(Code::BackupDamaged, true, problem, advice);
     }
     if let Some(why) = backups::overdue(state, group, wall).filter(|_| !has_only_failed(&group.backup)) {
-        add("backup-overdue", true, format!("its backup is overdue: {why}"), again);
+        add(Code::BackupOverdue, true, format!("its backup is overdue: {why}"), again);
     }
     let is_settled = is_up && group.phase == Phase::Ready;
     if let Some(wanted) = settings.standby.as_ref().filter(|_| is_settled) {
         for problem in outdated(state, group, wanted, now) {
-            add("standby-outdated", false, problem, inspect.clone());
+            add(Code::StandbyOutdated, false, problem, inspect.clone());
         }
     }
     let limit = settings.pause_limit();
@@ -150,11 +151,11 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
         let (pause, limit) = (pause.as_secs_f64(), format_duration(limit));
         let problem = format!("the last copy froze its tasks for {pause:.2}s, and copies fail at {limit}");
         let advice = format!("keep the volumes on btrfs, or: rswarm volume update --max-pause DURATION {name}");
-        add("pause-long", false, problem, advice);
+        add(Code::PauseLong, false, problem, advice);
     }
     if settings.failover.is_some() && is_settled && !group.has_lease && now.since(group.since) > GRACE {
         let problem = "automatic failover is not in effect, because its node has not confirmed the lease".into();
-        add("failover-inactive", false, problem, inspect);
+        add(Code::FailoverInactive, false, problem, inspect);
     }
     for kept in group.kept.iter().filter(|kept| !kept.is_removing) {
         let (id, node) = (kept.id.short(), state.node_name(kept.node));
@@ -162,7 +163,7 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
         let advice = format!(
             "read it: rswarm volume restore --kept {id} --as NAME {name}; delete it: rswarm volume rm --kept {id}"
         );
-        add("kept-copy", false, problem, advice);
+        add(Code::KeptCopy, false, problem, advice);
     }
     found
 }

@@ -15,6 +15,9 @@ use crate::volumes::SLOT;
 /// Maximum number of slots per service that a command looks at. The leader looks at all of them.
 const SLOTS_MAX: u64 = 100;
 
+/// The path of data that a removed service had before feature level 6, which did not record paths. No mount has it.
+pub const UNKNOWN_PATH: &str = "/";
+
 /// A reason why a task must not start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
@@ -96,6 +99,7 @@ impl State {
             let new = spec.mount_at(&old.mount.target);
             let is_same = |mount: &Mount| mount.data_name() == old.mount.data_name();
             let is_kept = match new {
+                _ if old.mount.is_at(UNKNOWN_PATH) => mounts_anywhere(spec, &old.mount.source),
                 _ if old.kind == DataKind::Temporary => !spec.keeps_unnamed_volumes() && new.is_none_or(is_same),
                 // The user may write the name that the only slot's volume has.
                 Some(new) if spec.tasks_at_most() <= 1 && new.source == old.mount.source.replace(SLOT, "1") => {
@@ -133,14 +137,17 @@ impl State {
                 DataKind::Temporary => {
                     format!("save it first: rswarm cp {} .", shell::word(&format!("{}:{}", spec.name, consent.path)))
                 }
-                _ => "mount it there again".to_owned(),
+                _ => "mount it again".to_owned(),
             };
             let gets = match consent.subject.as_str() {
                 "" => "start empty".to_owned(),
                 other => format!("get {other}"),
             };
-            let problem =
-                format!("{} would {gets}, but its data is in {}", consent.path, self.describe(&spec.name, old));
+            let place = self.describe(&spec.name, old);
+            let problem = match consent.path.as_str() {
+                UNKNOWN_PATH => format!("no path would have its data in {place}"),
+                path => format!("{path} would {gets}, but its data is in {place}"),
+            };
             found.push(Obstacle { consent, problem, remedy });
         }
         found
@@ -265,4 +272,10 @@ impl State {
             remedy: "return to the earlier image, or mount the data as the new image's instructions say".to_owned(),
         })
     }
+}
+
+/// Returns whether a spec has a volume or a host's folder at any path.
+pub(crate) fn mounts_anywhere(spec: &ServiceSpec, source: &str) -> bool {
+    let sources = spec.task.container.mounts.iter().map(|mount| mount.source.as_str());
+    sources.chain(spec.written_folders()).any(|own| own == source || crate::volumes::is_instance_of(own, source))
 }

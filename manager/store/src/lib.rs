@@ -23,7 +23,7 @@ mod gate;
 mod settle;
 mod stacks;
 mod twins;
-pub use gate::{Obstacle, Replacement};
+pub use gate::{Obstacle, Replacement, UNKNOWN_PATH};
 pub use twins::Twin;
 
 mod volumes;

@@ -1,19 +1,24 @@
 //! Reads the record of where each named volume is. `apply/locations.rs` writes it.
 
+use std::ops::Bound;
+
 use imbl::{OrdMap, OrdSet};
 use rswarm_types::command::StackChange;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::task::Slot;
-use rswarm_types::volume::{VolumeLocation, VolumePolicy};
+use rswarm_types::volume::{Data, VolumeLocation, VolumePolicy, Witness};
 use rswarm_types::{NodeId, ServiceId};
 
 use crate::State;
 use crate::rows::Row;
+use crate::volumes::SLOT;
 
-/// The volume, the service and the slot of a location.
-pub(crate) type Key = (String, String, Slot);
+/// The volume or folder of a location, and its source.
+pub(crate) type Key = (String, Witness);
+
+const FIRST_REPORT: Witness = Witness::Report(NodeId(0));
 
 /// Maximum number of other slots and nodes that one search looks at, so that placing many replicas stays linear.
 pub(crate) const OTHERS_MAX: usize = 64;
@@ -25,7 +30,7 @@ pub(crate) struct Locations {
 }
 
 pub(crate) fn key(location: &VolumeLocation) -> Key {
-    (location.volume.clone(), location.service.clone(), location.slot)
+    (location.volume.clone(), location.witness())
 }
 
 impl Locations {
@@ -51,10 +56,11 @@ impl Locations {
         keys.filter_map(|key| self.rows.get(key)).map(|row| VolumeLocation::clone(&row.record)).collect()
     }
 
-    /// Returns a volume's locations, from those of this service on. The reports of nodes come first.
-    fn from(&self, volume: &str, service: String) -> impl Iterator<Item = &VolumeLocation> + use<'_> {
-        let (start, volume) = ((volume.to_owned(), service, Slot::Number(0)), volume.to_owned());
-        self.rows.range(start..).map(|(_, row)| &*row.record).take_while(move |location| location.volume == volume)
+    /// Returns a volume's locations, from this source on.
+    fn from(&self, volume: &str, start: Bound<Witness>) -> impl Iterator<Item = &VolumeLocation> + use<'_> {
+        let volume = volume.to_owned();
+        let rows = self.rows.range((start.map(|witness| (volume.clone(), witness)), Bound::Unbounded));
+        rows.map(|(_, row)| &*row.record).take_while(move |location| location.volume == volume)
     }
 }
 
@@ -65,7 +71,16 @@ impl State {
     }
 
     pub fn locations_of(&self, volume: &str) -> impl Iterator<Item = &VolumeLocation> + use<'_> {
-        self.locations.from(volume, String::new())
+        self.locations.from(volume, Bound::Included(FIRST_REPORT))
+    }
+
+    /// Returns the reports of the nodes that have a volume.
+    pub fn reports_of(&self, volume: &str) -> impl Iterator<Item = &VolumeLocation> + use<'_> {
+        self.locations_of(volume).take_while(|location| location.is_report())
+    }
+
+    pub fn report_on(&self, volume: &str, node: NodeId) -> Option<&VolumeLocation> {
+        self.locations.rows.get(&(volume.to_owned(), Witness::Report(node))).map(|row| &*row.record)
     }
 
     #[must_use]
@@ -75,7 +90,7 @@ impl State {
 
     /// Returns where a slot has used a volume last.
     pub fn location(&self, volume: &str, service: &str, slot: Slot) -> Option<&VolumeLocation> {
-        self.locations.rows.get(&(volume.to_owned(), service.to_owned(), slot)).map(|row| &*row.record)
+        self.locations.rows.get(&(volume.to_owned(), Witness::Use(service.to_owned(), slot))).map(|row| &*row.record)
     }
 
     /// Returns whether a deploy ends the settings from its stack's earlier file. A volume that was used and that the file
@@ -101,7 +116,7 @@ impl State {
         self.user_of(location).is_some_and(|service| {
             service.spec.volume_names(service.id, location.slot).contains(&location.volume)
                 || service.spec.written_folders().any(|path| path == location.volume)
-                || location.is_unnamed()
+                || location.data() == Data::Unnamed
                     && service.spec.unnamed_prefix(location.slot).is_some()
                     && service.spec.mode.is_global() == matches!(location.slot, Slot::Node(_))
         })
@@ -120,14 +135,16 @@ impl State {
 
     /// Returns the locations that may have a slot's data in one volume, also on removed nodes.
     pub(crate) fn candidates(&self, volume: &str, spec: &ServiceSpec, slot: Slot) -> Vec<&VolumeLocation> {
-        let from = |service: String| self.locations.from(volume, service).take(OTHERS_MAX);
+        let from = |start| self.locations.from(volume, start).take(OTHERS_MAX);
         // Further replicas keep a volume per node. They only follow another service, or their own predecessor.
         let is_first = slot == Slot::Number(1) || spec.tasks_at_most() <= 1 || spec.is_stateful || spec.is_compose();
         let counts = |other: &&VolumeLocation| {
             is_first || other.slot == slot || other.service != spec.name && self.is_in_use(other)
         };
         // The reports of nodes, the first services, and those after the many slots that this service may have.
-        let others = from(String::new()).chain(from("\0".into())).chain(from(format!("{}\0", spec.name)));
+        let others = from(Bound::Included(FIRST_REPORT))
+            .chain(from(Bound::Excluded(Witness::Report(NodeId(u128::MAX)))))
+            .chain(from(Bound::Excluded(Witness::Use(spec.name.clone(), Slot::Node(NodeId(u128::MAX))))));
         others.filter(counts).chain(self.location(volume, &spec.name, slot)).collect()
     }
 
@@ -150,12 +167,30 @@ impl State {
             let is_allowed = self.node(one.node).is_some_and(|node| rules.all(|rule| rule.matches(node)));
             (is_allowed, self.location(&one.volume, &spec.name, slot).is_some_and(|used| used.node == one.node), one.at)
         };
-        self.locations_with_prefix(prefix).filter(|one| one.service.is_empty()).max_by_key(rank)
+        let reports = self.locations_with_prefix(prefix).filter(|one| one.is_report());
+        reports.filter(|one| !self.is_decided(&one.volume, slot, spec)).max_by_key(rank)
+    }
+
+    /// Returns whether the service's record has had an unnamed volume. Then the spec mounts it by its name, unless the
+    /// user has given it up.
+    fn is_decided(&self, volume: &str, slot: Slot, spec: &ServiceSpec) -> bool {
+        if self.level() < rswarm_types::level::RECORD_LEVEL {
+            return false;
+        }
+        let name_at = |mount: &Mount| spec.unnamed_volume_at(&mount.target).replace(SLOT, &slot.to_string());
+        let is_replaced = spec.task.container.mounts.iter().any(|own| !own.is_anonymous() && name_at(own) == volume);
+        // The first records lack the volumes whose names do not tell their paths.
+        let name = volume.strip_prefix(&format!("{}.{slot}.", spec.name));
+        let was_recorded = self.location(volume, &spec.name, slot).is_some()
+            && name.and_then(crate::apply::first_records::path_of_name).is_some();
+        let mut tasks = self.service_named(&spec.name).into_iter().flat_map(|own| self.tasks_of_slot(own.id, slot));
+        is_replaced
+            || was_recorded && spec.task.container.host.volumes_from.is_empty() && tasks.any(|task| task.has_run())
     }
 
     /// Returns the locations of the volumes whose names start with this text.
     pub fn locations_with_prefix(&self, prefix: String) -> impl Iterator<Item = &VolumeLocation> {
-        let from = self.locations.rows.range((prefix.clone(), String::new(), Slot::Number(0))..);
+        let from = self.locations.rows.range((prefix.clone(), FIRST_REPORT)..);
         from.map(|(_, row)| &*row.record).take_while(move |one| one.volume.starts_with(&prefix))
     }
 
@@ -184,11 +219,33 @@ impl State {
     }
 }
 
-/// Orders the candidates for a slot: its own data, that of others, claims, reports, and last the volumes of guests.
-pub(crate) fn rank(location: &VolumeLocation, spec: &ServiceSpec, slot: Slot) -> impl Ord + use<> {
-    let (is_same_slot, is_report) = (location.slot == slot, location.service.is_empty());
+/// How much a slot prefers a location. The first field that differs decides, and the greater value wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Preference {
+    /// The slot itself has run there.
+    has_own_data: bool,
+    /// A guest only reads, or has started apart from the data.
+    is_no_guest: bool,
+    has_run: bool,
+    /// A claim keeps the first tasks of several services together. A report only says that a volume exists.
+    is_use: bool,
+    is_own_claim: bool,
+    /// After a rename, each slot follows the one with its number.
+    is_same_slot: bool,
+    /// The latest use wins. Among reports, the oldest wins: a task on the wrong node has probably created the others.
+    time: u64,
+}
+
+pub(crate) fn rank(location: &VolumeLocation, spec: &ServiceSpec, slot: Slot) -> Preference {
+    let is_same_slot = location.slot == slot;
     let is_own = is_same_slot && location.service == spec.name;
-    // A later volume of the same name has probably been created empty by a task on the wrong node.
-    let time = if is_report { u64::MAX - location.at.0 } else { location.at.0 };
-    (is_own && location.has_run, !location.is_guest, location.has_run, !is_report, is_own, is_same_slot, time)
+    Preference {
+        has_own_data: is_own && location.has_run,
+        is_no_guest: !location.is_guest,
+        has_run: location.has_run,
+        is_use: !location.is_report(),
+        is_own_claim: is_own,
+        is_same_slot,
+        time: if location.is_report() { u64::MAX - location.at.0 } else { location.at.0 },
+    }
 }

@@ -136,7 +136,13 @@ impl State {
     pub fn unsaved_groups(&self, stack: &StackRecord) -> Vec<&Arc<VolumeGroup>> {
         let Some(point) = stack.open_save_point() else { return Vec::new() };
         let mut groups = self.groups_to_save(&stack.name);
-        groups.retain(|group| group.backup.last_success.as_ref().is_none_or(|last| last.entry.index <= point.asked));
+        groups.retain(|group| {
+            group
+                .backup
+                .last_success
+                .as_ref()
+                .is_none_or(|last| last.entry.index <= point.asked || last.entry < group.extended)
+        });
         groups
     }
 

@@ -17,6 +17,7 @@ export type Remark = { tone: Tone; place: Place | null; text: string };
 export type Details = {
   remarks: Remark[];
   newer: string;
+  is_refused: boolean;
   entries: Planned[] | null;
   marks: { file: string; line: number; tone: Tone }[];
 };

@@ -75,6 +75,13 @@ async fn deploy(
         arguments.extend(values.iter().map(|value| format!("--{flag}={value}")));
     }
     arguments.extend(spec.flags.iter().map(|option| option.flag().to_owned()));
+    if let Some(once) = &follow.once {
+        // After an interrupted attempt, the branch may have a commit that the user has not seen.
+        if follow.attempt.is_none() {
+            arguments.extend(once.accept_data.iter().map(|path| format!("--accept-data={path}")));
+        }
+        arguments.extend((!once.backup.is_empty()).then(|| format!("--backup={}", once.backup)));
+    }
     arguments.extend(["--".into(), follow.stack.clone()]);
     let (code, said) = super::command_line(daemon, &arguments, Some(&secret)).await?;
     match said.replace(&format!("{FOLDER}/"), "") {

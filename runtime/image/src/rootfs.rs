@@ -142,10 +142,17 @@ pub fn fill_volume(root: &Root, path: &str, volume: &Path) -> io::Result<()> {
     let target = openat(CWD, volume, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     rustix::fs::flock(&target, rustix::fs::FlockOperation::LockExclusive)?;
     let mut names = entries(&target)?;
-    if let Some(at) = names.iter().position(|name| **name == *FILLING) {
+    // A container may have given these names to a file or a link.
+    let is_folder = |name: &std::ffi::CStr| {
+        let found = rustix::fs::statat(&target, name, rustix::fs::AtFlags::SYMLINK_NOFOLLOW);
+        found.map(|found| rustix::fs::FileType::from_raw_mode(found.st_mode).is_dir())
+    };
+    if let Some(at) = names.iter().position(|name| **name == *FILLING)
+        && is_folder(FILLING)?
+    {
         remove_copy(volume, &names.swap_remove(at))?;
     }
-    if names.iter().any(|name| **name == *FILLED) {
+    if names.iter().any(|name| **name == *FILLED) && is_folder(FILLED)? {
         return publish_copy(&source, &target, volume);
     }
     if !names.is_empty() {

@@ -130,14 +130,12 @@ impl Runtime {
         crate::blocking(discard).await?
     }
 
-    /// Returns the [`LayerSlot::spec`] of a slot's latest container. Blocks the thread.
+    /// Returns whether a slot has a layer.
     ///
     /// # Errors
-    /// If a record cannot be read.
-    pub fn last_spec(&self, slot: &str) -> io::Result<Option<Vec<u8>>> {
-        let _slot = lock_slot(&self.inner, slot)?;
-        let own = records(&self.inner, |layer| layer.slot == slot)?;
-        Ok(own.into_iter().max_by_key(|(_, record)| record.run).map(|(_, record)| record.spec))
+    /// If the layers cannot be listed.
+    pub fn has_layer(&self, slot: &str) -> io::Result<bool> {
+        Ok(list(&self.inner)?.iter().any(|layer| layer.slot == slot))
     }
 
     /// Opens the journals that belong to a single file now, wherever they are. Blocks the thread.
@@ -395,10 +393,21 @@ impl Layer {
         if !self.folder.try_exists()? {
             return Ok(());
         }
-        let record = self.record()?;
+        let record = match self.record() {
+            Ok(record) => record,
+            Err(error) => return self.set_aside(inner, &error),
+        };
         let _databases = inner.databases.take(record.sources())?;
         record.files.iter().try_for_each(|file| self.shelve(inner, file, &record.owner))?;
         self.discard(inner)
+    }
+
+    /// Keeps a layer with a damaged record for the user. Among the others, it would fail each search for journals.
+    fn set_aside(&self, inner: &Inner, error: &io::Error) -> io::Result<()> {
+        let aside = inner.config.containers_dir.join(ASIDE).join(&self.container);
+        tracing::error!(%error, folder = %aside.display(), "a removed container may have journals; moving its files");
+        fs::create_dir_all(&aside)?;
+        rename(&self.folder, &aside.join("layer"))
     }
 
     /// Moves the layer out of its container's folder.

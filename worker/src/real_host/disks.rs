@@ -60,23 +60,22 @@ impl RealHost {
         Ok(())
     }
 
-    /// Fails if a restart would lack a project's folder. A new service or version comes from a deploy, which has its own
-    /// check and may be a deliberate reset.
+    /// Fails if a restart or an update would lack a project's folder. A new service comes from a deploy, which has its
+    /// own check and may be a deliberate reset.
     pub(super) async fn check_folders(&self, task: &AssignedTask) -> Result<(), String> {
         if self.project_folders(task).is_empty() {
             return Ok(());
         }
-        let is_restart = self.is_restart(task).await.map_err(|error| error.to_string())?;
-        if is_restart { self.for_each_folder(task, UsedFolder::check).await } else { Ok(()) }
+        if self.has_predecessor(task)? { self.for_each_folder(task, UsedFolder::check).await } else { Ok(()) }
     }
 
-    /// Checks the project's folders again just before a start, and drops the records of an earlier version.
+    /// Checks the project's folders again just before a start, and drops the records of a removed service.
     pub(super) async fn admit_folders(&self, task: &AssignedTask) -> Result<(), String> {
         if self.project_folders(task).is_empty() {
             return Ok(());
         }
-        let is_restart = self.is_restart(task).await.map_err(|error| error.to_string())?;
-        self.for_each_folder(task, if is_restart { UsedFolder::check } else { UsedFolder::accept }).await
+        self.for_each_folder(task, if self.has_predecessor(task)? { UsedFolder::check } else { UsedFolder::accept })
+            .await
     }
 
     /// Records the project's folders after a start, which may have created them. An error leaves the container running.

@@ -63,17 +63,9 @@ impl RealHost {
         }))
     }
 
-    /// Returns whether the slot's last container had this task's version, apart from mounts. `service restart` forces an
-    /// update, which counts as a restart here. The task's templates must not be filled in.
-    pub(super) async fn is_restart(&self, task: &AssignedTask) -> io::Result<bool> {
-        let (runtime, slot) = (self.runtime.clone(), slot_name(task));
-        let Some(last) = rswarm_runtime::blocking(move || runtime.last_spec(&slot)).await?? else { return Ok(false) };
-        let version = |mut spec: TaskSpec| {
-            spec.force_update = 0;
-            spec.container.mounts.clear();
-            version_of(spec)
-        };
-        Ok(version(read_spec(&last)?) == version(task.spec.task.clone()))
+    /// Returns whether the task's slot has had a container on this node. After `down`, a service has new slots.
+    pub(super) fn has_predecessor(&self, task: &AssignedTask) -> Result<bool, String> {
+        self.runtime.has_layer(&slot_name(task)).map_err(|error| error.to_string())
     }
 
     /// Records the layers, folders and disks of tasks that an earlier release has started.

@@ -28,7 +28,7 @@ impl Ops {
         ops.on(server, "sed -i s,/usr/local/bin/noisy,/bin/sh, /etc/passwd; htpasswd -Bbc users ci sesame
              cp $(sed -n 's/^HostKey //p' /etc/ssh/sshd_config) ssh.key
              openssl req -x509 -newkey ed25519 -nodes -keyout key.pem -out cert.pem -subj /CN=git -addext subjectAltName=IP:$SERVER
-             for name in shop team; do git init -qb main --bare $name.git; git clone -q $name.git; done").unwrap();
+             for name in shop team mail; do git init -qb main --bare $name.git; git clone -q $name.git; done").unwrap();
         let folder = ops.folder.to_str().unwrap();
         server.spawn("git", &["env", "-C", folder, "python3", "server.py"]).unwrap();
         server.spawn("registry", &["env", "-C", folder, "docker-registry", "serve", "registry.yml"]).unwrap();
@@ -92,6 +92,7 @@ fn the_cluster_keeps_stacks_and_follows_their_repositories_and_images() {
             an_edit_keeps_secrets,
             a_compose_project_is_edited,
             a_push_over_https_is_deployed,
+            a_commit_needs_consent_for_other_data,
             a_deployer_follows_over_ssh,
             a_service_follows_its_tag,
         ] {
@@ -132,6 +133,18 @@ fn a_compose_project_is_edited(ops: &Ops) {
     ops.sh("cd wiki; rswarm up -q; echo rows >data/a");
     ops.on(ops.cluster.host("m3"), "rswarm stack edit -q --set V=two wiki").unwrap();
     assert_eq!(ops.sh("rswarm exec wiki_web sh -c 'echo $V; cat /conf/a /data/a'"), "two\nsettings\nrows\n");
+}
+
+fn a_commit_needs_consent_for_other_data(ops: &Ops) {
+    ops.sh("echo ci:sesame | cat - cert.pem | rswarm secret create mail -");
+    ops.push("mail", "volumes: ['./one:/rows']");
+    ops.sh("rswarm stack deploy -q --compose --pull never --git https://$SERVER/mail.git#main --git-secret mail mail");
+    ops.push("mail", "volumes: ['./two:/rows']");
+    ops.fails("rswarm stack sync -q mail", "--accept-data /rows");
+    ops.sh("rswarm stack sync -q --accept-data /rows mail");
+    ops.push("mail", "volumes: ['./three:/rows']");
+    ops.fails("rswarm stack sync -q mail", "--accept-data /rows");
+    ops.sh("rswarm stack rm mail");
 }
 
 fn a_push_over_https_is_deployed(ops: &Ops) {

@@ -186,7 +186,7 @@ fn a_restart_waits_for_a_lost_folder(cluster: &Cluster, folder: &Path) {
 
     stop(cluster);
     on_host("rm -r data");
-    cluster.run("service update -d --force --replicas 1 shop_db");
+    cluster.run("service update -d --env-add LOST=1 --replicas 1 shop_db");
     await_reason(cluster, "it is missing");
     let tasks = cluster.run("service ps --no-trunc shop_db");
     on_host(tasks.split_once("run on that node: ").unwrap().1.split(['"', '\n']).next().unwrap());

@@ -21,6 +21,7 @@ impl<'a> Project<'a> {
         let text = format!("version: '3.8'\nx-base: &base {{{base}}}\nservices:\n  web: {{<<: *base, {keys}}}\n{rest}");
         std::fs::create_dir_all(&folder).unwrap();
         std::fs::write(folder.join("compose.yml"), text).unwrap();
+        std::fs::write(folder.join("upload.py"), include_str!("../../../fixtures/upload.py")).unwrap();
         Self { cluster, folder }
     }
 
@@ -115,7 +116,6 @@ fn a_checkout_has_the_files_of_up(cluster: &Cluster) {
 fn the_dashboard_starts_a_project(cluster: &Cluster) {
     let keys = "volumes: ['./data:/data', './conf:/conf:ro', './run.sh:/run.sh']";
     let site = Project::new(cluster, "site", keys, "  db: {<<: *base, profiles: [db]}");
-    std::fs::write(site.folder.join("upload.py"), include_str!("../../../fixtures/upload.py")).unwrap();
     site.says(r"mkdir conf; echo uploaded >conf/a; printf '#!/bin/sh\ncp /conf/a /data; cat /data/a' >run.sh", "");
     let upload = |values: &str| format!("python3 upload.py site '{values}' compose.yml conf/a run.sh");
     site.says(&upload(r#"{"is_compose": true, "variables": "COMPOSE_PROFILES=db"}"#), "Deploying site");

@@ -44,6 +44,14 @@ fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
         host.await_socket(RESTART).unwrap();
     }
     cluster.until("the level rises", || down.try_sh("rswarm stack rm --forget unknown").is_ok());
+    down.says("rswarm stack data -q down | LC_ALL=C sort", "./rows\ndb\nweb:/site\n");
+    down.refuses("sed 's,db:/db,/db,' compose.yml >changed.yml; rswarm up -f changed.yml", "volume down_db");
+    down.refuses("cd ..; mv down away; cd away; rswarm up", "rswarm up -p down");
+    running.refuses(
+        "cd ..; mv away down; mv running away; cp -a away running; cd running; rswarm up",
+        "--accept-data /rows",
+    );
+    running.says("cd ..; rm -r running; mv away running", "");
     for project in [&running, &down] {
         project.says(&format!("rswarm stack deploy -q -c compose.yml $(basename $PWD); {}", in_task("ls")), "");
         project.says("rswarm stack data -q $(basename $PWD) | LC_ALL=C sort", "./rows\ndb\nweb:/site\n");
@@ -63,6 +71,7 @@ fn every_entrance_refuses_other_data(cluster: &Cluster) {
             shop.refuses(&format!("rswarm {entrance}"), refusal);
         }
         shop.refuses("rswarm stack deploy --checkout .. --checkout /shop -c changed.yml shop", refusal);
+        shop.says("python3 upload.py shop {} changed.yml", refusal);
         shop.refuses(&format!("EDITOR=\"sed -i '{change}'\" rswarm stack edit -y shop"), refusal);
     }
     for client in ["rswarm", DOCKER] {
@@ -77,6 +86,7 @@ fn every_entrance_refuses_other_data(cluster: &Cluster) {
         refusal,
     );
     shop.says("rswarm up -q; rswarm exec shop_web ls /var/lib/postgresql", "rows");
+    shop.says(r#"python3 upload.py shop '{"accept_data": ["/var/lib/postgresql"]}' changed.yml"#, "Deploying shop");
     shop.says("rswarm stack rm --forget --detach=false shop; rswarm up --dry-run -f changed.yml", "shop_web");
 }
 
@@ -125,17 +135,22 @@ fn one_flag_protects_a_project(cluster: &Cluster) {
 
     write("posts");
     blog.refuses("cd ..; mv blog old; cp -a old blog; cd blog; V=1 rswarm up", "--accept-data /content");
-    blog.refuses("rswarm volume backup blog_folder.content", "still writes the earlier one");
-    blog.says("cd ..; rm -r blog; mv old blog", "");
-    blog.says("V=2 rswarm up -q; rswarm exec blog_web env", "VERSION=2");
+    blog.refuses("rswarm volume backup blog_folder.content", "blog/content");
+    blog.says("rswarm service scale -q blog_web=0", "");
+    blog.refuses("rswarm volume backup blog_folder.content", "blog/content");
+    blog.says("cd ..; rm -r blog; mv old blog; cd blog; V=1 rswarm up -q", "");
+    blog.says("echo '{services: {web: {volumes: [cache:/cache]}}, volumes: {cache: {}}}' >new.yml", "");
+    blog.says("V=2 rswarm up -q -f compose.yml -f new.yml; rswarm exec blog_web env", "VERSION=2");
     write("migrated");
-    blog.says("rswarm stack rollback -q --with-data blog; rswarm exec blog_web env", "VERSION=1");
+    blog.says("rswarm stack rollback -q --with-data --accept-data /cache blog; rswarm exec blog_web env", "VERSION=1");
     expect("posts");
 
     write("later");
     blog.says("rswarm stack move -q blog w1", "");
     assert_eq!(blog.says("rswarm stack data --format '{{.Node}}' blog", ""), "w1\n".repeat(3));
     expect("later");
+    blog.says("sed 's,db:/db,.:/all,; s,^  db:,  tool:,' compose.yml >outer.yml", "");
+    blog.refuses("V=1 rswarm up -f outer.yml", "./content:/all/content");
     blog.says("rswarm down; V=1 rswarm stack deploy -q -c compose.yml blog", "");
     expect("later");
 }

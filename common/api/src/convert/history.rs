@@ -3,7 +3,7 @@
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin, StackRollback};
 
 use rswarm_types::follow::{
-    Attempt, Follow, FollowChange, FollowReport, FollowVerb, GitOption, GitSpec, ImageReport, ImageWatch,
+    Attempt, Follow, FollowChange, FollowReport, FollowVerb, GitOption, GitSpec, ImageReport, ImageWatch, OneDeploy,
 };
 use rswarm_types::source::StackSource;
 
@@ -25,10 +25,11 @@ wire_struct!(GitSpec => pb::GitSpec { url, every, credentials, webhook, files, e
 wire_struct!(Attempt => pb::FollowAttempt { commit, token });
 wire_struct!(Follow => pb::Follow {
     stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
-    answered, replaced, rejection; spec
+    answered, replaced, rejection, once; spec
 });
 wire_enum!(FollowVerb { Start = 0, Sync = 1, Stop = 2, Poll = 3 });
-wire_struct!(FollowChange => pb::FollowChange { stack, verb, spec });
+wire_struct!(FollowChange => pb::FollowChange { stack, verb, spec, once });
+wire_struct!(OneDeploy => pb::OneDeploy { accept_data, backup });
 wire_struct!(FollowReport => pb::FollowReport {
     stack, version, answered, attempt, token_hash, host_keys, notes, refusal, poll_error
 });

@@ -200,8 +200,10 @@ impl<C: Caller> Preparation<'_, C> {
         let Converted { mut stack, mut source, meaning, home, present, kept } = self.read().await?;
         self.notes.append(&mut stack.warnings);
         self.check(&stack, &present, meaning).await?;
-        let facts =
-            self.origin().zip(home.as_ref()).map(|(own, home)| origin::facts(own, &stack, home, options, self.caller));
+        let facts = self
+            .origin()
+            .zip(home.as_ref())
+            .map(|(own, home)| origin::facts(own, &stack, home, options, &present, self.caller));
 
         let unedited = hidden::placeholders(&options.stack, kept.as_ref().map(|kept| &kept.source), home.clone());
         hidden::keep(&mut stack, &unedited, &present)?;

@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use rswarm_stack::{Found, Home, Stack};
+use rswarm_types::TimestampMs;
 use rswarm_types::stack::{ProjectFacts, ProjectOrigin};
 
 use super::{Caller, Options};
+use crate::view::ServiceView;
 
 /// Gives the project's data its new paths, if its folder on the home has been renamed.
 pub(super) fn follow_rename(own: &ProjectOrigin, stack: &str, home: &mut Home) {
@@ -29,6 +31,7 @@ pub(super) fn facts(
     stack: &Stack,
     home: &Home,
     options: &Options,
+    present: &[ServiceView],
     caller: &impl Caller,
 ) -> ProjectFacts {
     let look = |path: &str| caller.look(Path::new("/"), Path::new(path)).ok();
@@ -36,7 +39,16 @@ pub(super) fn facts(
         old.folder != own.folder
             && (old.is_same_folder(&own) || old.may_share_host(&own) && look(&old.folder) == Some(Found::Nothing))
     };
-    let vanished = home.origins.iter().filter(|(_, old)| has_vanished(old)).map(|(name, _)| name.clone()).collect();
+    let mut vanished: Vec<String> =
+        home.origins.iter().filter(|(_, old)| has_vanished(old)).map(|(name, _)| name.clone()).collect();
+    let is_replaced = |old: &ProjectOrigin| match old.identity.is_empty() || own.identity.is_empty() {
+        // 0.5.0 has recorded no identity. But a folder that is younger than all services has deployed none of them.
+        true => home.is_here && last_creation(&stack.name, present).is_some_and(|last| caller.created(&own) > last),
+        false => old.host == own.host && old.identity != own.identity,
+    };
+    if home.origins.get(&stack.name).is_some_and(|old| old.folder == own.folder && is_replaced(old)) {
+        vanished.push(stack.name.clone());
+    }
     let mounts = stack.services.iter().flat_map(|spec| &spec.task.container.mounts);
     let files = mounts.filter(|mount| {
         home.is_here
@@ -50,4 +62,9 @@ pub(super) fn facts(
         files: files.map(|mount| mount.bind.project_path.clone()).collect(),
         origin: own,
     }
+}
+
+fn last_creation(stack: &str, present: &[ServiceView]) -> Option<TimestampMs> {
+    let own = present.iter().filter(|view| view.service.spec.stack() == Some(stack));
+    own.map(|view| view.service.meta.created_at).max()
 }

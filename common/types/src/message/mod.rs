@@ -249,11 +249,6 @@ pub fn lists_unmet(text: &str, dependency: &Dependency) -> bool {
     text.contains(&format!(" {}", unmet(dependency)))
 }
 
-/// Returns the service that a finding's problem is about, and the words after its name.
-pub fn service_of_problem(problem: &str) -> Option<(&str, &str)> {
-    problem.strip_prefix("service ")?.split_once(": ").filter(|(name, _)| !name.contains(' '))
-}
-
 /// A manager starts the summary of a failed or moved task with these words, which [`Summary::of`] looks for.
 pub const FAILED_ON: &str = "failed on";
 pub const WAS_REJECTED: &str = "was rejected by";

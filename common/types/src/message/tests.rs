@@ -95,8 +95,6 @@ fn released_texts_about_nodes_and_services_keep_their_meaning() {
     let db = Dependency { service: "db".into(), condition: Default::default() };
     assert!(lists_unmet("waits for queue (service_healthy), db (service_started)", &db));
     assert!(!lists_unmet("waits for my_db (service_started), db (service_healthy)", &db));
-    assert_eq!(service_of_problem("service web: tasks fail: a"), Some(("web", "tasks fail: a")));
-    assert_eq!(service_of_problem("service web has a fault: a"), None);
     assert_eq!(fast_path_summary(2, "6 nodes"), "2 of 6 nodes");
     assert_eq!(["2 of 6 nodes, 1 of 15 pairs", "0 of 6 nodes", ""].map(has_fast_path), [true, false, false]);
 }

@@ -26,6 +26,8 @@ pub struct BackupTarget {
     pub recovery_key: Content,
     /// No backup runs and nothing is pruned. A restored cluster starts like this.
     pub is_paused: bool,
+    /// New stacks get this target unless they name one. At most one target is the default.
+    pub is_default: bool,
     /// Backups of the cluster's own state.
     pub cluster: BackupStatus,
 }

@@ -61,11 +61,45 @@ pub fn storage(options: &std::collections::BTreeMap<String, String>) -> String {
     [option("type"), option("device"), server].into_iter().flatten().collect::<Vec<_>>().join(" ")
 }
 
+/// The source of a location. Reports sort before uses.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Witness {
+    /// The node lists the volume in its description.
+    Report(NodeId),
+    /// A slot of the service with this name has used or claimed the data.
+    Use(String, Slot),
+}
+
+/// The kind of data at a location.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Data {
+    Named,
+    /// A volume that a node has named after the location's service and slot.
+    Unnamed,
+    Folder,
+}
+
+// Feature level 5 stores all kinds of locations in one shape. Only these functions tell them apart.
 impl VolumeLocation {
-    /// Returns whether a node has named the volume after this service and slot.
     #[must_use]
-    pub fn is_unnamed(&self) -> bool {
-        self.volume.starts_with(&format!("{}.{}.", self.service, self.slot))
+    pub fn is_report(&self) -> bool {
+        self.service.is_empty()
+    }
+
+    #[must_use]
+    pub fn witness(&self) -> Witness {
+        if self.is_report() { Witness::Report(self.node) } else { Witness::Use(self.service.clone(), self.slot) }
+    }
+
+    #[must_use]
+    pub fn data(&self) -> Data {
+        if self.volume.starts_with('/') {
+            Data::Folder
+        } else if self.volume.starts_with(&format!("{}.{}.", self.service, self.slot)) {
+            Data::Unnamed
+        } else {
+            Data::Named
+        }
     }
 }
 

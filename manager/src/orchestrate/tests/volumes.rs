@@ -160,7 +160,7 @@ fn data_that_was_left_behind_stays_reported_while_the_new_volume_is_managed_and_
     let (mut lab, db) = lab(database(1));
     let advice = |lab: &Lab| {
         let found = crate::troubles::all(&lab.state, TimestampMs(lab.now));
-        found.into_iter().find(|one| one.code == "data-left-behind").map(|one| one.advice).unwrap_or_default()
+        found.into_iter().find(|one| one.code.as_str() == "data-left-behind").map(|one| one.advice).unwrap_or_default()
     };
     lab.on_drain(DATA, DrainPolicy::Leave);
     lab.avail(SOURCE, Availability::Drain);

@@ -93,7 +93,7 @@ pub fn leases(state: &State, node: NodeId) -> Vec<Lease> {
 pub fn obstacle(state: &State, group: &VolumeGroup) -> Option<String> {
     let name = &group.name;
     let names = |nodes: &[NodeId]| nodes.iter().map(|node| state.node_name(*node)).collect::<Vec<_>>().join(", ");
-    let has_copy = group.replicas.iter().any(|replica| group.usable_copy(replica.node).is_some());
+    let has_copy = super::backups::has_better_copy(group);
     let replace = match has_copy {
         true => format!("continue with a copy: rswarm volume failover {name}"),
         false => format!("restore a backup: rswarm volume restore {name}"),

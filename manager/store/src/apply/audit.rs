@@ -128,7 +128,7 @@ impl<'a> Compared<'a> {
                 changed(action, &edit.stack, Some(&edit.stack), data.chain(home).collect())
             }
             Body::Follow(change) => {
-                let FollowChange { stack, verb, spec } = &**change;
+                let FollowChange { stack, verb, spec, once: _ } = &**change;
                 let action = match verb {
                     FollowVerb::Start => "stack.follow",
                     FollowVerb::Sync | FollowVerb::Poll => "stack.sync",

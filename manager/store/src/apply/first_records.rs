@@ -2,17 +2,19 @@
 //!
 //! Level 5 keeps these facts in labels and in the names of volumes. Only this file reads them from there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use rswarm_types::level::{DATA_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk};
 use rswarm_types::sort::{CollectExt, SortExt};
-use rswarm_types::spec::{BindOptions, Mount, STACK_LABEL, ServiceSpec, folder_volume, is_project_volume};
+use rswarm_types::spec::{
+    BindOptions, Mount, MountKind, STACK_LABEL, ServiceSpec, folder_volume, is_project_volume, path_name,
+};
 use rswarm_types::stack::{FolderState, Meaning, ProjectOrigin};
 use rswarm_types::task::{Slot, Task};
-use rswarm_types::volume::VolumeLocation;
+use rswarm_types::volume::{Data, VolumeLocation};
 
 use super::Draft;
 use super::locations::has_started;
@@ -49,8 +51,11 @@ impl Draft {
         for service in old.services() {
             self.first_data(&old, service);
         }
-        for location in old.volume_locations().filter(|one| one.is_unnamed()) {
+        for location in old.volume_locations().filter(|one| one.data() == Data::Unnamed) {
             self.first_unnamed_volume(&old, location);
+        }
+        for (service, uses) in uses_of_removed(&old) {
+            self.first_data_of_removed(&old, service, &uses);
         }
         // Level 5 remembers a home without folders as a use of the root folder.
         old.locations_of("/").for_each(|one| self.state.locations.remove(&crate::locations::key(one)));
@@ -61,14 +66,15 @@ impl Draft {
     fn first_stack(&mut self, old: &State, name: &str) {
         let (mut stack, members) = (self.own_stack(name), old.members(name));
         let (mut folders, volumes): (Vec<&VolumeLocation>, Vec<_>) =
-            old.volume_locations().filter(|one| one.stack == name).partition(|one| one.volume.starts_with('/'));
+            old.volume_locations().filter(|one| one.stack == name).partition(|one| one.data() == Data::Folder);
         folders.order_by_key(|one| one.at);
         let host = |node: rswarm_types::NodeId| old.host_of(node).unwrap_or(node);
         stack.home =
             members.iter().find_map(|own| home_in_label(&own.spec)).or(folders.last().map(|one| one.node)).map(host);
         stack.uses_home = !folders.is_empty();
         let is_of_project = |one: &&VolumeLocation| {
-            is_project_volume(name, &one.volume) || old.locations_of(&one.volume).any(VolumeLocation::is_unnamed)
+            is_project_volume(name, &one.volume)
+                || old.locations_of(&one.volume).any(|other| other.data() == Data::Unnamed)
         };
         if stack.uses_home || volumes.iter().any(is_of_project) {
             stack.meaning = Meaning::Compose;
@@ -117,22 +123,40 @@ impl Draft {
         self.put_service_data(data);
     }
 
-    /// Reads the path of an image's `VOLUME` from the name of its volume. A name with a hash does not tell it, so the
-    /// next start records that volume.
+    /// Records the named volumes and the folders that a removed service had at its last start.
+    fn first_data_of_removed(&mut self, old: &State, service: &str, uses: &[&VolumeLocation]) {
+        let reports = uses.iter().filter_map(|one| old.report_on(&one.volume, one.node));
+        let mut stacks = uses.iter().copied().chain(reports).map(|one| &one.stack);
+        let Some(stack) = stacks.find(|stack| service.starts_with(&format!("{stack}_"))) else { return };
+        // A stack that runs without this service has pruned it.
+        if !old.members(stack).is_empty() {
+            return;
+        }
+        let mut data = self.own_data(&member(service, stack));
+        let is_outdated = |one: &VolumeLocation| {
+            one.left.is_none() && uses.iter().any(|other| other.slot == one.slot && other.at > one.at)
+        };
+        for path in uses.iter().filter(|one| !is_outdated(one)).map(|one| at_unknown_path(stack, one)) {
+            if !data.paths.contains(&path) {
+                data.paths.push(path);
+            }
+        }
+        self.put_service_data(data);
+    }
+
+    /// Records an image's `VOLUME`. If the volume's name does not tell its path, the next start records it.
     fn first_unnamed_volume(&mut self, old: &State, location: &VolumeLocation) {
-        let Some(report) = old.location(&location.volume, "", Slot::Node(location.node)) else { return };
+        let Some(report) = old.report_on(&location.volume, location.node) else { return };
         let Some(name) = location.volume.strip_prefix(&format!("{}.{}.", location.service, location.slot)) else {
             return;
         };
-        let has_hash =
-            name.rsplit_once('-').is_some_and(|(_, end)| end.len() == 8 && u32::from_str_radix(end, 16).is_ok());
         let is_kept = old.user_of(location).is_none_or(|user| user.spec.keeps_unnamed_volumes());
-        if has_hash || !is_kept || matches!(location.slot, Slot::Node(_)) {
+        if !is_kept || matches!(location.slot, Slot::Node(_)) {
             return;
         }
-        let labels = [(STACK_LABEL.to_owned(), report.stack.clone())].into();
-        let spec = ServiceSpec { name: location.service.clone(), labels, ..ServiceSpec::default() };
-        let (mut data, target) = (self.own_data(&spec), format!("/{}", name.replace('.', "/")));
+        let Some(target) = path_of_name(name) else { return };
+        let spec = member(&location.service, &report.stack);
+        let mut data = self.own_data(&spec);
         if data.at(&target).is_none() && old.user_of(location).is_none_or(|user| user.spec.mount_at(&target).is_none())
         {
             let mount = Mount { source: spec.unnamed_volume_at(&target), target, ..Mount::default() };
@@ -151,5 +175,65 @@ impl Draft {
             }
             self.put_service_data(data);
         }
+    }
+}
+
+fn member(service: &str, stack: &str) -> ServiceSpec {
+    let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
+    ServiceSpec { name: service.to_owned(), labels, ..ServiceSpec::default() }
+}
+
+/// Returns the named volumes and the folders that removed services have written, by service.
+fn uses_of_removed(old: &State) -> BTreeMap<&str, Vec<&VolumeLocation>> {
+    let mut found: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for one in old.volume_locations().filter(|one| one.has_run && !one.is_guest) {
+        let is_recorded = old.indexes.service_names.contains_key(&one.service) || one.data() == Data::Unnamed;
+        if !is_recorded && one.volume != "/" {
+            found.entry(&one.service).or_default().push(one);
+        }
+    }
+    found
+}
+
+fn at_unknown_path(stack: &str, location: &VolumeLocation) -> DataPath {
+    let mut mount = Mount { source: location.volume.clone(), target: crate::UNKNOWN_PATH.into(), ..Mount::default() };
+    let kind = match location.data() {
+        Data::Folder => {
+            (mount.kind, mount.bind.project_path) = (MountKind::Bind, location.storage.clone());
+            if location.storage.is_empty() { DataKind::Host } else { DataKind::Project }
+        }
+        _ if is_project_volume(stack, &location.volume) => DataKind::Project,
+        _ => DataKind::Named,
+    };
+    DataPath { kind, mount, is_declared: false }
+}
+
+/// Undoes [`path_name`]. That function writes a dot for each slash, dot and space, so this tries all of them until the
+/// name's hash fits.
+pub(crate) fn path_of_name(name: &str) -> Option<String> {
+    /// Limits the search to 3⁸ paths.
+    const DOTS_MAX: usize = 8;
+    let is_hash = |end: &str| end.len() == 8 && u32::from_str_radix(end, 16).is_ok();
+    let Some((stem, _)) = name.rsplit_once('-').filter(|(_, end)| is_hash(end)) else {
+        return Some(format!("/{}", name.replace('.', "/")));
+    };
+    let mut parts = stem.split('.');
+    let mut paths = vec![format!("/{}", parts.next()?)];
+    for part in parts.take(DOTS_MAX) {
+        paths = paths.iter().flat_map(|start| ['/', '.', ' '].map(|sign| format!("{start}{sign}{part}"))).collect();
+    }
+    paths.into_iter().find(|path| path_name(Path::new(path)) == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_an_unnamed_volume_tells_its_path() {
+        for path in ["/var/lib/mysql", "/home/node/.n8n", "/.cache", "/etc/nginx/conf.d", "/my files", "/data_"] {
+            assert_eq!(path_of_name(&path_name(Path::new(path))).as_deref(), Some(path));
+        }
+        assert_eq!(path_of_name(&path_name(Path::new("/a@b"))), None);
     }
 }

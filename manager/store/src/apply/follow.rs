@@ -51,7 +51,7 @@ impl Draft {
 
     pub(super) fn change_follow(
         &mut self,
-        FollowChange { stack, verb, spec }: &FollowChange,
+        FollowChange { stack, verb, spec, once }: &FollowChange,
     ) -> Result<Answer, Refusal> {
         let mut follow = if *verb == FollowVerb::Start {
             let token = self.token.and_then(|id| self.state.token(id));
@@ -59,7 +59,7 @@ impl Draft {
             let (spec, author) = (spec.clone().unwrap_or_default(), self.author.clone());
             let host_keys = self.state.follow(stack).map(|old| old.host_keys.clone()).unwrap_or_default();
             let proven = self.state.follow(stack).map(|old| old.replaced.first().unwrap_or(old));
-            let replaced = proven.map(|old| Follow { attempt: None, ..old.clone() }).into_iter().collect();
+            let replaced = proven.map(|old| Follow { attempt: None, once: None, ..old.clone() }).into_iter().collect();
             let new = Follow { stack: stack.clone(), spec, author, owner, host_keys, replaced, ..Follow::default() };
             for name in [&new.spec.credentials, &new.spec.webhook] {
                 self.state.secret_of_follow(&new, name, self.wall)?;
@@ -73,6 +73,7 @@ impl Draft {
             let Follow { stack, spec, author, owner, host_keys, replaced, .. } = follow;
             follow =
                 Follow { stack, spec, author, owner, host_keys, replaced, version: self.index, ..Follow::default() };
+            follow.once.clone_from(once);
         }
         if *verb != FollowVerb::Stop {
             self.state.put_follow(Follow { asked: self.index, ..follow });
@@ -109,6 +110,9 @@ impl Draft {
             }
             (Some(_), _) => return Err(Refusal::Conflict("another leader deploys this commit".into())),
             (None, _) => {}
+        }
+        if follow.attempt.is_none() {
+            follow.once = None;
         }
         let why = [&*report.poll_error, &follow.refusal].concat();
         if let Some(old) = follow.replaced.pop_if(|_| !why.is_empty()) {

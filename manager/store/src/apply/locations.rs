@@ -11,7 +11,7 @@ use rswarm_types::sort::SortExt;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::units::TimestampMs;
-use rswarm_types::volume::{HELD_VOLUMES_MAX, Origin, VolumeGroup, VolumeLocation};
+use rswarm_types::volume::{Data, HELD_VOLUMES_MAX, Origin, VolumeGroup, VolumeLocation};
 
 use super::Draft;
 use crate::locations::{OTHERS_MAX, key, rank};
@@ -148,7 +148,7 @@ impl Draft {
                     && (!is_settled || state.is_in_use(other))
             };
             // Without any earlier service, the data is where a container or a user has put it.
-            let reports = state.locations_of(&new.volume).take_while(|other| other.service.is_empty());
+            let reports = state.reports_of(&new.volume);
             let oldest =
                 reports.take(if own.is_none() && all.is_empty() { OTHERS_MAX } else { 0 }).min_by_key(|other| other.at);
             let misses_report = oldest.is_some_and(|other| !is_here(other) && other.at < task.created);
@@ -180,10 +180,10 @@ impl Draft {
         let former = description.former.iter().filter(|former| self.state.host_of(**former) == Some(node));
         let known: Vec<_> = former.chain([&node]).flat_map(|id| self.state.locations.on_node(*id)).collect();
         // The list may be older than a task's new volume, so only a volume from an earlier list can be gone.
-        let reported = known.iter().filter(|location| location.service.is_empty()).map(|location| &location.volume);
+        let reported = known.iter().filter(|location| location.is_report()).map(|location| &location.volume);
         let gone: BTreeSet<&String> = reported.filter(|name| !names.contains(name)).collect();
         for location in &known {
-            if gone.contains(&location.volume) || location.service.is_empty() && location.node != node {
+            if gone.contains(&location.volume) || location.is_report() && location.node != node {
                 self.state.locations.remove(&key(location));
             } else {
                 self.state.locations.put(VolumeLocation { node, ..location.clone() });
@@ -191,7 +191,7 @@ impl Draft {
         }
         for one in held {
             let (volume, slot, covered) = (one.name.clone(), Slot::Node(node), one.covered.clone());
-            let at = self.state.location(&volume, "", slot).map_or(self.at, |known| known.at);
+            let at = self.state.report_on(&volume, node).map_or(self.at, |known| known.at);
             self.state.locations.put(VolumeLocation {
                 volume,
                 slot,
@@ -207,7 +207,7 @@ impl Draft {
         let tasks: Vec<_> = self.state.tasks_on_node(node).filter(|task| task.spec.is_compose()).cloned().collect();
         tasks.iter().for_each(|task| self.locate_unnamed(task, node));
         self.forget_oldest(
-            self.state.locations.on_node(node).into_iter().filter(|one| one.volume.starts_with('/')).collect(),
+            self.state.locations.on_node(node).into_iter().filter(|one| one.data() == Data::Folder).collect(),
         );
         // Tasks that wait for this node are free now.
         self.changed.policies |= !gone.is_empty();
@@ -223,7 +223,7 @@ impl Draft {
             return;
         }
         let Some(prefix) = task.spec.unnamed_prefix(task.slot) else { return };
-        let reports = self.state.locations_with_prefix(prefix).filter(|one| one.service.is_empty() && one.node == node);
+        let reports = self.state.locations_with_prefix(prefix).filter(|one| one.is_report() && one.node == node);
         for volume in reports.map(|one| one.volume.clone()).collect::<Vec<_>>() {
             let (service, slot, force_update) = (task.spec.name.clone(), task.slot, task.spec.task.force_update);
             let left = match self.state.location(&volume, &service, slot) {
@@ -248,18 +248,18 @@ impl Draft {
             // The backup may be one of the empty volume, so the record lasts while the other node has the data.
             let is_still_there = |old: NodeId| {
                 let old = self.state.host_of(old).filter(|old| *old != node && self.state.level() >= RECORD_LEVEL);
-                old.is_some_and(|old| self.state.location(&one.volume, "", Slot::Node(old)).is_some())
+                old.is_some_and(|old| self.state.report_on(&one.volume, old).is_some())
             };
             let left = one.left.filter(|old| !is_restored || is_still_there(*old));
             ((one.node, one.left) != (node, left)).then(|| VolumeLocation { node, left, ..one.clone() })
         };
-        let moved: Vec<_> = all.filter(|one| !one.service.is_empty()).filter_map(moved).collect();
+        let moved: Vec<_> = all.filter(|one| !one.is_report()).filter_map(moved).collect();
         moved.into_iter().for_each(|location| self.state.locations.put(location));
     }
 
     /// Forgets the reports of a removed node. Its users stay, so that their next start reports the loss.
     pub(super) fn forget_reported(&mut self, node: NodeId) {
-        for location in self.state.locations.on_node(node).iter().filter(|location| location.service.is_empty()) {
+        for location in self.state.locations.on_node(node).iter().filter(|location| location.is_report()) {
             self.state.locations.remove(&key(location));
         }
         let is_removed = |one: &&VolumeLocation| one.node == node || self.state.node(one.node).is_none();

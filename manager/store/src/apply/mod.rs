@@ -8,7 +8,7 @@ mod compose;
 mod container_networks;
 mod edge;
 mod edge_network;
-mod first_records;
+pub(crate) mod first_records;
 mod follow;
 mod guards;
 mod history;

@@ -7,6 +7,9 @@ use rswarm_types::volume::VolumeGroup;
 use super::Draft;
 use crate::State;
 
+/// Number of save points that a stack keeps from before a `down`. Users try several versions before they restore one.
+const WITHOUT_DEPLOY_MAX: usize = 5;
+
 impl Draft {
     /// Opens a save point in each stack in which a command has changed an image. Rollbacks never wait for one.
     pub(super) fn open_save_points(&mut self, before: &State, body: &Body) {
@@ -35,7 +38,10 @@ impl Draft {
         // No new image has started while a save point is open, so that one still belongs to its deploy.
         let open = stack.save_points.pop_if(|point| point.backups.is_empty());
         let point = open.unwrap_or_else(|| {
-            let deploy = self.entry_number(Self::scratch(before).present_entry(&stack.name));
+            // The same command may have changed the record, and with it the specs in the history.
+            let mut entry = Self::scratch(before).present_entry(&stack.name);
+            entry.services.iter_mut().for_each(|own| own.spec = self.state.settled(&own.spec));
+            let deploy = self.entry_number(entry);
             SavePoint { deploy, holds_from: self.index, ..SavePoint::default() }
         });
         stack.save_points.push(SavePoint { asked: self.index, ..point });
@@ -57,17 +63,25 @@ impl Draft {
                 // A second attempt saves what the first one has damaged, so the first save point of a deploy stays too.
                 let first =
                     stack.save_points.iter().find(|older| older.deploy == point.deploy).map(|older| older.asked);
-                stack.save_points.retain(|older| older.deploy != point.deploy || Some(older.asked) == first);
+                stack
+                    .save_points
+                    .retain(|older| older.deploy == 0 || older.deploy != point.deploy || Some(older.asked) == first);
                 stack.save_points.push(SavePoint { backups, ..point });
             }
         }
-        // `down` forgets the history, whose numbers then start again. The newest backups stay all the same.
-        let newest = stack.save_points.iter().rfind(|point| !point.backups.is_empty()).map(|point| point.asked);
+        self.expire_save_points(stack);
+    }
+
+    /// Drops the save points whose deploys have left the history. `down` forgets the whole history, and its numbers then
+    /// start again, so the latest save points stay without a number.
+    fn expire_save_points(&self, stack: &mut StackRecord) {
+        let mut later = stack.save_points.len();
         stack.save_points.retain_mut(|point| {
+            later -= 1;
             if self.state.deploy(&stack.name, point.deploy).is_none() {
                 point.deploy = 0;
             }
-            point.deploy > 0 || point.backups.is_empty() || Some(point.asked) == newest
+            point.deploy > 0 || later < WITHOUT_DEPLOY_MAX
         });
     }
 

@@ -11,6 +11,7 @@ use rswarm_types::volume::VolumeLocation;
 
 use super::Draft;
 use super::locations::has_started;
+use crate::gate::{UNKNOWN_PATH, mounts_anywhere};
 
 impl Draft {
     /// Records the data of a task that is about to be stored, when it starts and when it has become healthy.
@@ -37,6 +38,10 @@ impl Draft {
         if task.has_run() {
             self.drop_replaced(task, &present, &mut data);
             self.use_consents(task, &mut data);
+            // The consent to lose an anonymous volume ends with that mount.
+            let is_temporary =
+                |path: &str| present.iter().any(|own| own.kind == DataKind::Temporary && own.mount.is_at(path));
+            data.consents.retain(|consent| consent.risk != Risk::Temporary || is_temporary(&consent.path));
         }
         if task.has_run() || data.image.is_empty() {
             (data.image, data.program) = (spec.task.container.image.clone(), spec.program());
@@ -57,10 +62,14 @@ impl Draft {
         let is_mounted = |old: &DataPath| {
             spec.mount_at(&old.mount.target).is_some_and(|now| now.data_name() == old.mount.data_name())
         };
-        data.left.retain(|old| !is_mounted(old));
+        let is_found = |old: &DataPath| old.mount.is_at(UNKNOWN_PATH) && mounts_anywhere(spec, &old.mount.source);
+        data.left.retain(|old| !is_mounted(old) && !is_found(old));
         for obstacle in self.state.other_data(spec) {
-            let old = data.at(&obstacle.consent.path).filter(|old| old.kind != DataKind::Temporary).cloned();
-            data.left.extend(old.filter(|old| !data.stack.is_empty() && !data.left.contains(old)));
+            for old in data.paths.iter().filter(|old| old.mount.is_at(&obstacle.consent.path) && !is_found(old)) {
+                if old.kind != DataKind::Temporary && !data.stack.is_empty() && !data.left.contains(old) {
+                    data.left.push(old.clone());
+                }
+            }
         }
         data.paths.retain(|old| is_mounted(old) || present.iter().any(|new| new.mount.is_at(&old.mount.target)));
     }

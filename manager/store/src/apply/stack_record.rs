@@ -50,6 +50,10 @@ impl Draft {
         }
         stack.without_backup.clone_from(&change.without_backup);
         match change.backup.as_str() {
+            "" if self.state.stack(&stack.name).is_none() => {
+                let default = self.state.backup_targets().find(|target| target.is_default);
+                stack.backup = default.map(|target| target.name.clone()).unwrap_or_default();
+            }
             "" => {}
             NO_BACKUP => stack.backup.clear(),
             target if self.state.backup_target(target).is_some() => target.clone_into(&mut stack.backup),

@@ -1,7 +1,7 @@
 //! The bytes of the history of stacks.
 
 use rswarm_types::command::NetworkSpecWithId;
-use rswarm_types::follow::{Attempt, Follow, GitOption, GitSpec, ImageWatch};
+use rswarm_types::follow::{Attempt, Follow, GitOption, GitSpec, ImageWatch, OneDeploy};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin};
 use rswarm_types::source::StackSource;
 
@@ -24,8 +24,9 @@ records! {
     Attempt { commit, token }
     Follow {
         stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
-        answered, spec, replaced, rejection
+        answered, spec, replaced, rejection; once
     }
+    OneDeploy { accept_data, backup }
     ImageWatch { rejected, spec_version, checked, available, error }
 }
 

@@ -95,7 +95,7 @@ records! {
     StandbySettings { copies, every, constraints }
     FailoverSettings { max_loss }
 
-    BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster }
+    BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster;; is_default }
     BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage }
     Damage { target, message }
     BackupRun { entry, since, target, node, maintains, progress }

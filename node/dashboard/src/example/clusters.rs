@@ -258,6 +258,7 @@ fn update_web(mirror: &mut Mirror) {
     }
     Arc::make_mut(&mut mirror.troubles).troubles.push(pb::Finding {
         code: "task-unplaced".into(),
+        object: "service shop_web".into(),
         check: "services".into(),
         is_fault: true,
         problem: "service shop_web: shop_web.4 waits for a node: insufficient resources on 3 nodes".into(),

@@ -311,13 +311,15 @@ fn is_live(mirror: &Mirror, finding: &pb::Finding, knows_disks: bool) -> bool {
         "folder-left-behind" | "port-closed" | "requests-failing" | "secret-outdated" | "volume-options" => true,
         "route-refused" | "domain-certificate-missing" | "edge-port-taken" | "edge-error" => true,
         "image-check-failed" | "image-outdated" | "site-unreachable" => true,
+        "data-replaced" | "task-held" | "volume-unnamed" => true,
         code => code.starts_with("update-") || code.starts_with("git-") || finding.check == "volumes",
     }
 }
 
 /// Returns the name of the service that a finding is about, and the words after it.
-fn service_of(finding: &pb::Finding) -> Option<(&str, &str)> {
-    rswarm_types::message::service_of_problem(&finding.problem)
+pub fn service_of(finding: &pb::Finding) -> Option<(&str, &str)> {
+    let name = finding.object.strip_prefix("service ")?;
+    Some((name, finding.problem.strip_prefix(&finding.object)?.strip_prefix(": ")?))
 }
 
 fn of_finding(mirror: &Mirror, finding: &pb::Finding) -> Problem {
@@ -385,7 +387,11 @@ mod tests {
     #[test]
     fn a_title_names_the_service_only_once() {
         let title = |problem: &str| {
-            of_finding(&example::large(), &pb::Finding { problem: problem.into(), ..Default::default() }).title
+            of_finding(
+                &example::large(),
+                &pb::Finding { object: "service web".into(), problem: problem.into(), ..Default::default() },
+            )
+            .title
         };
         assert_eq!(title("service web: web.1 failed on n2: unhealthy container"), "web.1 failed on n2");
         assert_eq!(title("service web: the update is paused"), "web: the update is paused");

@@ -191,7 +191,7 @@ fn problem(mirror: &Mirror, view: &ServiceView, rows: &[Arc<TaskRow>]) -> String
 /// Returns what `rswarm status` reports about a service, each with its words after the service's name.
 pub fn troubles<'a>(mirror: &'a Mirror, service: &str) -> Vec<(&'a pb::Finding, &'a str)> {
     let own = |finding: &'a pb::Finding| {
-        let (name, words) = rswarm_types::message::service_of_problem(&finding.problem)?;
+        let (name, words) = super::problems::service_of(finding)?;
         (name == service).then_some((finding, words))
     };
     mirror.troubles.troubles.iter().filter_map(own).collect()

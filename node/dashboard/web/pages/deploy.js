@@ -23,6 +23,7 @@ function fresh() {
   return {
     stack: "",
     isCompose: false,
+    accepted: "",
     prunes: false,
     request: "",
     opened: "",
@@ -38,7 +39,11 @@ function fresh() {
   };
 }
 
-onChange(changed);
+onChange((isDraft) => {
+  // A consent holds only for the files that were refused.
+  state.accepted = "";
+  changed(isDraft);
+});
 // The files may contain passwords, so the browser must not store them.
 askBeforeLeaving(() =>
   isEmpty() || state.deployed === state.edits ? "" : "Leave this page and discard the compose file?",
@@ -53,7 +58,7 @@ export const page = {
     // The name can also change through a link or the browser's history.
     if (state.stack !== query("stack")) {
       if (state.opened && state.deployed === state.edits) forget();
-      [state.stack, state.request, state.opened] = [query("stack"), "", ""];
+      [state.stack, state.request, state.opened, state.accepted] = [query("stack"), "", "", ""];
       changed(true);
     }
     openKept(view);
@@ -96,11 +101,12 @@ function changed(isDraft) {
 }
 
 function request() {
+  const accepted = state.accepted.split(",").flatMap((path) => path.trim() || []);
   const flags = { prunes: state.prunes, rolls_back: state.rollsBack, is_draft: state.isDraft, opened: state.opened };
   return {
     action: "stack.deploy",
     object: state.stack,
-    values: { ...values(), ...flags, is_compose: state.isCompose },
+    values: { ...values(), ...flags, is_compose: state.isCompose, accept_data: accepted },
   };
 }
 
@@ -142,7 +148,7 @@ async function proceed(event) {
   try {
     const outcome = /** @type {Outcome<Details>} */ (await run(request(), dialog.basis));
     [own.dialog, own.error] = [outcome.dialog, outcome.error ?? ""];
-    if (outcome.done) own.deployed = edits;
+    if (outcome.done) [own.deployed, own.accepted] = [edits, ""];
     if (outcome.done) announce(own === state ? outcome.done : { ...outcome.done, href: null });
     else if (outcome.dialog.basis !== dialog.basis) own.error = `Not deployed: ${own.error || outcome.dialog.refusal}`;
   } catch (error) {
@@ -269,7 +275,8 @@ function content({ details, refusal, is_incomplete }) {
     };
     const compare =
       details?.newer && h("p", null, h("button", { class: "button", onclick }, "Compare my text with the stack"));
-    return [remarks, h("div", { class: "card-body column", role: "status" }, said, compare)];
+    const field = details?.is_refused && consent();
+    return [remarks, h("div", { class: "card-body column", role: "status" }, said, compare, field)];
   }
   const same = blank({
     icon: "check",
@@ -278,6 +285,22 @@ function content({ details, refusal, is_incomplete }) {
     text: "The stack matches these files.",
   });
   return [remarks, details?.entries?.length ? details.entries.map(change) : same];
+}
+
+/** The field for the values of `--accept-data`. */
+function consent() {
+  const input = h("input", {
+    placeholder: "Paths in the container, separated by commas",
+    spellcheck: "false",
+    autocomplete: "off",
+    value: state.accepted,
+    oninput: (event) => {
+      state.accepted = typed(event);
+    },
+    onkeydown: (event) => event.key === "Enter" && changed(false),
+  });
+  const label = "If the refusal names --accept-data: start with other data at";
+  return h("label", { class: "column" }, label, h("span", { class: "field" }, input));
 }
 
 /** @param {Remark} remark */

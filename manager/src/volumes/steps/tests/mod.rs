@@ -285,7 +285,7 @@ fn a_pause_of_more_than_half_the_limit_is_reported() {
     for (seconds, is_long) in [(3, true), (2, false)] {
         world.report(A, VolumeReport { pause: Some(Duration::from_secs(seconds)), ..world.marked(1) });
         let found = crate::volumes::troubles::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
-        assert_eq!(found.iter().any(|finding| finding.code == "pause-long"), is_long);
+        assert_eq!(found.iter().any(|finding| finding.code.as_str() == "pause-long"), is_long);
     }
 }
 
@@ -325,7 +325,7 @@ fn damage_outlasts_later_backups_until_a_verification_passes() {
     world.change(VolumeChange::SetPolicy(Box::new(policy))).unwrap();
     let is_reported = |world: &World| {
         let found = crate::volumes::troubles::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
-        found.iter().any(|finding| finding.code == "backup-damaged" && finding.is_fault)
+        found.iter().any(|finding| finding.code.as_str() == "backup-damaged" && finding.is_fault)
     };
     for (damage, maintains) in [("bad pack", true), ("", false)] {
         world.step(Step::StartBackup { node: A, maintains: true }).unwrap();
@@ -353,7 +353,7 @@ fn a_failed_first_backup_is_reported_once() {
     world.step(Step::FailBackup { reason: "the disk is full".into() }).unwrap();
     let found = crate::volumes::troubles::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
     let codes: Vec<&str> =
-        found.iter().map(|finding| finding.code).filter(|code| code.starts_with("backup-")).collect();
+        found.iter().map(|finding| finding.code.as_str()).filter(|code| code.starts_with("backup-")).collect();
     assert_eq!(codes, ["backup-failed"]);
 }
 

@@ -39,6 +39,12 @@ impl Draft {
                 self.put_group(group);
             }
         }
+        let former = self.state.backup_targets().find(|other| other.is_default).cloned();
+        if let Some(former) = former
+            && target.is_default
+        {
+            self.put_target(BackupTarget { is_default: false, ..BackupTarget::clone(&former) });
+        }
         self.put_target(BackupTarget { cluster, ..target.clone() });
         Ok(())
     }

@@ -33,6 +33,8 @@ struct Details {
     marks: Vec<Mark>,
     /// The stack's basis, if it is no longer that of the opened files.
     newer: String,
+    /// The managers have refused the plan, which a consent to other data may change.
+    is_refused: bool,
 }
 
 /// The files and logins on the server's machine belong to somebody else, so this caller has none.
@@ -59,6 +61,7 @@ async fn plan_with(context: &Context, dialog: &mut Dialog, details: &mut Details
         prune: is_set(dialog, "prunes")?,
         rolls_back_on_failure: is_set(dialog, "rolls_back")?,
         can_ask: true,
+        accept_data: dialog.given::<Option<Vec<String>>>("accept_data")?.unwrap_or_default(),
         ..Options::default()
     };
     let mut upload = uploaded(dialog)?;
@@ -98,7 +101,7 @@ async fn plan_with(context: &Context, dialog: &mut Dialog, details: &mut Details
     details.remarks.extend(notes.drain(..).flat_map(|note| source::warnings(&note)));
     dialog.command = command(&project, &options, result.as_ref().is_ok_and(|prepared| prepared.has_builds));
     let prepared = result.map_err(|refused| show_refusal(refused.reason, dialog, details))?;
-    let (run, entries, notes) = planned(context, dialog, prepared).await?;
+    let (run, entries, notes) = planned(context, dialog, prepared).await.inspect_err(|_| details.is_refused = true)?;
     details.remarks.extend(notes.iter().flat_map(|note| source::warnings(note)));
     for file in &upload.compose {
         let text = upload.files.get(file).and_then(|bytes| rswarm_stack::decode(bytes).ok()).unwrap_or_default();
@@ -185,7 +188,10 @@ fn uploaded(dialog: &mut Dialog) -> Result<StackSource, Status> {
 
 fn command(project: &Project, options: &Options, has_builds: bool) -> String {
     let stack = options.stack.as_str();
-    let Project::Upload(upload) = project else { return shell::command(&["stack", "edit", stack]) };
+    let consents: Vec<&str> = options.accept_data.iter().flat_map(|path| ["--accept-data", path.as_str()]).collect();
+    let Project::Upload(upload) = project else {
+        return shell::command(&[&["stack", "edit"], &consents[..], &[stack]].concat());
+    };
     let options = [
         (options.compose, "--compose"),
         (has_builds, "--no-build"),
@@ -195,6 +201,7 @@ fn command(project: &Project, options: &Options, has_builds: bool) -> String {
     let mut arguments = vec!["stack", "deploy"];
     arguments.extend(options.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag));
     arguments.extend(upload.compose.iter().flat_map(|file| ["-c", file.as_str()]));
+    arguments.extend(consents);
     arguments.push(stack);
     let mut line: Vec<String> =
         upload.variables.iter().map(|(name, value)| format!("{name}={}", shell::word(value))).collect();

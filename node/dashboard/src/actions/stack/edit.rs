@@ -75,5 +75,5 @@ pub fn follow(context: &Context, verb: FollowVerb, dialog: &mut Dialog) -> Resul
     dialog.ask(format!("{question} of {name}?"), capital(word));
     (dialog.summary, dialog.command) = (text(summary), shell::command(&["stack", word, &name]));
     check_role(&*context.mirror()?, &name)?;
-    Ok(Box::pin(async move { daemon.follow_stack(&name, verb, None).await.map(|()| Done::new(done)) }))
+    Ok(Box::pin(async move { daemon.follow_stack(&name, verb).await.map(|()| Done::new(done)) }))
 }

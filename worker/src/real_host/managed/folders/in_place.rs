@@ -80,6 +80,11 @@ impl Folders {
                 )));
             }
             (None, true) => {}
+            (Some(_), false) if UsedFolder::is_replaced(&self.1.0, Path::new(path))? => {
+                return Err(io::Error::other(format!(
+                    "{path} is not the folder that its services have written; {advice}"
+                )));
+            }
             (_, false) => write(&note, inode.as_bytes())?,
         }
         Ok(opened)

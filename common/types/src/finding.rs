@@ -1,0 +1,209 @@
+//! The codes of the findings in `status`, `doctor` and alerts. A test writes `docs/reference/findings.md` from this list.
+
+/// Defines the codes. Related codes share a row in the manual.
+macro_rules! codes {
+    ($($($name:ident = $text:literal),+: $meaning:literal;)*) => {
+        /// The kind of a finding. Its text and its meaning never change.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Code {
+            $($($name,)+)*
+        }
+
+        impl Code {
+            /// The texts of all codes.
+            pub const TEXTS: &[&str] = &[$($($text,)+)*];
+
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                Self::TEXTS[self as usize]
+            }
+
+            /// Returns `None` for an unknown text, which may come from a newer manager.
+            #[must_use]
+            pub fn parse(text: &str) -> Option<Self> {
+                match text {
+                    $($($text => Some(Self::$name),)+)*
+                    _ => None,
+                }
+            }
+        }
+
+        #[cfg(test)]
+        const ROWS: &[(&[&str], &str)] = &[$((&[$($text),+], $meaning)),*];
+    };
+}
+
+codes! {
+    NodeDown = "node-down", NodeSilent = "node-silent":
+        "the node is not ready; it is ready but did not answer";
+    ManagerLost = "manager-lost", QuorumAtRisk = "quorum-at-risk":
+        "managers are unreachable; if one more fails, the cluster accepts no changes";
+    NoLeader = "no-leader":
+        "the managers have no leader; only alerts report this";
+    ManagerLags = "manager-lags", ManagerWaits = "manager-waits", ManagerStopped = "manager-stopped":
+        "a manager's log is behind; a new manager has no vote yet; a manager cannot run";
+    ControlPort = "control-port":
+        "a manager's port accepts no connections";
+    PathOneWay = "path-one-way", NoPath = "no-path":
+        "no packets pass between two hosts in one direction, or in both";
+    VxlanOneWay = "vxlan-one-way", VxlanBlocked = "vxlan-blocked":
+        "pings pass, but VXLAN frames do not, in one direction or in both";
+    VxlanPortTaken = "vxlan-port-taken":
+        "another program uses a UDP port that container networks need";
+    SubnetClash = "subnet-clash":
+        "a network uses addresses that a host also uses for other machines; a fault if the host cannot reach its \
+         DNS server or gateway";
+    PathMtu = "path-mtu", PathFragments = "path-fragments":
+        "full-size packets are lost; they pass only in fragments";
+    PathNarrow = "path-narrow":
+        "the path carries less than networks need, so their MTU was lowered \
+         ([details](../internals/design/overlay.md#paths-with-a-smaller-mtu))";
+    PathsUnlisted = "paths-unlisted":
+        "after 10,000 findings, further pairs of nodes with problems are only counted; a fault if one of them has \
+         a fault";
+    GossipBlocked = "gossip-blocked", GossipOff = "gossip-off":
+        "port 7946 is blocked (UDP, TCP or both, with the direction); a node cannot use its gossip port";
+    GossipDead = "gossip-dead":
+        "other nodes consider a node dead although it answers its manager, and send no new connections to its \
+         tasks";
+    SiteUnreachable = "site-unreachable":
+        "a node has reached a node of another [site](../operations/sites.md) neither directly nor through a relay \
+         for 10 s";
+    TunnelBlocked = "tunnel-blocked":
+        "port 51820 is blocked between two nodes that share an encrypted network";
+    CertificateEnds = "certificate-ends":
+        "a certificate was not renewed: less than a seventh of its life is left (a fault below a twentieth)";
+    RotationWaits = "rotation-waits":
+        "the rotation of the root certificate cannot finish, because nodes are down";
+    VersionSkew = "version-skew", FeatureLevel = "feature-level":
+        "nodes run different versions; older nodes prevent the use of new features";
+    ClockSkew = "clock-skew":
+        "clocks differ by more than 500 ms (a fault above 30 s)";
+    DiskSlow = "disk-slow":
+        "a small write takes more than 100 ms to reach the disk";
+    DiskLow = "disk-low", DiskFull = "disk-full", DiskError = "disk-error":
+        "less than 5 % and less than 512 MiB are free; less than 32 MiB are free; the disk cannot be written";
+    KernelSetting = "kernel-setting", KernelInterface = "kernel-interface", KernelAddress = "kernel-address",
+    KernelRoute = "kernel-route", KernelNeighbour = "kernel-neighbour", KernelForwarding = "kernel-forwarding",
+    KernelRuleset = "kernel-ruleset":
+        "the kernel's state differs from the orders, or was repaired a short time ago";
+    KernelNamespace = "kernel-namespace":
+        "the network namespace of a container or network is missing";
+    KernelRefused = "kernel-refused":
+        "the kernel rejects a change that rswarm needs";
+    NetdDied = "netd-died":
+        "netd, which serves DNS and holds published ports, was restarted";
+    ForeignDrop = "foreign-drop":
+        "rules of the old iptables drop forwarded packets";
+    DnsSilent = "dns-silent", DnsWrong = "dns-wrong":
+        "a container gets no answer for the name of a service, or a wrong address";
+    PortTaken = "port-taken":
+        "another program uses a published port";
+    EdgePortTaken = "edge-port-taken", EdgeError = "edge-error":
+        "something else has port 80 or 443; a node's edge reports a problem";
+    RouteRefused = "route-refused":
+        "a [domain](../guides/domains.md) or a router in Traefik's labels is not served";
+    DomainCertificateMissing = "domain-certificate-missing",
+    DomainCertificateExpiring = "domain-certificate-expiring":
+        "a domain has no valid certificate; less than 21 days and a quarter of its life are left";
+    DomainNoRecord = "domain-no-record", DomainWrongRecord = "domain-wrong-record":
+        "a name has no address; another server answers on port 80 of one of its addresses";
+    DomainPortClosed = "domain-port-closed", DomainUnreachable = "domain-unreachable":
+        "port 80 is closed at an address of a name that is a node's; that is not a node's";
+    TasksFailing = "tasks-failing", TaskUnplaced = "task-unplaced":
+        "tasks of a service failed three times within five minutes (exit code 0 counts if they should keep \
+         running); no node is suitable for a task";
+    ImageOnOneNode = "image-on-one-node", ImageLost = "image-lost":
+        "an image that a service needs and no registry has is on only one node; is only on nodes that are down";
+    SocketNotReadOnly = "socket-not-read-only":
+        "a service mounts Docker's full socket with `ro`, instead of [the read-only \
+         socket](../reference/docker-api.md#the-read-only-socket)";
+    TasksMissing = "tasks-missing":
+        "fewer tasks run than should; canaries do not count";
+    TaskGivenUp = "task-given-up":
+        "a task failed, and the restart policy does not replace it";
+    TaskNotReplaced = "task-not-replaced":
+        "the cluster stopped a task, for example in a drain, and `--restart-condition` is `none`";
+    SecretOutdated = "secret-outdated":
+        "tasks use an old version of a secret, because of canaries, a paused update or a rollback";
+    UpdateStalled = "update-stalled", UpdatePaused = "update-paused", UpdateIncomplete = "update-incomplete":
+        "an update makes no progress; it is paused; it ended, but old tasks still run because new ones failed";
+    UpdateRolledBack = "update-rolled-back":
+        "the last update of a service or deploy of a stack failed, and the cluster has restored the previous \
+         version. The next update or deploy ends the warning, even if it changes nothing";
+    JobFailed = "job-failed":
+        "the last run of a job failed; a fault if the job runs regularly";
+    RequestsFailing = "requests-failing":
+        "at least 5 and a tenth of the latest requests through one edge [failed](../guides/updates.md#canaries). \
+         The edge looks back 20 requests and 20 s, but at most 5 minutes";
+    PortClosed = "port-closed":
+        "a task has run for 20 s, and has never listened on the TCP port that its service publishes or its domain \
+         uses. Ranges are not checked";
+    DataLeftBehind = "data-left-behind", FolderLeftBehind = "folder-left-behind":
+        "a task started on another node than the one with its data; than the one on which it wrote to a folder";
+    VolumeSplit = "volume-split", VolumeWriters = "volume-writers":
+        "services have a volume of one name on different nodes; several replicas write a volume without the \
+         setting `writers`";
+    VolumeOptions = "volume-options":
+        "a volume exists with another `type`, `device` or server than its service asks for";
+    DataReplaced = "data-replaced":
+        "a path of a stack's service has other data than before, and nobody has \
+         [accepted](../guides/data.md#when-a-path-would-get-other-data) that";
+    TaskHeld = "task-held":
+        "a task waits, because it would get other data or be a second writer, or because its stack's backup, \
+         restore or home is missing";
+    VolumeUnnamed = "volume-unnamed":
+        "a stack's service has an anonymous volume, whose data ends with each task";
+    VolumeCovered = "volume-covered":
+        "an image's anonymous volume hides a folder of a named one";
+    VolumeUnavailable = "volume-unavailable", VolumeError = "volume-error":
+        "the tasks of a managed volume cannot start; its node cannot do what it should";
+    VolumeUnmanageable = "volume-unmanageable", VolumeReleasing = "volume-releasing":
+        "a volume's settings have no effect; the end of its record waits for a node or a kept copy";
+    BackupDamaged = "backup-damaged":
+        "a check has found errors in a repository, and no check of all its data has passed since";
+    BackupFailed = "backup-failed", BackupOverdue = "backup-overdue", BackupPaused = "backup-paused":
+        "the last backup had an error; one is late; a target is paused";
+    PauseLong = "pause-long":
+        "the last copy froze a volume's tasks for more than half of `max_pause`";
+    StandbyMissing = "standby-missing", StandbyOutdated = "standby-outdated":
+        "a standby has no node; its last copy failed, or is older than two intervals and a minute";
+    FailoverInactive = "failover-inactive", KeptCopy = "kept-copy":
+        "a node has not confirmed its lease; a node has data that only a user may delete";
+    GitCommitFailed = "git-commit-failed", GitDrift = "git-drift", GitPaused = "git-paused",
+    GitUnreachable = "git-unreachable", ImageCheckFailed = "image-check-failed", ImageOutdated = "image-outdated":
+        "see [following Git and images](../guides/following.md)";
+    NotifyFailed = "notify-failed":
+        "[alerts](../operations/alerts.md) are not delivered";
+    Unseen = "unseen":
+        "a part of the examination failed or did not finish in time";
+}
+
+/// The API and stored alerts have a code as text.
+impl PartialEq<Code> for String {
+    fn eq(&self, code: &Code) -> bool {
+        self == code.as_str()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAGE: &str = "docs/reference/findings.md";
+    const TABLE: &str = "| Code | Meaning |\n|---|---|\n";
+
+    #[test]
+    fn the_reference_of_findings_is_current() {
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(PAGE);
+        let old = std::fs::read_to_string(&path).unwrap();
+        let mut page = format!("{}{TABLE}", old.split_once(TABLE).unwrap().0);
+        for (codes, meaning) in ROWS {
+            page += &format!("| `{}` | {meaning} |\n", codes.join("`, `"));
+        }
+        if page != old {
+            std::fs::write(&path, page).unwrap();
+            panic!("{PAGE} was outdated and has been written again; commit it");
+        }
+    }
+}
