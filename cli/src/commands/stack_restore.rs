@@ -170,7 +170,7 @@ impl Restores {
             && StackData::read(client, &self.data.record.name).await.is_ok_and(|now| !now.record.restoring.is_empty())
         {
             note(&format!(
-                "No task of stack {0} starts until its data is restored. Repeat this command, or: rswarm stack restore --cancel {0}\n",
+                "No task of stack {0} starts until its data is restored. If the restore fails, repeat this command, or: rswarm stack restore --cancel {0}\n",
                 self.data.record.name
             ));
         }

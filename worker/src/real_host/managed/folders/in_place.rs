@@ -79,12 +79,12 @@ impl Folders {
                     "{path} is empty, and has replaced the one with the data; {advice}"
                 )));
             }
-            (None, true) => {}
-            (Some(_), false) if UsedFolder::is_replaced(&self.1.0, Path::new(path))? => {
+            _ if UsedFolder::is_replaced(&self.1.0, Path::new(path))? => {
                 return Err(io::Error::other(format!(
                     "{path} is not the folder that its services have written; {advice}"
                 )));
             }
+            (None, true) => {}
             (_, false) => write(&note, inode.as_bytes())?,
         }
         Ok(opened)
