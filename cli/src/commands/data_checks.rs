@@ -50,10 +50,10 @@ pub async fn warn_of_covered(client: &Client, specs: &[ServiceSpec]) {
     }
     match client.read(pb::Empty {}, async |mut c, r| c.list_troubles(r).await).await {
         Ok(list) => {
-            let covered = list
-                .troubles
-                .iter()
-                .filter(|finding| ["volume-covered", "volume-unnamed", "data-left-behind"].contains(&&*finding.code));
+            let covered = list.troubles.iter().filter(|finding| {
+                ["volume-covered", "volume-unnamed", "volume-unmanageable", "data-left-behind"]
+                    .contains(&&*finding.code)
+            });
             let is_ours = |object: &str| names.iter().any(|name| object == format!("service {name}"));
             for finding in covered.filter(|finding| is_ours(&finding.object)) {
                 note(&format!("warning: {}\n         {}\n", finding.problem, finding.advice));

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use rswarm_api::pb;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_types::stack::{SavePoint, SavedGroup, StackVerb};
 use rswarm_types::volume::Phase;
@@ -76,11 +77,17 @@ impl Restores {
                 "warning: the latest backups are from before the last change of an image, so its migrations must run again\n",
             );
         }
-        let wanted = data
-            .protected()
-            .iter()
-            .map(|row| (row.volume.clone(), request::Restore { at, ..Default::default() }))
-            .collect();
+        let mut wanted = Vec::new();
+        for row in data.protected() {
+            let volume = match at {
+                Some(at) => volume_saved_at(client, &data, row, at).await?,
+                None => Some(row.volume.clone()),
+            };
+            wanted.extend(volume.map(|volume| (volume, request::Restore { at, ..Default::default() })));
+        }
+        if wanted.is_empty() {
+            return Err(Error::Conflict(format!("stack {stack} has no backup from that time or before")));
+        }
         Ok(Self { data, deploy: 0, wanted })
     }
 
@@ -189,8 +196,13 @@ impl Restores {
 
     async fn begin_and_wait(&self, client: &Client, wait: &Waiting) -> Result<()> {
         let mut begun = Vec::new();
-        for (volume, wanted) in &self.wanted {
-            begun.push((volume, cluster_volume::record(client, volume).await?));
+        for (at, (volume, wanted)) in self.wanted.iter().enumerate() {
+            let group = cluster_volume::record(client, volume).await?;
+            // A rollback may have merged two groups again, so that one restore covers both.
+            if self.wanted[..at].iter().any(|(earlier, same)| same == wanted && group.volumes.contains(earlier)) {
+                continue;
+            }
+            begun.push((volume, group));
             cluster_volume::begin_restore(client, volume, wanted.clone(), false).await?;
         }
         // Each wait includes the start of the tasks, which needs all restores. So the first failure must end them all.
@@ -199,6 +211,31 @@ impl Restores {
             begun.iter().map(|(volume, before)| cluster_volume::finish(client, volume, Goal::Restore, before, wait));
         futures::future::try_join_all(waits).await.map(drop)
     }
+}
+
+/// Returns a volume by which a restore finds the backup of a row's group at a time; `None` = all its volumes are younger.
+/// Fails if these volumes had separate backups then, because a group restores one backup at a time.
+async fn volume_saved_at(client: &Client, data: &StackData, row: &pb::StackDataRow, at: u64) -> Result<Option<String>> {
+    let client = client.waiting_for("restic is listing the backups".into());
+    let is_mate = |other: &&pb::StackDataRow| *other == row || !row.group.is_empty() && other.group == row.group;
+    let mut chosen = BTreeMap::new();
+    for pb::StackDataRow { volume, .. } in data.rows.iter().filter(is_mate).filter(|mate| mate.no_backup.is_empty()) {
+        let request = pb::ListBackupsRequest { volume: volume.clone(), ..Default::default() };
+        let mut backups = client.read(request, async |mut c, r| c.list_backups(r).await).await?.backups;
+        backups.retain(|backup| backup.at <= at && backup.volumes.contains(volume));
+        if let Some(latest) = backups.into_iter().max_by_key(|backup| (!backup.is_foreign, backup.at)) {
+            chosen.entry((latest.at, latest.id)).or_insert_with(|| volume.clone());
+        }
+    }
+    if chosen.len() > 1 {
+        let commands: Vec<String> =
+            chosen.iter().map(|((_, id), volume)| format!("rswarm volume restore --snapshot {id} {volume}")).collect();
+        return Err(Error::Conflict(format!(
+            "volumes that share a task now had separate backups then; stop the stack, and restore them one by one:\n         {}",
+            commands.join("\n         ")
+        )));
+    }
+    Ok(chosen.into_values().next())
 }
 
 /// Returns a restore for each group that has volumes of a save point now, also if no service mounts them any more.

@@ -48,6 +48,9 @@ pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Re
             for service in changed.filter(|service| !service.removing) {
                 Admission { before: &before, after: &after, body: &body, service }.check(now)?;
             }
+            if let Body::DeployStack(change) = &body {
+                project::check_new_folders(&before, &after, change)?;
+            }
         }
     }
     if state.level() < RECORD_LEVEL {

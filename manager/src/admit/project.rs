@@ -1,5 +1,7 @@
 //! Tells a project from another one of its name, and recognises it under a new name.
 
+use std::path::Path;
+
 use rswarm_store::State;
 use rswarm_types::command::StackChange;
 use rswarm_types::service_data::{DataKind, DataPath, accepted_paths};
@@ -92,7 +94,7 @@ pub(super) fn check_replaced(before: &State, change: &StackChange) -> Result<(),
     for spec in change.services.iter().map(|listed| &listed.spec) {
         let accepted = accepted_paths(&change.accept_data, spec);
         for DataPath { kind, mount, .. } in before.data_of(spec).into_iter().flat_map(|data| &data.paths) {
-            let was_inside = *kind == DataKind::Project && std::path::Path::new(&mount.source).starts_with(&old.folder);
+            let was_inside = *kind == DataKind::Project && Path::new(&mount.source).starts_with(&old.folder);
             if was_inside && !accepted.iter().any(|path| mount.is_at(path)) {
                 flags.push(format!("--accept-data {}", shell::word(&mount.target)));
             }
@@ -134,4 +136,42 @@ fn has_same_paths(before: &State, after: &State, old: &StackRecord, new: &StackR
     let mut paths = before.data_of_stack(&old.name).into_iter().flat_map(|data| &data.paths);
     paths.all(|path| members.iter().any(|own| has_path(&own.spec, path)))
         && old.folders.iter().all(|folder| new.folders.iter().any(|own| own.path == folder.path))
+}
+
+/// Refuses a folder that a stack would begin to write in the wrong place: in a passing copy of its project, as in CI, or
+/// where another stack has its data.
+pub(super) fn check_new_folders(before: &State, after: &State, change: &StackChange) -> Result<(), Refusal> {
+    let Some((project, stack)) = change.project.as_ref().zip(after.stack(&change.name)) else { return Ok(()) };
+    let known = before.stack(&stack.name).map_or(&[][..], |old| &old.folders);
+    for spec in change.services.iter().map(|listed| &listed.spec) {
+        let accepted = accepted_paths(&change.accept_data, spec);
+        for mount in spec.task.container.mounts.iter().filter(|mount| !mount.read_only) {
+            let (path, source) = (&mount.bind.project_path, Path::new(&mount.source));
+            let is_known = known.iter().any(|folder| folder.path == *path || source.starts_with(&folder.source));
+            if path.is_empty() || is_known || accepted.iter().any(|path| mount.is_at(path)) {
+                continue;
+            }
+            let has_it = |other: &&StackRecord| {
+                let writes = other.folders.iter().any(|own| own.is_written && own.source == mount.source);
+                writes && other.home == stack.home && !before.members(&other.name).is_empty()
+            };
+            let original = stack.origin.as_ref().filter(|origin| !origin.is_same_folder(&project.origin));
+            let problem = match (before.stacks().find(has_it), original) {
+                (Some(other), _) => {
+                    format!("stack {} writes {path} too\n       give this stack its own folder", other.name)
+                }
+                (None, Some(original)) if source.starts_with(&project.origin.folder) => format!(
+                    "the data of {path} would be in this copy of the project\n       deploy this change once from {}, or use a volume",
+                    original.folder
+                ),
+                (None, _) => continue,
+            };
+            return Err(Refusal::Conflict(format!(
+                "service {}: {problem}\n       to go on anyway, add: --accept-data {}",
+                spec.name,
+                shell::word(&mount.target)
+            )));
+        }
+    }
+    Ok(())
 }

@@ -144,3 +144,33 @@ fn a_save_point_finds_its_deploy_although_the_same_command_protects_a_folder() {
     lab.run(Body::DeployStack(Box::new(StackChange { backup: "far".into(), ..*change }))).unwrap();
     assert_eq!(lab.state.stack("shop").unwrap().open_save_point().unwrap().deploy, 1);
 }
+
+#[test]
+fn a_new_mount_inside_a_volume_needs_consent() {
+    let mut spec = service("db", "site", "/site");
+    let lab = running(spec.clone());
+    spec.task.container.mounts.extend(service("db", "uploads", "/site/uploads").task.container.mounts);
+    let specs = [spec];
+    assert!(!admits(&lab, deploy(&specs, &[])));
+    assert!(admits(&lab, deploy(&specs, &["/site/uploads"])));
+}
+
+#[test]
+fn a_rename_after_down_keeps_the_check_of_its_folders() {
+    let with_folder = |name: &str, folder: &str| {
+        let mut spec = service(name, &format!("/shop/{folder}"), "/uploads");
+        spec.task.container.mounts[0].bind.project_path = format!("./{folder}");
+        spec.task.container.args = vec![name.to_owned()];
+        spec
+    };
+    let mut lab = running(with_folder("db", "old"));
+    force(&mut lab, Body::RemoveStack { name: "shop".into() });
+    assert!(admits(&lab, deploy(&[with_folder("web", "old")], &[])));
+    assert!(!admits(&lab, deploy(&[with_folder("web", "new")], &[])));
+}
+
+#[test]
+fn a_volume_belongs_to_the_stacks_that_write_it() {
+    let lab = running(service("db", "rows", PATH));
+    assert_eq!(["shop", "staging"].map(|stack| lab.state.belongs_elsewhere("rows", stack)), [false, true]);
+}

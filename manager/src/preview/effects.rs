@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
+use rswarm_types::command::Body;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{DependencyCondition, ServiceMode};
+use rswarm_types::stack::{StackEdit, StackVerb};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, ServiceId, TimestampMs};
@@ -19,12 +21,22 @@ pub(super) fn add(services: &mut [pb::PlannedService], before: &State, after: St
     if watched.is_empty() {
         return;
     }
-    let mut trial = Trial::new(after, now);
+    let mut trial = Trial::new(as_if_saved(after), now);
     trial.completing = completing(&trial.state, &watched);
     trial.run(&watched, work);
     for planned in services {
         planned.effects = id_of(planned).map(|id| count(before, &trial, id));
     }
+}
+
+/// Ends the waits for save points, because a trial makes no backups.
+fn as_if_saved(mut state: State) -> State {
+    let waiting = state.stacks().filter(|stack| stack.open_save_point().is_some());
+    for stack in waiting.map(|stack| stack.name.clone()).collect::<Vec<_>>() {
+        let edit = StackEdit { stack, verb: StackVerb::SkipSavePoint, ..StackEdit::default() };
+        crate::volumes::requests::try_out(&mut state, Body::EditStack(edit), TimestampMs(0));
+    }
+    state
 }
 
 fn id_of(planned: &pb::PlannedService) -> Option<ServiceId> {

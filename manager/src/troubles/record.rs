@@ -30,6 +30,7 @@ pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
         found.push(finding(Code::TaskHeld, false, service, &problem, advice));
     }
     found.extend(lost_home(state, service));
+    found.extend(unprotected_folders(state, service));
     found
 }
 
@@ -65,6 +66,24 @@ fn replaced_data(state: &State, service: &Service) -> Vec<Finding> {
                 accept(service, path)
             );
             found.push(finding(Code::VolumeUnnamed, false, service, &problem, advice));
+        }
+    }
+    found
+}
+
+/// Reports the folders that a service writes, and that its stack's backup target cannot cover.
+fn unprotected_folders(state: &State, service: &Service) -> Vec<Finding> {
+    let Some(stack) = state.stack_of(&service.spec).filter(|stack| !stack.backup.is_empty()) else { return Vec::new() };
+    let mut found = Vec::new();
+    for path in state.data_of(&service.spec).into_iter().flat_map(|data| &data.paths) {
+        let bind = &path.mount.bind;
+        if bind.volume.is_empty()
+            && let Some(folder) = stack.folders.iter().find(|folder| folder.path == bind.project_path)
+            && let Some(why) = state.why_unmanageable(stack, folder)
+        {
+            let problem = format!("{} has no backup: {why}", folder.path);
+            let advice = "mount separate folders or volumes instead, or back it up yourself".to_owned();
+            found.push(finding(Code::VolumeUnmanageable, false, service, &problem, advice));
         }
     }
     found

@@ -74,6 +74,9 @@ impl List<'_> {
         let together = self.survey.group(&volume).map(|(volumes, _)| volumes);
         let is_used = !usage::services(state, std::slice::from_ref(&volume)).is_empty();
         let no_backup = match (group, &together) {
+            _ if state.belongs_elsewhere(&volume, &self.stack.name) => {
+                "only services outside the stack use it now".to_owned()
+            }
             (Some(group), _) if state.volume_settings(group).backup.is_some() => String::new(),
             _ if self.stack.backup.is_empty() => "the stack has no backup target".to_owned(),
             _ if state.protector_of(&volume).is_none() => "it has backup: none".to_owned(),

@@ -2,8 +2,10 @@
 //!
 //! Commands ask beforehand, and the leader asks again before each start. `twins.rs` has the rule about second writers.
 
+use std::path::Path;
+
 use rswarm_types::service::Service;
-use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk};
+use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
 use rswarm_types::spec::{FOREVER, Mount, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::volume::VolumeLocation;
@@ -119,6 +121,7 @@ impl State {
     /// Returns the replacements that nobody has agreed to.
     pub fn other_data(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
         let mut found = self.data_of_predecessors(spec);
+        found.extend(self.covered_data(spec));
         for replacement in self.replacements(spec) {
             let (consent, Replacement { old, .. }) = (replacement.consent(), replacement);
             let overlaps = old.kind == DataKind::Unnamed && spec.has_overlapping_tasks() && consent.subject.is_empty();
@@ -153,7 +156,49 @@ impl State {
         found
     }
 
-    /// Finds the unnamed volumes that a service may have had under another name, before its first start.
+    /// Finds the new mounts inside a path with data. They would hide the files that the service has written there.
+    fn covered_data(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
+        let Some(data) = self.data_of(spec).filter(|data| data.at(UNKNOWN_PATH).is_none()) else { return Vec::new() };
+        let is_new = |mount: &&Mount| {
+            let is_data = matches!(DataKind::of(spec, mount), Some(DataKind::Named | DataKind::Project));
+            is_data && data.at(&mount.target).is_none()
+        };
+        let mut found = Vec::new();
+        for new in spec.task.container.mounts.iter().filter(is_new) {
+            let around = data
+                .paths
+                .iter()
+                .filter_map(|old| Some((old, Path::new(&new.target).strip_prefix(&old.mount.target).ok()?)));
+            let Some((old, inner)) = around.max_by_key(|(old, _)| old.mount.target.len()) else { continue };
+            let consent = Consent::new(&new.target, Risk::OtherData, &new.data_name());
+            let is_same = Path::new(&old.mount.data_name()).join(inner) == Path::new(&consent.subject);
+            let stays = old.kind != DataKind::Temporary && spec.mount_at(&old.mount.target).is_some();
+            if stays && !is_same && self.exists(data, old) && !self.has_consent(spec, &consent) {
+                let place = self.describe(&spec.name, old);
+                let problem = format!("the new mount at {} would hide the files that {place} has there", new.target);
+                found.push(Obstacle { consent, problem, remedy: "if there are any, copy them first".to_owned() });
+            }
+        }
+        found
+    }
+
+    /// Finds the paths at which a removed service had a folder of the project, and a new one has other data.
+    fn folders_of_predecessor(&self, spec: &ServiceSpec, old: &ServiceData) -> Vec<Obstacle> {
+        let (members, mut found) = (self.members(&old.stack), Vec::new());
+        for path in old.paths.iter().filter(|path| path.kind == DataKind::Project) {
+            let Some(new) = spec.mount_at(&path.mount.target) else { continue };
+            let consent = Consent::new(&new.target, Risk::OtherData, &new.data_name());
+            let is_used = members.iter().any(|own| mounts_anywhere(&own.spec, &path.mount.source));
+            if !is_used && self.exists(old, path) && !self.has_consent(spec, &consent) {
+                let place = self.describe(&old.service, path);
+                let problem = format!("{} had the data of {} in {place}", old.service, new.target);
+                found.push(Obstacle { consent, problem, remedy: "if this is a rename, mount it again".to_owned() });
+            }
+        }
+        found
+    }
+
+    /// Finds the data that a service may have had under another name, before its first start.
     fn data_of_predecessors(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
         let is_new = self.data_of(spec).is_none_or(|own| own.paths.is_empty()) && spec.keeps_unnamed_volumes();
         let Some(stack) = self.stack_of(spec).filter(|stack| is_new && stack.lists(&spec.name)) else {
@@ -164,6 +209,7 @@ impl State {
             if stack.lists(&old.service) || old.program.split(' ').next() != Some(spec.image_name()) {
                 continue;
             }
+            found.extend(self.folders_of_predecessor(spec, old));
             for path in old.paths.iter().filter(|path| path.kind == DataKind::Unnamed) {
                 let consent = Consent::new(&path.mount.target, Risk::OtherData, "");
                 let starts_empty = spec.mount_at(&consent.path).map_or(path.is_declared, Mount::is_anonymous);

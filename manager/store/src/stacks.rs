@@ -98,6 +98,18 @@ impl State {
         })
     }
 
+    /// Returns whether a volume is the data of other stacks only. A group can span stacks, and a volume can pass from a
+    /// removed service to another stack.
+    pub fn belongs_elsewhere(&self, volume: &str, stack: &str) -> bool {
+        let has_it =
+            |data: &&ServiceData| data.paths.iter().any(|path| is_instance_of(path.mount.volume_source(), volume));
+        let mut writers: Vec<&ServiceData> = self.all_service_data().filter(has_it).collect();
+        if writers.iter().any(|data| self.service_named(&data.service).is_some()) {
+            writers.retain(|data| self.service_named(&data.service).is_some());
+        }
+        !writers.is_empty() && writers.iter().all(|data| data.stack != stack)
+    }
+
     /// Returns the settings for backups that these volumes get from a stack.
     pub fn stack_backup(&self, volumes: &[String]) -> Option<BackupSettings> {
         let stack = volumes.iter().find_map(|volume| self.protector_of(volume))?;

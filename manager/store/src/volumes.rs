@@ -44,12 +44,19 @@ impl State {
     /// Returns the settings of a group. For each setting, the first volume that has it decides, or else its stack.
     pub fn volume_settings(&self, group: &VolumeGroup) -> VolumeSettings {
         let policies = group.volumes.iter().filter_map(|name| self.volume_policy(name));
+        // The repository has the name of one volume. The file of another stack must not expire that volume's backups.
+        let protector = std::cell::LazyCell::new(|| self.protector_of(&group.name));
+        let is_foreign = |policy: &VolumePolicy| {
+            !policy.stack.is_empty()
+                && policy.name != group.name
+                && protector.is_some_and(|stack| stack.name != policy.stack)
+        };
         let own = policies.fold(VolumeSettings::default(), |first, policy| {
             let next = &policy.settings;
             VolumeSettings {
                 drain: first.drain.or(next.drain),
                 max_pause: first.max_pause.or(next.max_pause),
-                backup: first.backup.or_else(|| next.backup.clone()),
+                backup: first.backup.or_else(|| if is_foreign(policy) { None } else { next.backup.clone() }),
                 standby: first.standby.or_else(|| next.standby.clone()),
                 failover: first.failover.or(next.failover),
                 writers: None,

@@ -97,6 +97,8 @@ fn a_folder_and_its_name_stay_together(cluster: &Cluster) {
         Project::new(cluster, "other/wiki", "image: 'localhost:5999/app:1', volumes: ['db:/db']", "volumes: {db: {}}");
     other.refuses("rswarm up", "belongs to the project in");
     other.says("cp ../../wiki/compose.yml .; rswarm up -q", "this copy is not used");
+    other.refuses("sed -i '/web:/s,volumes: .,&./more:/more\\, ,' compose.yml; rswarm up", "this copy of the project");
+    wiki.refuses("sed s/999/998/ compose.yml >staging.yml; rswarm up -f staging.yml -p staging", "stack wiki writes");
     other.refuses("cd ../..; mv wiki notes; cd notes; rswarm up", "rswarm up -p wiki");
     other.refuses("cd ../../notes; rswarm up -p notes", "rswarm down -p wiki");
     other.says("cd ../../notes; rswarm up -q -p wiki; rswarm exec wiki_web ls /pages/home /db/rows", "");

@@ -142,8 +142,9 @@ impl Planner<'_> {
             }
             None => &group.volumes,
         };
-        let (volumes, others): (Vec<_>, Vec<_>) =
+        let (mut volumes, others): (Vec<_>, Vec<_>) =
             group.volumes.iter().cloned().partition(|name| contained.contains(name));
+        self.spare_other_stacks(&mut volumes, group, to)?;
         self.note_others(&VolumeGroup { volumes: volumes.clone(), ..VolumeGroup::default() }, "are restored");
         if others.is_empty() {
             return Ok(volumes);
@@ -163,6 +164,24 @@ impl Planner<'_> {
             false => self.note(format!("warning: {lacks}, which will be empty")),
         }
         Ok(volumes)
+    }
+
+    /// Leaves the present data of other stacks out of a stack's restore.
+    fn spare_other_stacks(&self, volumes: &mut Vec<String>, group: &VolumeGroup, to: NodeId) -> Result<(), Refusal> {
+        let awaiting = self.state.stacks().find(|stack| stack.restoring.iter().any(|name| name == self.name));
+        let Some(stack) = awaiting else { return Ok(()) };
+        let is_foreign = |name: &String| snapshots::has_data(group) && self.state.belongs_elsewhere(name, &stack.name);
+        let Some(foreign) = volumes.iter().find(|name| is_foreign(name)).cloned() else { return Ok(()) };
+        volumes.retain(|name| !is_foreign(name));
+        if volumes.is_empty() {
+            return Err(self.cannot("restore", &format!("{foreign} no longer belongs to stack {}", stack.name)));
+        }
+        if group.owner != Some(to) {
+            let node = self.state.node_name(to);
+            let why = format!("{foreign} must keep its data; first: rswarm volume move {foreign} {node}");
+            return Err(self.cannot("restore", &why));
+        }
+        Ok(())
     }
 
     /// Returns the paths that the backup has of these volumes; none = it has everything.

@@ -57,8 +57,12 @@ impl Draft {
             && self.state.unsaved_groups(stack).is_empty()
             && self.state.unmanaged_data(stack).is_empty()
         {
-            let backups: Vec<SavedGroup> =
-                self.state.groups_to_save(&stack.name).into_iter().filter_map(|group| self.saved(group)).collect();
+            let backups: Vec<SavedGroup> = self
+                .state
+                .groups_to_save(&stack.name)
+                .into_iter()
+                .filter_map(|group| self.saved(&stack.name, group))
+                .collect();
             if let Some(point) = stack.save_points.pop().filter(|_| !backups.is_empty()) {
                 // A second attempt saves what the first one has damaged, so the first save point of a deploy stays too.
                 let first =
@@ -85,8 +89,9 @@ impl Draft {
         });
     }
 
-    fn saved(&self, group: &VolumeGroup) -> Option<SavedGroup> {
+    fn saved(&self, stack: &str, group: &VolumeGroup) -> Option<SavedGroup> {
         let (last, target) = (group.backup.last_success.as_ref()?, self.state.volume_settings(group).backup?.target);
-        Some(SavedGroup { volumes: group.volumes.clone(), target, snapshot: last.snapshot.clone(), wall: last.wall })
+        let volumes = group.volumes.iter().filter(|name| !self.state.belongs_elsewhere(name, stack)).cloned().collect();
+        Some(SavedGroup { volumes, target, snapshot: last.snapshot.clone(), wall: last.wall })
     }
 }

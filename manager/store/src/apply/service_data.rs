@@ -104,12 +104,12 @@ impl Draft {
         }
     }
 
-    /// Gives a new service the record of a removed one that ran the same program, as after a rename with `--prune`.
+    /// Gives a new service the record of a removed one with the same image, as after a rename with `--prune`.
     pub(super) fn inherit_data(&mut self, spec: &ServiceSpec) {
         let Some(stack) = self.state.stack_of(spec).filter(|_| self.state.data_of(spec).is_none()) else { return };
         let mut former = self.state.data_of_stack(&stack.name);
         former.retain(|old| {
-            old.program == spec.program()
+            old.program.split(' ').next() == Some(spec.image_name())
                 && !stack.lists(&old.service)
                 && self.state.service_named(&old.service).is_none()
         });
@@ -126,7 +126,10 @@ impl Draft {
         if former.iter().any(|old| old.paths.iter().any(is_mounted)) {
             former.retain(|old| old.paths.iter().any(is_mounted));
         } else {
-            former.retain(|old| is_pruned(&old.service));
+            former.retain(|old| is_pruned(&old.service) && old.program == spec.program());
+        }
+        if former.len() > 1 {
+            former.retain(|old| old.program == spec.program());
         }
         if let [old] = former[..] {
             let old = old.clone();

@@ -277,7 +277,8 @@ mod tests {
         let marks =
             source::marks("compose.yml", "services:\n  web:\n    image: b\n", "shop", std::slice::from_ref(&entry));
         let remarks = source::warnings("compose.yml:3:5: unused");
-        let planned = Details { remarks, entries: Some(vec![entry.into()]), marks, newer: String::new() };
+        let planned =
+            Details { is_refused: false, remarks, entries: Some(vec![entry.into()]), marks, newer: String::new() };
         example::write("deploy-details", "deploy", "Details", &[Details::default(), planned]);
     }
 }
