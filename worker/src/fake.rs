@@ -47,6 +47,8 @@ pub struct World {
     pub check: Option<Check>,
     pub is_healthy: bool,
     pub converge_error: Option<String>,
+    /// The reason why each sandbox fails at once, without retries.
+    pub sandbox_refusal: Option<String>,
     /// Number of updates of the networks.
     pub converged: usize,
     /// Runs while the host notices a change of the networks by another program.
@@ -167,6 +169,10 @@ impl Host for FakeHost {
         world.converged += 1;
         if let Some(error) = &world.converge_error {
             return Err(error.clone());
+        }
+        if let Some(why) = &world.sandbox_refusal {
+            let failures = sandboxes.iter().map(|id| (*id, (why.clone(), true))).collect();
+            return Ok(Networks { is_whole: true, failures, ..Networks::default() });
         }
         world.sandboxes.clone_from(sandboxes);
         Ok(Networks { is_whole: true, sandboxes: sandboxes.clone(), ..Networks::default() })

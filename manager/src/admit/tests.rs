@@ -13,7 +13,7 @@ const PATH: &str = "/var/lib/postgresql/data";
 /// Returns a service of the project `shop` with a volume, or with a folder if `source` is a path.
 fn service(name: &str, source: &str, target: &str) -> ServiceSpec {
     let mut spec = replicated(&format!("shop_{name}"), 1);
-    spec.labels = [(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), NodeId(1).to_string())].into();
+    spec.labels = [(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), NodeId(2).to_string())].into();
     let kind = if source.starts_with('/') { MountKind::Bind } else { MountKind::Volume };
     spec.task.container.mounts = vec![Mount { kind, source: source.into(), target: target.into(), ..Mount::default() }];
     spec.task.placement.volume_wait = Some(FOREVER);

@@ -410,7 +410,7 @@ async fn a_failed_start_is_reported() {
 #[tokio::test(start_paused = true)]
 async fn a_network_that_fails_before_the_image_is_ready_keeps_its_error() {
     let (ledger, host, dir) = (MemoryLedger::default(), FakeHost::new(), tempfile::tempdir().unwrap());
-    host.world().converge_error = Some("no such device".into());
+    host.world().sandbox_refusal = Some("no such device".into());
     let bench = alone(&ledger, &host, dir.path()).await;
     drop(bench.worker.create_container(container(RestartRule::No, &["none"])).await.unwrap());
     assert_eq!(bench.worker.run_container(BOX).await.unwrap().unwrap().error, "no such device");
