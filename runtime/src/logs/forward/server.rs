@@ -98,7 +98,7 @@ impl<'a> Server<'a> {
             if !std::mem::replace(&mut self.is_away, true) {
                 tracing::warn!(container.name = name, driver, %error, "log server is unreachable; retrying");
             }
-            self.hang_up(None);
+            self.hang_up(Some(End::Broken));
             tokio::select! {
                 () = sleep(pause) => {}
                 () = unwanted(wants) => return false,
@@ -183,7 +183,7 @@ impl<'a> Server<'a> {
             if self.lines.is_empty() {
                 return true;
             }
-            self.hang_up(None);
+            self.hang_up(end);
         }
         false
     }
@@ -205,7 +205,7 @@ impl<'a> Server<'a> {
     }
 
     /// Closes the connection, and keeps the lines that the server may not have read. `end` is how the connection ended,
-    /// if it did not fail.
+    /// if the caller knows that. The kernel reports a reset only once; afterwards, it looks like an orderly end.
     fn hang_up(&mut self, end: Option<End>) {
         let end = end.or_else(|| self.wire.as_mut()?.ended().now_or_never());
         if end == Some(End::Closed) {

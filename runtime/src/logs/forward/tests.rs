@@ -208,6 +208,10 @@ async fn hear(listener: TcpListener, tls: Option<TlsAcceptor>) -> Vec<String> {
             let Ok(Some(line)) = lines.next_line().await else { break };
             heard.push(line.rsplit(' ').next().unwrap().to_owned());
         }
+        // A server that hangs before it goes has had its unread lines for a while.
+        if most == HEARD[0] {
+            sleep(Duration::from_millis(300)).await;
+        }
     }
     heard
 }
@@ -235,7 +239,7 @@ async fn a_server_that_goes_away_again_and_again_gets_every_line() {
             move |source: LogSource| stream(vec![(source, logs)], true, |_| true)
         };
         forward(&plan, logs, open, || true, &CancellationToken::new()).await;
-        let heard = hearing.await.unwrap();
+        let heard = timeout(Duration::from_secs(120), hearing).await.expect("the sender connects again").unwrap();
         let all: BTreeSet<usize> = heard.iter().filter_map(|text| text.parse().ok()).collect();
         assert!(all.into_iter().eq(1..=LINES), "{scheme}: {} lines", heard.len());
     }
