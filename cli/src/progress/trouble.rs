@@ -66,12 +66,16 @@ pub(super) fn held(slots: &BTreeMap<Slot, SlotView<'_>>, tasks: &[&Task], since:
     is_all.then_some(Verdict::Struggles { since, why })
 }
 
-/// Returns a verdict if a task waits at the managers' gate. A backup may take long, and is no problem.
+/// Returns a verdict if a task waits at the gate. A backup may take long, and is no problem.
 pub(super) fn gated(tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
     tasks.iter().filter(|task| task.is_live()).find_map(|task| match task.stop_reason() {
         StopReason::WaitsForBackup => Some(Verdict::Wait(None)),
         StopReason::Held => {
             Some(Verdict::Struggles { since, why: format!("task {} {}", task.short_name(), task.desired_reason) })
+        }
+        // Only the task's node knows that a folder is lost.
+        _ if !task.is_unplaced() && task.status.error.starts_with(rswarm_types::message::HELD) => {
+            Some(Verdict::Struggles { since, why: format!("task {} {}", task.short_name(), task.status.error) })
         }
         _ => None,
     })

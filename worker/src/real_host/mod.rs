@@ -226,7 +226,8 @@ impl Host for RealHost {
         let expanded = self.expanded(task).map_err(PrepareError::Rejected)?;
         let (ordered, task) = (task, &*expanded);
         self.check_disks(task).await?;
-        self.check_folders(ordered).await.map_err(PrepareError::Waiting)?;
+        let held = |why| PrepareError::Waiting(format!("{}{why}", rswarm_types::message::HELD));
+        self.check_folders(ordered).await.map_err(held)?;
         self.follow_cluster(task).await?;
         let image = self.bring_image(task).await?;
         self.make_volumes(task, &image).await?;
