@@ -5,7 +5,6 @@ mod project;
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
 use std::time::Duration;
 
 use rswarm_store::{HomeReason, Obstacle, State};
@@ -14,7 +13,7 @@ use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::Risk;
 use rswarm_types::spec::{FOREVER, ServiceSpec};
-use rswarm_types::stack::{FolderState, Meaning};
+use rswarm_types::stack::Meaning;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::volume::Writers;
 use rswarm_types::{Refusal, TimestampMs};
@@ -119,7 +118,6 @@ impl Admission<'_> {
         self.check_meaning()?;
         self.check_sidecars()?;
         self.check_node()?;
-        self.check_outer_folders()?;
         self.check_obstacles()?;
         self.check_single_rename(now)
     }
@@ -193,31 +191,6 @@ impl Admission<'_> {
             "has its data on node {node}, but {why}\n       \
              move the data first, while no constraint holds it: rswarm volume move {volume} NODE"
         ))
-    }
-
-    /// Refuses a new mount of a folder that contains the outdated remains of a moved one.
-    fn check_outer_folders(&self) -> Result<(), Refusal> {
-        let spec = &self.service.spec;
-        let Some(stack) = self.after.stack_of(spec) else { return Ok(()) };
-        for mount in spec.task.container.mounts.iter().filter(|mount| !mount.bind.project_path.is_empty()) {
-            if self.old().and_then(|old| old.spec.mount_at(&mount.target)).is_some_and(|old| old.source == mount.source)
-            {
-                continue;
-            }
-            for moved in stack.folders.iter().filter(|folder| folder.state == FolderState::Volume) {
-                let Ok(inner) = Path::new(&moved.path).strip_prefix(&mount.bind.project_path) else { continue };
-                let target = Path::new(&mount.target).join(inner).display().to_string();
-                if spec.mount_at(&target).is_none() {
-                    return self.refuse(&format!(
-                        "would see outdated files in {target}, because {0} has moved to volume {1}\n       \
-                         mount that folder too: {0}:{target}",
-                        moved.path,
-                        stack.volume_of(moved)
-                    ));
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Refuses the obstacles at which the gate would stop the service's tasks.

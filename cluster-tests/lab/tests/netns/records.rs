@@ -152,7 +152,7 @@ fn one_flag_protects_a_project(cluster: &Cluster) {
     assert_eq!(blog.says("rswarm stack data --format '{{.Node}}' blog", ""), "w1\n".repeat(3));
     expect("later");
     blog.says("sed 's,db:/db,.:/all,; s,^  db:,  tool:,' compose.yml >outer.yml", "");
-    blog.refuses("V=1 rswarm up -f outer.yml", "./content:/all/content");
+    blog.refuses("V=1 rswarm up -f outer.yml", "would lack the data");
     blog.says("rswarm down; V=1 rswarm stack deploy -q -c compose.yml blog", "");
     expect("later");
 }
