@@ -163,6 +163,10 @@ fn a_dead_host_is_down_within_seconds_and_gossip_is_encrypted() {
     let file = capture.to_str().unwrap();
     w1.spawn("sniffer", &["tcpdump", "-i", "any", "-U", "-w", file, "port", "7946"]).unwrap();
     let size = || std::fs::metadata(&capture).map_or(0, |m| m.len());
+    // A replacement would bring the third endpoint back before the test has counted two.
+    for host in ["w1", "w2"] {
+        cluster.run(&format!("node update --availability pause {host}"));
+    }
     until("packets are seen", DEADLINE, || size() > 50_000).unwrap();
     let since = Instant::now();
     cluster.host("w3").power_off().unwrap();
