@@ -216,7 +216,7 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
     let (name, protects) =
         (change.name.clone(), !["", rswarm_types::stack::NO_BACKUP].contains(&change.backup.as_str()));
     for folder in folders {
-        // Nothing is copied for a deploy that would be refused.
+        // The plan comes first, so that a refused deploy copies no folder.
         client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
         stack_data::convert(client, &name, folder, wait.quiet).await?;
     }

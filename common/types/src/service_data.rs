@@ -17,7 +17,7 @@ pub struct ServiceData {
     pub image: String,
     /// See [`ServiceSpec::program`].
     pub program: String,
-    /// In the order of their first use.
+    /// The paths that tasks have written, in the order of their first use.
     pub paths: Vec<DataPath>,
     /// Earlier data that a task has left without consent. Only stacks without the gate allow that.
     pub left: Vec<DataPath>,

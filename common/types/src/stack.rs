@@ -111,7 +111,7 @@ pub struct ProjectFacts {
     pub origin: ProjectOrigin,
     /// The user has chosen the stack's name. Otherwise, it is only the folder's name.
     pub is_named: bool,
-    /// Other stacks whose origins no longer exist on the client's machine.
+    /// The stacks whose folders are gone from the client's machine. This stack is listed if its folder was replaced.
     pub vanished: Vec<String>,
     /// The project's data is now where the services of this deploy say, as after `--here`.
     pub relocates: bool,

@@ -1,4 +1,4 @@
-//! The one check of a command that changes services, whichever client sent it. It applies the command to a copy of the
+//! Checks each command that changes services, from any client. The check applies the command to a copy of the
 //! state, and refuses the obstacles that this adds. Old obstacles block no command, because it may be their remedy.
 
 mod project;

@@ -179,7 +179,7 @@ impl State {
         }
         let name_at = |mount: &Mount| spec.unnamed_volume_at(&mount.target).replace(SLOT, &slot.to_string());
         let is_replaced = spec.task.container.mounts.iter().any(|own| !own.is_anonymous() && name_at(own) == volume);
-        // The first records lack the volumes whose names do not tell their paths.
+        // The upgrade to level 6 records a volume only if its name tells its path.
         let name = volume.strip_prefix(&format!("{}.{slot}.", spec.name));
         let was_recorded = self.location(volume, &spec.name, slot).is_some()
             && name.and_then(crate::apply::first_records::path_of_name).is_some();

@@ -69,7 +69,7 @@ pub struct Tables {
     pub(crate) allowances: OrdMap<String, Row<Allowance>>,
     pub(crate) follows: OrdMap<String, Row<rswarm_types::follow::Follow>>,
     pub(crate) stacks: OrdMap<String, Row<rswarm_types::stack::StackRecord>>,
-    /// By the name of the service.
+    /// The data of each service, by the service's name.
     pub(crate) service_data: OrdMap<String, Row<rswarm_types::service_data::ServiceData>>,
     /// The audit log, by the log index of each entry.
     pub(crate) audit_entries: OrdMap<u64, Row<AuditEntry>>,

@@ -71,7 +71,7 @@ pub struct Options {
     pub accept_data: Vec<String>,
     /// The value of `--backup`, which overrides the files.
     pub backup: Option<String>,
-    /// Nobody has chosen the stack's name; it is that of the project's folder.
+    /// The stack has the name of the project's folder, because the user gave none.
     pub has_folder_name: bool,
     /// Whether somebody can answer questions. Otherwise, notes or the managers' warnings take their place.
     pub can_ask: bool,

@@ -31,7 +31,7 @@ impl Row for VolumeOrders {
 /// A project's folder or data file that belongs to a group, and stays where it is. Containers bind-mount it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FolderInPlace {
-    /// Its name in the group, in copies and in backups. It becomes a volume of this name when it leaves its host.
+    /// The folder's name in the group, in copies and in backups. A move creates a volume with this name.
     pub volume: String,
     /// Absolute path on the owner. It may be a link or a mount point.
     pub path: String,

@@ -38,7 +38,7 @@ impl Draft {
         // No new image has started while a save point is open, so that one still belongs to its deploy.
         let open = stack.save_points.pop_if(|point| point.backups.is_empty());
         let point = open.unwrap_or_else(|| {
-            // The same command may have changed the record, and with it the specs in the history.
+            // This command may have settled the history's specs anew, so the old specs match only if settled too.
             let mut entry = Self::scratch(before).present_entry(&stack.name);
             entry.services.iter_mut().for_each(|own| own.spec = self.state.settled(&own.spec));
             let deploy = self.entry_number(entry);
