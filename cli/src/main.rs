@@ -44,6 +44,7 @@ mod wait;
 
 fn main() -> ExitCode {
     let line: Vec<OsString> = std::env::args_os().collect();
+    let line = args::compose::with_command(line);
     if let Some(code) = local_daemon::start_process(&line) {
         return code;
     }

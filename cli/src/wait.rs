@@ -21,7 +21,7 @@ use crate::errors::{Error, Result};
 use crate::human::now;
 use crate::output::{draw, note};
 use crate::patience::{SILENCE_MAX, hush, waits_for};
-use crate::progress::{Frame, Outcome, Patience, Plain, Screen, Tracker, Verdict, weigh};
+use crate::progress::{Frame, Goal, Outcome, Patience, Plain, Screen, Tracker, Verdict, weigh};
 use crate::view::{NodeNames, NodeView, Progress, node_names};
 use crate::visible::one_line;
 
@@ -57,7 +57,7 @@ const HELP_LINES: usize = 3;
 const WIDTH: usize = 80;
 
 /// Returns the progress messages of a service. If the connection breaks, opens a new one.
-fn messages(client: Client, index: usize, id: String) -> BoxStream<'static, (usize, Result<Progress>)> {
+pub fn messages(client: Client, index: usize, id: String) -> BoxStream<'static, (usize, Result<Progress>)> {
     let open = None::<tonic::Streaming<pb::ServiceProgress>>;
     stream::unfold((client, id, open, false), move |(client, id, open, has_failed)| async move {
         if has_failed {
@@ -107,7 +107,9 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
     if services.is_empty() {
         return Ok(true);
     }
-    let mut display = Display::of(services.len(), flags.quiet);
+    // Compose's commands show no bars, but still say what they wait for if that takes long.
+    let mut display =
+        if flags.only_ready.is_some() { Display::Nowhere } else { Display::of(services.len(), flags.quiet) };
     let streams = services.iter().enumerate().map(|(index, s)| messages(client.clone(), index, s.id.clone()));
     let mut incoming = stream::select_all(streams);
     let mut trackers: Vec<Option<Tracker>> = services.iter().map(|_| None).collect();
@@ -155,7 +157,12 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
                     learn_names(client, &progress, &mut nodes).await;
                     if let Some(tracker) = trackers.get_mut(index) {
                         let version = services.get(index).and_then(|service| service.version);
-                        tracker.get_or_insert_with(|| Tracker::after(version)).take(progress);
+                        let goal = match &flags.only_ready {
+                            None => Goal::Stable,
+                            Some(ready) if index >= services.len() || ready.contains(&watched[index]) => Goal::Ready,
+                            Some(_) => Goal::Started,
+                        };
+                        tracker.get_or_insert_with(|| Tracker::after(version).until(goal)).take(progress);
                     }
                 }
                 None => return Err(Error::NoManager("lost the connection to the managers".into())),

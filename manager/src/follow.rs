@@ -6,6 +6,8 @@ use rswarm_types::finding::Code;
 use rswarm_types::follow::{Follow, short_commit};
 use rswarm_types::history::DeployState;
 use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::source::TrackedPath;
+use rswarm_types::spec::{Platform, ServiceSpec};
 
 use crate::diagnose::{Check, Finding};
 pub use crate::jobs::schedule::next;
@@ -33,12 +35,56 @@ pub fn drift(state: &State, stack: &str) -> Vec<String> {
     let all = state.deploys_of(stack);
     let is_watched = all.last().is_some_and(|latest| latest.state == DeployState::Watched);
     let entry = all.into_iter().rfind(|entry| !entry.commit.is_empty() && !is_watched);
-    entry.map(|entry| state.drift(state.deploy_of_source(entry))).unwrap_or_default()
+    let mut names = entry.map(|entry| state.drift(state.deploy_of_source(entry))).unwrap_or_default();
+    // No commit brings back a removed service that the files lack.
+    let record = state.stack(stack).filter(|record| !record.services.is_empty());
+    names.retain(|name| {
+        state.service_named(name).is_some_and(|own| !own.removing) || record.is_none_or(|own| own.lists(name))
+    });
+    names
+}
+
+/// Returns the services of a followed stack that run, although the files of its last commit do not enable them.
+fn left_out<'a>(state: &'a State, stack: &str) -> Vec<&'a str> {
+    let has_commit = state.deploys_of(stack).last().is_some_and(|latest| !latest.commit.is_empty());
+    let Some(record) = state.stack(stack).filter(|record| has_commit && !record.services.is_empty()) else {
+        return Vec::new();
+    };
+    let names = state.members(stack).into_iter().map(|member| member.spec.name.as_str());
+    names.filter(|name| record.services.iter().all(|listed| listed.name != *name)).collect()
+}
+
+/// Returns a path that has become data, and whose files a commit has changed since.
+fn unused_path<'a>(state: &'a State, stack: &str) -> Option<&'a TrackedPath> {
+    let source = state.deploys_of(stack).pop()?.source.as_ref()?;
+    source.tracked.iter().find(|one| one.accepted != one.latest)
+}
+
+/// Returns a service and the others that its automatic update also changes.
+pub fn changed_with<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Service> {
+    let members = service.spec.stack().map(|stack| state.members(stack)).unwrap_or_default();
+    let specs: Vec<&ServiceSpec> = members.iter().map(|member| &*member.spec).collect();
+    let jobs = service.spec.updated_along(&specs).into_iter().filter_map(|spec| state.service_named(&spec.name));
+    jobs.map(|job| &**job).chain([service]).collect()
+}
+
+/// Returns the name of a node on which a service runs, and which could not run an image for these platforms.
+pub fn unfit_node(state: &State, service: &Service, platforms: &[Platform]) -> Option<String> {
+    let tasks = state.tasks_of_service(service.id).filter(|task| task.is_live());
+    let mut nodes: Vec<_> = tasks.filter_map(|task| state.node(task.node?)).collect();
+    // A service without tasks only needs one node.
+    if nodes.is_empty() && !state.nodes().any(|node| node.description.platform.runs(platforms)) {
+        nodes.extend(state.nodes());
+    }
+    nodes.into_iter().find(|node| !node.description.platform.runs(platforms)).map(|node| node.display_name())
 }
 
 /// Returns the problem of a followed stack. Only its deployers get the reason for a refusal, which can quote its files.
 pub(crate) fn of_stack(state: &State, follow: &Follow) -> Option<Finding> {
     let Follow { stack, pause, poll_error, refusal, commit, .. } = follow;
+    if follow.is_only_tried() {
+        return None;
+    }
     let sync = format!("deploy the newest commit: rswarm stack sync {stack}");
     let look = format!("find out why: rswarm stack sync --show {stack}");
     let (code, is_fault, problem, advice) = if !pause.is_empty() {
@@ -52,13 +98,31 @@ pub(crate) fn of_stack(state: &State, follow: &Follow) -> Option<Finding> {
         )
     } else if !refusal.is_empty() {
         (Code::GitCommitFailed, true, format!("commit {} cannot be deployed", short_commit(commit)), look)
-    } else {
-        let changed = Some(drift(state, stack)).filter(|names| !names.is_empty())?;
+    } else if let Some(TrackedPath { path, target, .. }) = unused_path(state, stack) {
+        let advice = format!(
+            "to deploy the files, give the folder a new name and mount it with :ro; to keep the data: rswarm stack sync --accept-data {} {stack}",
+            rswarm_types::shell::quoted(target)
+        );
+        (
+            Code::GitFilesUnused,
+            false,
+            format!("changes to {path} in Git do not reach its services, which keep data there"),
+            advice,
+        )
+    } else if let Some(changed) = Some(drift(state, stack)).filter(|names| !names.is_empty()) {
         (
             Code::GitDrift,
             false,
             format!("drift: {} changed by hand; the next commit undoes that", changed.join(", ")),
             sync,
+        )
+    } else {
+        let names = Some(left_out(state, stack)).filter(|names| !names.is_empty())?.join(" ");
+        (
+            Code::GitServiceLeftOut,
+            false,
+            format!("commits no longer update {names}"),
+            format!("add it to the repository's files, enable its profile, or: rswarm service rm {names}"),
         )
     };
     let object = format!("stack {stack}");

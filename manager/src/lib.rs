@@ -41,6 +41,7 @@ pub use consensus::peers::NodeCalls;
 pub use control::ControlService;
 pub use core::Core;
 pub use environment::Environment;
+pub use images::needed as needed_images;
 pub use manager::{InitRequest, Manager, ManagerConfig, ManagerError};
 pub use rswarm_raft::{ELECTION_MAX_MS, ELECTION_MIN_MS, HEARTBEAT_MS, WrapKey, in_step, keep_in_step};
 pub use volumes::needed as needed_volumes;

@@ -58,6 +58,8 @@ fn service_row(service: &Service) -> pb::ProjectTask {
         name: service.spec.name.clone(),
         project: service.spec.stack().unwrap_or_default().to_owned(),
         service: service.spec.name.clone(),
+        key: service.spec.key().to_owned(),
+        is_one_off: service.spec.is_one_off(),
         number: 1,
         image: service.spec.task.container.image.clone(),
         node_name: String::new(),

@@ -145,6 +145,8 @@ impl Manager {
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(overdue)));
         let alerts = ControlService::new(core.clone(), peers.clone(), config.node).send_alerts();
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(alerts)));
+        let sites = ControlService::new(core.clone(), peers.clone(), config.node).follow_sites();
+        core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(sites)));
         core.tasks().spawn(announce(
             core.consensus.clone(),
             core.announcements.clone(),

@@ -65,6 +65,7 @@ pub struct Daemon {
     /// Events of this node.
     pub events: EventLog,
     pub gateway: Gateway,
+    pub last_state: crate::manager_role::LastState,
     pub tasks: TaskTracker,
     /// Access to this node's membership in a cluster.
     pub membership: Membership,
@@ -208,6 +209,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         networks,
         port_owners: ports.owners(),
         events: EventLog::default(),
+        last_state: Default::default(),
         gateway: Gateway::new(Target::Nowhere(String::new())),
         tasks,
         membership,
@@ -222,6 +224,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     let launch = Launch::new(&daemon.settings.run_dir, &daemon.exe);
     let open = |path: &Path, last| serve::open_socket((path, group), last);
     let listeners = Arc::new(Listeners::open(launch, &docker_sockets, open).await?);
+    daemon.tasks.spawn(crate::event_journal::keep(Arc::clone(&daemon)).boxed());
     daemon.make_default_network();
     let owner = Owner::new(Arc::clone(&daemon), inbox, is_first_since_boot);
     let owner = daemon.tasks.spawn(owner.run().boxed());
@@ -233,6 +236,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     daemon.tasks.spawn(daemon.volumes.clone().keep(stop.clone()).boxed());
     let api = LocalApi::new(Arc::clone(&daemon));
     daemon.tasks.spawn(api.clone().answer_builds(orders_of_builds, stop.clone()).boxed());
+    daemon.tasks.spawn(stop.clone().run_until_cancelled_owned(api.clone().keep_disk()).boxed());
     // Calls with a token on the first socket need the second one.
     let team_socket = daemon.settings.run_dir.join(TEAM_SOCKET);
     serve::local(

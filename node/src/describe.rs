@@ -81,6 +81,7 @@ pub fn describe(settings: &Settings, advertise: SocketAddr, data_path: IpAddr) -
         edge: Default::default(),
         ports_max: rswarm_netd::ports_max(),
         symptoms: Vec::new(),
+        pressure: Default::default(),
         site_paths: Vec::new(),
     }
 }

@@ -29,6 +29,7 @@ mod describe;
 mod engine_id;
 mod entrance;
 mod errors;
+mod event_journal;
 mod files;
 mod follow;
 mod formats;

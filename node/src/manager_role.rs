@@ -1,13 +1,14 @@
 //! This node's manager: its start, its listener, and its end.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use rswarm_api::tls::Credentials;
 use rswarm_manager::consensus::Consensus;
-use rswarm_manager::{Manager, ManagerConfig};
+use rswarm_manager::{Manager, ManagerConfig, Snapshot};
 use rswarm_types::MemberId;
 use rswarm_types::limits::LOG_KEPT_ENTRIES;
 use tokio::net::TcpListener;
@@ -23,6 +24,9 @@ use crate::serve;
 /// Maximum time until the manager's connections have ended. This is longer than the last calls may take.
 const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(2);
 
+/// The state with which the cluster's only manager has stopped. Nothing can change it until that manager leads again.
+pub type LastState = Arc<std::sync::Mutex<Option<Snapshot>>>;
+
 /// A running manager.
 pub struct OwnManager {
     pub manager: Manager,
@@ -30,6 +34,9 @@ pub struct OwnManager {
     /// Bound before the manager starts, so that a port in use is noticed before anything changes.
     listener: Option<TcpListener>,
     server: Option<Server>,
+    last_state: LastState,
+    /// The manager has had a leader, so its state is complete.
+    is_current: AtomicBool,
 }
 
 /// The manager's server for other nodes.
@@ -68,7 +75,15 @@ impl OwnManager {
             entries_kept: file.entries_kept.unwrap_or(LOG_KEPT_ENTRIES),
             rest,
         };
-        Ok(Self { manager: Manager::start(config).await?, member, listener: Some(listener), server: None })
+        let (last_state, is_current) = (Arc::clone(&daemon.last_state), AtomicBool::new(false));
+        Ok(Self {
+            manager: Manager::start(config).await?,
+            member,
+            listener: Some(listener),
+            server: None,
+            last_state,
+            is_current,
+        })
     }
 
     /// Lets other nodes reach the manager.
@@ -104,6 +119,9 @@ impl OwnManager {
         let is_unserved = self.server.as_ref().is_some_and(|server| server.unserved.is_cancelled());
         let ended = is_unserved.then(|| "its port is no longer served".to_owned());
         let (consensus, core) = (self.consensus(), self.manager.core());
+        if consensus.hears_leader() && !self.is_current.swap(true, Ordering::Relaxed) {
+            *self.last_state.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
         ManagerFacts {
             member: self.member,
             is_served: self.is_served(),
@@ -134,6 +152,12 @@ impl OwnManager {
 
     /// Hands over the leadership, and stops the manager. Its port and its folder are free afterwards.
     pub async fn stop(self) {
+        let last = self.consensus().local();
+        if self.is_current.load(Ordering::Relaxed)
+            && last.membership.voters.keys().map(|voter| voter.0).eq([self.member.0])
+        {
+            *self.last_state.lock().unwrap_or_else(PoisonError::into_inner) = Some(last);
+        }
         // Stop the manager before its server, because others may need its vote to elect the next leader.
         self.manager.stop().await;
         drop(self.listener);

@@ -61,6 +61,7 @@ impl Cluster {
     /// Creates a cluster with these data path addresses and an ingress network.
     pub fn new(nodes: &[IpAddr]) -> Self {
         let peer = |(number, address): (u16, &IpAddr)| Peer {
+            is_apart: false,
             id: NodeId(u128::from(number)),
             number,
             address: *address,

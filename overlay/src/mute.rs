@@ -70,7 +70,8 @@ fn member(assignments: &Assignments, peer: &Peer) -> GossipMember {
 pub fn has_same_members(last: &Assignments, now: &Assignments) -> bool {
     let member = |peer: &Peer| member(now, peer);
     (last.node.id, last.node.cluster) == (now.node.id, now.node.cluster)
-        && (&last.node.site, last.node.has_sites) == (&now.node.site, now.node.has_sites)
+        && (&last.node.site, last.node.has_sites, last.node.is_apart)
+            == (&now.node.site, now.node.has_sites, now.node.is_apart)
         && now.peers.changes(&last.peers).all(|change| change.before().map(member) == change.after().map(member))
 }
 
@@ -126,6 +127,7 @@ mod tests {
 
     fn assignments() -> Assignments {
         let peer = |id, last: u8| Peer {
+            is_apart: false,
             id,
             number: last.into(),
             address: [10, 0, 0, last].into(),

@@ -34,7 +34,9 @@ impl Partners {
         let mut dirty = BTreeSet::new();
         dirty.extend(orders.peers.changes(&peers).filter_map(|c| c.before().or(c.after())).map(|peer| peer.id));
         let is_small = orders.peers.len() <= SMALL_CLUSTER_MAX;
-        let has_moved = peers.get(orders.node.id).is_some_and(|own| own.site != orders.node.site);
+        let has_moved = peers
+            .get(orders.node.id)
+            .is_some_and(|own| (&own.site, own.is_apart) != (&orders.node.site, orders.node.is_apart));
         if has_moved || is_small != (peers.len() <= SMALL_CLUSTER_MAX) {
             dirty.extend(orders.peers.iter().map(|peer| peer.id));
         }

@@ -117,8 +117,12 @@ fn peers(assignments: &Assignments, data_path: IpAddr) -> BTreeMap<u16, PlannedP
     let has_version = |address: &IpAddr| own.iter().any(|own| own.is_ipv4() == address.is_ipv4());
     let planned = reachable.map(|p| {
         let attempt = assignments.is_far(p).then_some(0);
-        let address =
-            if attempt.is_some() { p.outside_addresses().into_iter().find(has_version) } else { Some(p.address) };
+        let is_public_neighbour = p.site == assignments.node.site && rswarm_types::site::is_public(p.address);
+        let address = if attempt.is_some() && !is_public_neighbour {
+            p.outside_addresses().into_iter().find(has_version)
+        } else {
+            Some(p.address)
+        };
         let endpoint = address.map_or(relay::endpoint(p.number), |address| SocketAddr::new(address, port(assignments)));
         (p.number, PlannedPeer { inner: inner_address(p.number), endpoint, keys: p.tunnel_keys.clone(), attempt })
     });

@@ -44,6 +44,7 @@ pub use cdi::{DeviceError, DeviceSpecs, Devices};
 pub use cgroup::{DeviceUsage, InterfaceUsage, NS_PER_TICK, Packets, Usage};
 pub use enter::{AttachOrder, EnterOrder, ExecOrder, Inward, Outward, WindowSize, WriteOrder};
 pub use host_path::{HostPath, HostPaths};
+pub use logs::{KeptLog, LogOwner};
 pub use logs::{LogLine, LogNews, LogQuery, LogSource};
 pub use plan::{
     CPU_PERIOD_US, ContainerPlan, LogForward, LogPlan, MountSource, NetNs, PlannedDevice, PlannedHook, PlannedHost,

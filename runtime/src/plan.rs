@@ -56,6 +56,9 @@ pub struct ContainerPlan {
     pub sysctls: BTreeMap<String, String>,
     pub ulimits: Vec<PlannedUlimit>,
     pub oom_score_adj: i32,
+    /// Set if the log may outlive the container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_owner: Option<crate::LogOwner>,
     pub resources: PlannedResources,
     pub labels: BTreeMap<String, String>,
     pub log: LogPlan,
@@ -387,6 +390,12 @@ pub(crate) fn is_true(text: &str) -> bool {
 pub(crate) const DEV: &str = "/dev";
 
 impl ContainerPlan {
+    /// Returns whether the container can write to a volume or to a path of the host.
+    #[must_use]
+    pub fn keeps_data(&self) -> bool {
+        self.mounts.iter().any(|mount| mount.keeps_writes())
+    }
+
     /// Returns whether the user mounts a folder over the system's `/dev`.
     pub(crate) fn has_own_dev(&self) -> bool {
         self.mounts.iter().any(|m| m.target == DEV && !matches!(m.source, MountSource::Tmpfs { .. }))
@@ -460,6 +469,7 @@ pub(crate) mod tests {
             sysctls: Default::default(),
             ulimits: Vec::new(),
             oom_score_adj: 0,
+            log_owner: None,
             resources: PlannedResources::default(),
             labels: Default::default(),
             log: LogPlan::default(),

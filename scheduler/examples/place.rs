@@ -50,6 +50,7 @@ fn group(service: u64, spec: &ServiceSpec, tasks: u64) -> Group {
         tasks: (0..tasks).map(|n| TaskId(mixed(1 << 50 | service << 24 | n))).collect(),
         preassigned: vec![],
         homes: Default::default(),
+        site: None,
         replaced: vec![],
         failures: vec![],
     }

@@ -15,6 +15,9 @@ use crate::judge::Wants;
 /// Index of a node in [`Cluster::slots`]. Decisions never depend on it, only on node ids.
 pub(crate) type Index = u32;
 
+/// A node's number of wanted tasks, and how little memory it has left.
+pub(crate) type Load = (u64, u32);
+
 /// The scheduler's view of the cluster. Each change takes O(log nodes).
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
@@ -22,8 +25,10 @@ pub struct Cluster {
     /// Unused indexes in [`Self::slots`].
     free: Vec<Index>,
     pub(crate) indexes: BTreeMap<NodeId, Index>,
-    /// Schedulable nodes, sorted by their number of wanted tasks and then by id.
-    pub(crate) order: BTreeSet<(u64, NodeId, Index)>,
+    /// Schedulable nodes, sorted by their [`Load`] and then by id.
+    pub(crate) order: BTreeSet<(Load, NodeId, Index)>,
+    /// Nodes that are short of something.
+    pub(crate) short: BTreeSet<Index>,
     /// Number of wanted tasks per service and node. Zeros have no entry.
     pub(crate) services: BTreeMap<ServiceId, BTreeMap<Index, u64>>,
     tasks: BTreeMap<TaskId, Placed>,
@@ -48,13 +53,17 @@ pub(crate) struct Slot {
     /// Number of all unfinished tasks.
     unfinished: u64,
     /// The node's current key in [`Cluster::order`].
-    ordered: Option<u64>,
+    ordered: Option<Load>,
 }
 
 /// A published port, and the address on which it listens; `None` = all addresses.
 pub(crate) type HostPort = (u16, Protocol, Option<IpAddr>);
 
 impl Slot {
+    pub fn tightness(&self) -> u32 {
+        self.node.as_ref().map_or(0, |node| node.description.pressure.tightness)
+    }
+
     /// Returns whether a task on this node already uses the port on the same address.
     pub fn is_port_used(&self, (port, protocol, address): HostPort) -> bool {
         // `None` sorts first, so this range contains all addresses of the port.
@@ -98,6 +107,11 @@ impl Cluster {
     pub fn upsert_node(&mut self, node: &Arc<Node>) {
         let at = self.index_of(node.id);
         self.slots[at as usize].node = Some(Arc::clone(node));
+        if node.description.pressure.shortages.is_empty() {
+            self.short.remove(&at)
+        } else {
+            self.short.insert(at)
+        };
         self.touch(at);
     }
 
@@ -105,6 +119,7 @@ impl Cluster {
     pub fn remove_node(&mut self, id: NodeId) {
         if let Some(at) = self.indexes.get(&id).copied() {
             self.slots[at as usize].node = None;
+            self.short.remove(&at);
             self.touch(at);
             self.drop_if_empty(at);
         }
@@ -198,6 +213,18 @@ impl Cluster {
         })
     }
 
+    /// Returns the number of nodes that can take another task of the service, but at most `enough`.
+    pub fn choices(&self, service: ServiceId, spec: &Arc<ServiceSpec>, enough: usize) -> usize {
+        let wants = Wants::new(spec);
+        let takes = |at: &Index| wants.refused_by(&self.slots[*at as usize], self.tasks_of(service, *at)).is_none();
+        self.order.iter().map(|(.., at)| *at).filter(takes).take(enough).count()
+    }
+
+    /// Returns whether a node has a task of the service that should run.
+    pub fn has_tasks(&self, service: ServiceId) -> bool {
+        self.services.contains_key(&service)
+    }
+
     /// Returns the record of a node, as it was last added.
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.slots[*self.indexes.get(&id)? as usize].node.as_ref()
@@ -266,7 +293,7 @@ impl Cluster {
     pub(crate) fn touch(&mut self, at: Index) {
         let slot = &mut self.slots[at as usize];
         let is_schedulable = slot.node.as_ref().is_some_and(|node| node.is_schedulable());
-        let key = is_schedulable.then_some(slot.wanted);
+        let key = is_schedulable.then_some((slot.wanted, slot.tightness()));
         if slot.ordered != key {
             if let Some(old) = slot.ordered {
                 self.order.remove(&(old, slot.id, at));

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use rswarm_types::constraint::{Constraint, go_arch};
+use rswarm_types::constraint::Constraint;
 use rswarm_types::node::{Node, NodeState};
-use rswarm_types::spec::{Availability, Platform, Protocol, ServiceSpec};
+use rswarm_types::spec::{Availability, Protocol, ServiceSpec};
 
 use crate::cluster::{HostPort, Slot, fixed_host_ports};
 
@@ -75,7 +75,7 @@ impl Wants {
             return Some(Reason::Constraint(u16::try_from(at).unwrap_or(u16::MAX)));
         }
         let platforms = &self.spec.task.placement.platforms;
-        if !platforms.is_empty() && !platforms.iter().any(|wanted| runs(wanted, &node.description.platform)) {
+        if !node.description.platform.runs(platforms) {
             return Some(Reason::Platform);
         }
         self.crowded_out(slot, running)
@@ -132,11 +132,4 @@ impl Wants {
         let max = self.spec.task.placement.max_replicas_per_node;
         (max > 0 && running >= max).then_some(Reason::MaxReplicas)
     }
-}
-
-/// Returns whether a node with this platform can run an image for `wanted`. Empty fields match any value.
-fn runs(wanted: &Platform, node: &Platform) -> bool {
-    let os = wanted.os.is_empty() || node.os.is_empty() || wanted.os.eq_ignore_ascii_case(&node.os);
-    let (image, machine) = (go_arch(&wanted.architecture), go_arch(&node.architecture));
-    os && (image.is_empty() || machine.is_empty() || image.eq_ignore_ascii_case(machine))
 }

@@ -1,5 +1,5 @@
 //! Chooses nodes for tasks: those with the fewest recent failures first, then those with the fewest tasks of the
-//! service, then those with the fewest tasks in total.
+//! service, then those with the fewest tasks in total, then those with the most memory left.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -9,7 +9,7 @@ use rswarm_types::limits::{FAULT_THRESHOLD, FAULT_WINDOW_MS};
 use rswarm_types::spec::{Availability, ServiceSpec};
 use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
 
-use crate::cluster::{Cluster, Index};
+use crate::cluster::{Cluster, Index, Load};
 use crate::explain;
 use crate::judge::{Reason, Wants};
 use crate::request::{Decision, Group, Outcome};
@@ -17,9 +17,9 @@ use crate::spread;
 
 /// A node's rank for the next task of a group. The lowest rank is the best.
 ///
-/// Contains the number of failures, the service's tasks and all tasks on the node, the node's id and its index.
+/// Contains the number of failures, the service's tasks on the node, its [`Load`], its id and its index.
 /// Failures count only from [`FAULT_THRESHOLD`] on; fewer are treated as zero.
-pub(crate) type Rank = (usize, u64, u64, NodeId, Index);
+pub(crate) type Rank = (usize, u64, Load, NodeId, Index);
 
 /// Nodes that can take a task, with the best on top.
 pub(crate) type Heap = BinaryHeap<Reverse<Rank>>;
@@ -29,6 +29,7 @@ pub(crate) struct Pass<'a> {
     pub group: &'a Group,
     pub wants: &'a Wants,
     /// Nodes with too many recent failures, and the number of these failures. They are used only as a last resort.
+    /// A shortage counts as one failure.
     pub faulty: BTreeMap<Index, usize>,
     /// Number of the tasks in [`Group::replaced`] on each node.
     replaced: BTreeMap<Index, u64>,
@@ -55,7 +56,13 @@ impl<'a> Pass<'a> {
     pub fn rank(&self, cluster: &Cluster, at: Index) -> Rank {
         let slot = &cluster.slots[at as usize];
         let failures = self.faulty.get(&at).copied().unwrap_or_default();
-        (failures, self.staying(cluster, at), slot.wanted.saturating_sub(self.replaced_on(at)), slot.id, at)
+        (
+            failures,
+            self.staying(cluster, at),
+            (slot.wanted.saturating_sub(self.replaced_on(at)), slot.tightness()),
+            slot.id,
+            at,
+        )
     }
 
     pub fn takes(&self, cluster: &Cluster, at: Index) -> bool {
@@ -151,6 +158,37 @@ impl Cluster {
 
     /// Chooses one node per task, in order. Returns fewer nodes if there is not enough room.
     pub(crate) fn place_evenly(&mut self, pass: &Pass<'_>, tasks: &[TaskId]) -> Vec<Index> {
+        let mut chosen = pass.group.site.as_ref().map(|site| self.place_at_site(pass, site, tasks)).unwrap_or_default();
+        if chosen.len() < tasks.len() {
+            chosen.iter().for_each(|at| self.touch(*at));
+            chosen.extend(self.place_anywhere(pass, &tasks[chosen.len()..]));
+        }
+        chosen
+    }
+
+    /// Like [`Self::place_evenly`], on those nodes of one site on which the service does not keep failing.
+    fn place_at_site(&mut self, pass: &Pass<'_>, site: &str, tasks: &[TaskId]) -> Vec<Index> {
+        let there = (0..).zip(&self.slots).filter(|(_, slot)| slot.node.as_ref().is_some_and(|node| node.site == site));
+        let works = |at: &Index| pass.faulty.get(at).is_none_or(|failures| *failures < FAULT_THRESHOLD);
+        let fitting = there.map(|(at, _)| at).filter(|at| works(at) && pass.takes(self, *at));
+        let (mut heap, mut chosen) = (fitting.map(|at| Reverse(pass.rank(self, at))).collect(), Vec::new());
+        self.place_on_best(pass, tasks, &mut heap, &mut chosen);
+        chosen
+    }
+
+    /// Places each task on the best node of the heap, while one has room.
+    fn place_on_best(&mut self, pass: &Pass<'_>, tasks: &[TaskId], heap: &mut Heap, chosen: &mut Vec<Index>) {
+        for task in tasks {
+            let Some(Reverse((.., at))) = heap.pop() else { break };
+            pass.place(self, *task, at);
+            chosen.push(at);
+            if pass.takes_again(self, at) {
+                heap.push(Reverse(pass.rank(self, at)));
+            }
+        }
+    }
+
+    fn place_anywhere(&mut self, pass: &Pass<'_>, tasks: &[TaskId]) -> Vec<Index> {
         // Nodes without failures and without tasks of this service are best, and `order` already sorts them. Rank the
         // other nodes only if there are too few of these.
         let running = self.services.get(&pass.group.service);
@@ -175,14 +213,7 @@ impl Cluster {
             pass.place(self, *task, *at);
         }
         heap.extend(chosen.iter().filter(|at| pass.takes_again(self, **at)).map(|at| Reverse(pass.rank(self, *at))));
-        for task in &tasks[chosen.len()..] {
-            let Some(Reverse((.., at))) = heap.pop() else { break };
-            pass.place(self, *task, at);
-            chosen.push(at);
-            if pass.takes_again(self, at) {
-                heap.push(Reverse(pass.rank(self, at)));
-            }
-        }
+        self.place_on_best(pass, &tasks[chosen.len()..], &mut heap, &mut chosen);
         chosen
     }
 
@@ -244,6 +275,7 @@ impl Cluster {
             }
         }
         failures.retain(|_, count| *count >= FAULT_THRESHOLD);
+        self.short.iter().for_each(|at| *failures.entry(*at).or_default() += 1);
         failures
     }
 }

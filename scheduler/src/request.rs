@@ -19,6 +19,8 @@ pub struct Group {
     pub preassigned: Vec<(TaskId, NodeId)>,
     /// Preferred nodes for some of [`Self::tasks`], usually because the task's data is there.
     pub homes: BTreeMap<TaskId, NodeId>,
+    /// The stored name of a site. Other sites get only the tasks for which it has no room.
+    pub site: Option<String>,
     /// Tasks of the service that keep running until their replacements run. They use resources, but do not count for
     /// spreading.
     pub replaced: Vec<TaskId>,

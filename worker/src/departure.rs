@@ -16,7 +16,7 @@ use crate::limits::{
     CONTAINER_POLL, GOODBYE_TIMEOUT, HEARD_TIMEOUT, KILL_WAIT, LEAVE_GRACE, MANAGERS_GONE, STOP_TIMEOUT,
 };
 use crate::local::volumes::used_by;
-use crate::plan::{Container, shutdown_grace};
+use crate::plan::{Container, is_awaited_at_shutdown, shutdown_grace};
 use crate::worker::Worker;
 
 impl Worker {
@@ -70,8 +70,10 @@ impl Worker {
             let containers = self.inner.host.containers();
             tasks.iter().filter(move |task| containers.get(&task.id).is_some_and(Container::is_running))
         };
-        // A container's grace period starts after that of its sidecars.
-        let deadline = Instant::now() + 2 * running().map(shutdown_grace).max().unwrap_or_default() + KILL_WAIT;
+        // A container's grace period starts after those of its sidecars and dependents.
+        let of_dependents: Duration = running().filter(|task| is_awaited_at_shutdown(task)).map(shutdown_grace).sum();
+        let deadline =
+            Instant::now() + of_dependents + 2 * running().map(shutdown_grace).max().unwrap_or_default() + KILL_WAIT;
         loop {
             let left = running().count();
             match left {

@@ -45,11 +45,23 @@ pub async fn open(
 
 /// Checks the sender's certificate, and returns the pieces that it sends. The stream ends after an error.
 pub async fn accept(credentials: &Credentials, tcp: TcpStream) -> io::Result<BoxStream<'static, io::Result<Piece>>> {
+    accept_from(credentials, tcp, None).await.map(|(connection, node)| pieces(connection, node))
+}
+
+/// Checks that the other end is the node `wanted`, or else any node. Returns the connection and that node.
+pub async fn accept_from(
+    credentials: &Credentials,
+    tcp: TcpStream,
+    wanted: Option<NodeId>,
+) -> io::Result<(Box<dyn Connection>, NodeId)> {
     let opening = async {
         let (mut tls, node) = credentials.accept_node(tcp).await?;
+        if wanted.is_some_and(|wanted| wanted != node) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         tls.write_u8(0).await?;
         tls.flush().await?;
-        Ok::<_, io::Error>(pieces(Box::new(tls), node))
+        Ok((Box::new(tls) as Box<dyn Connection>, node))
     };
     timeout(DIRECT_OPEN_TIMEOUT, opening).await?
 }

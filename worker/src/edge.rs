@@ -17,10 +17,11 @@ use rswarm_netd::owners::PortOwners;
 use rswarm_overlay::Overlay;
 use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
 use rswarm_types::edge::network::{EDGE_NETWORK, EDGE_NETWORK_NAME, edge_of};
-use rswarm_types::edge::table::{EdgeStatus, EdgeTable};
+use rswarm_types::edge::table::{EdgeStatus, EdgeTable, Route};
 use rswarm_types::service::Split;
 use rswarm_types::session::{LogBatch, LogLine, StreamRequest};
 use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::port_access::is_among;
 use rswarm_types::task::Attachment;
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::{NodeId, ServiceId, Table, TaskId, edge};
@@ -61,6 +62,18 @@ struct State {
     splits: Vec<(ServiceId, Split)>,
     balances: BTreeMap<ServiceId, rswarm_types::spec::Balance>,
     far: Vec<NodeId>,
+}
+
+/// Returns the table without the routes that only other sites serve.
+fn at_site(site: &str, mut table: Arc<EdgeTable>) -> Arc<EdgeTable> {
+    let is_served = |route: &Route| route.backend.as_ref().is_none_or(|backend| is_among(site, &backend.sites));
+    if !table.routes.iter().all(is_served) {
+        // The route stays, so that its requests do not reach a wildcard's service.
+        for route in Arc::make_mut(&mut table).routes.iter_mut().filter(|route| !is_served(route)) {
+            (route.backend, route.middlewares) = (None, Vec::new());
+        }
+    }
+    table
 }
 
 /// Returns the table with the splits that belong to the endpoints in `orders`. The table may be newer, and would then
@@ -157,7 +170,7 @@ impl Edge {
         let mut state = self.state.lock().await;
         let Some(orders) = self.orders.borrow().clone() else { return };
         let orders = self.overlay.without_overdue(&orders);
-        let mut table = with_splits_of(&orders, self.table());
+        let mut table = at_site(&orders.node.site, with_splits_of(&orders, self.table()));
         let mut errors = Vec::new();
         if address_of(&orders, orders.node.id).is_none() && !std::mem::take(&mut table).is_empty() {
             errors.push(format!("the edge has no address on network {EDGE_NETWORK_NAME}"));
@@ -175,7 +188,7 @@ impl Edge {
         let backends = table.routes.iter().filter_map(|route| route.backend.as_ref());
         let balances =
             backends.map(|own| (own.service, own.balance)).filter(|(_, own)| *own != Default::default()).collect();
-        let far: Vec<NodeId> = orders.far_peers().map(|peer| peer.id).collect();
+        let far: Vec<NodeId> = orders.far_peers().map(|peer| peer.id).filter(|id| orders.is_elsewhere(*id)).collect();
         if has_other_tasks
             || (&state.balances, &state.far) != (&balances, &far)
             || basis.1 != state.basis.1
@@ -290,7 +303,7 @@ impl Edge {
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::edge::table::{EntryPoints, Matcher, Route};
+    use rswarm_types::edge::table::{EntryPoints, Matcher};
 
     use super::*;
 

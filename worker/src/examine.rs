@@ -48,6 +48,11 @@ pub async fn node(
     disk: &Disk,
     credentials: &Credentials,
 ) -> Examination {
+    if !request.site_peers.is_empty() {
+        let peers: Vec<_> = request.site_peers.iter().map(|peer| (peer.node, peer.address)).collect();
+        let reaches_site = overlay.reaches_site(credentials.identity().cluster, &peers).await;
+        return Examination { at, reaches_site, ..Examination::default() };
+    }
     let began = Instant::now();
     let networks = timeout(EXAMINE_PART_TIMEOUT, networks(request, overlay));
     let (networks, disk, managers) =
@@ -71,6 +76,7 @@ pub async fn node(
         certificate: Some(credentials.validity()),
         network: read_host_network().await.unwrap_or_default(),
         fast_path: networks.fast_path,
+        reaches_site: false,
     }
 }
 
@@ -185,6 +191,9 @@ impl Disk {
 
 fn measure(folder: &Path) -> io::Result<DiskProbe> {
     let space = rustix::fs::statvfs(folder)?;
+    if space.f_files > 0 && space.f_favail == 0 {
+        return Err(io::Error::other("it has no free inodes"));
+    }
     let path = folder.join(PROBE_FILE);
     let mut times = Vec::with_capacity(EXAMINE_SYNCS);
     let written = (|| {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_types::image_fetch::ImageFetch;
 use rswarm_types::limits::DRAIN_WAIT_MS;
 use rswarm_types::task::TaskStatus;
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -75,6 +76,8 @@ struct Progress {
     state: TaskState,
     /// The end of the start, or of the wait for load balancers before the stop.
     due: Option<Instant>,
+    /// The last report about the image of an update.
+    fetch: Option<Box<ImageFetch>>,
 }
 
 /// Replaces the agent.
@@ -143,13 +146,19 @@ impl Pretender {
     fn advance(&mut self, now: Instant) -> Option<Instant> {
         let settled = self.shared.settled.borrow().clone();
         for task in &self.orders {
-            let progress = self.tasks.entry(task.id).or_insert_with(|| Progress { state: task.state, due: None });
+            let progress =
+                self.tasks.entry(task.id).or_insert_with(|| Progress { state: task.state, due: None, fetch: None });
             let was_running = progress.state == TaskState::Running;
             let is_let_go = || settled.of(task) >= task.stop_at;
-            let Some((state, message)) = progress.step(task.desired, &is_let_go, self.pretence.start_time, now) else {
+            let fetch = task.next_image.as_ref().filter(|_| was_running).map(|next| {
+                Box::new(ImageFetch { image: next.image.clone(), since: next.since, ..ImageFetch::default() })
+            });
+            let has_fetched = fetch.is_some() && fetch != progress.fetch;
+            let step = progress.step(task.desired, &is_let_go, self.pretence.start_time, now);
+            let Some((state, message)) = step.or(has_fetched.then_some((TaskState::Running, "started"))) else {
                 continue;
             };
-            progress.state = state;
+            (progress.state, progress.fetch) = (state, fetch.clone());
             let is_running = state == TaskState::Running;
             if was_running != is_running {
                 (self.pretence.note_running)(is_running);
@@ -160,6 +169,7 @@ impl Pretender {
                 pid: u32::from(is_running),
                 at: self.host.wall(),
                 sandbox_gone: state.is_terminal(),
+                fetch,
                 ..TaskStatus::default()
             };
             self.shared.reports.put(task.id, status);
@@ -207,7 +217,7 @@ mod tests {
     fn a_task_needs_two_reports_to_start_and_stops_only_after_load_balancers_or_their_timeout() {
         let began = Instant::now();
         for (stop_ms, is_let_go) in [(70, true), (60 + DRAIN_WAIT_MS, false)] {
-            let mut progress = Progress { state: TaskState::Assigned, due: None };
+            let mut progress = Progress { state: TaskState::Assigned, due: None, fetch: None };
             for (at_ms, desired, is_let_go, wanted) in [
                 (0, DesiredState::Running, false, Some(TaskState::Preparing)),
                 (49, DesiredState::Running, false, None),

@@ -17,6 +17,7 @@ use rswarm_types::cluster::GossipKeys;
 use rswarm_types::edge::table::EdgeTable;
 use rswarm_types::examination::{Examination, ExamineRequest, FastPathState};
 use rswarm_types::host_access::ProcessorChange;
+use rswarm_types::image_fetch::{FetchState, NextImage};
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::{GenericResource, PortProblem};
 use rswarm_types::session::{LogBatch, StreamRequest};
@@ -45,9 +46,21 @@ pub enum PrepareError {
     /// A later attempt may succeed.
     #[error("{0}")]
     Failed(String),
+    /// The node lacks the task's image.
+    #[error(transparent)]
+    NoImage(#[from] FetchFailure),
     /// The task shows this reason, and is prepared again soon.
     #[error("{0}")]
     Waiting(String),
+}
+
+/// The reason why a node did not get an image.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct FetchFailure {
+    /// [`FetchState::Retrying`] if a later attempt may succeed.
+    pub state: FetchState,
+    pub text: String,
 }
 
 /// The reason why a container did not start.
@@ -124,6 +137,11 @@ pub trait Host: Send + Sync + 'static {
     ///
     /// Returns the only TCP port that the image exposes; 0 = it exposes none or several.
     async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError>;
+
+    /// Gets the image for the successors of running tasks. Can be cancelled at any time.
+    async fn fetch_image(&self, _image: &NextImage) -> Result<(), FetchFailure> {
+        Ok(())
+    }
 
     /// Returns the installed volume plugins, sorted.
     fn volume_plugins(&self) -> Vec<String> {
@@ -327,6 +345,15 @@ pub trait Host: Send + Sync + 'static {
     /// Measures this node and its connections to others. Takes no longer than `EXAMINE_TIMEOUT`, and
     /// changes nothing.
     async fn examine(&self, request: &ExamineRequest) -> Examination;
+
+    /// Keeps the log of an ended task for `age`, although its container is about to be removed.
+    async fn keep_log(&self, _id: TaskId, _has_failed: bool, _age: Duration) {}
+
+    /// Adds a task's failure to the node's history.
+    fn note_failure(&self, _task: &AssignedTask, _why: &str) {}
+
+    /// Adds a sentence to the node's history. `words` follow the node's name, and repetitions have the same `topic`.
+    fn note_incident(&self, _topic: &str, _words: &str) {}
 
     /// Returns samples of this node's load, and the space on its disk.
     async fn samples(&self, _question: &LoadQuestion) -> pb::NodeSamples {

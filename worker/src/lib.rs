@@ -8,6 +8,7 @@
 //!
 //! Without a manager, containers continue unchanged: nothing is started or stopped.
 
+mod pressure;
 mod project_files;
 mod wake;
 mod worker;
@@ -34,6 +35,7 @@ mod files;
 mod health;
 mod hollow;
 mod host_network;
+mod incidents;
 mod ledger;
 mod limits;
 mod links;
@@ -59,11 +61,13 @@ pub use build_sandbox::BuildSandbox;
 pub use enter::{BuildOrder, Caller, ENTER_QUEUE};
 pub use health::{CheckLog, CheckRun};
 pub use hollow::Pretence;
+pub use incidents::HISTORY;
 pub use ledger::{LedgerError, LedgerPlace, MemoryLedger};
 pub use local::cpus;
 pub use network::taken_ports;
 pub use newest_image::{ClusterImages, CopiedImage, ImageUse, NewestError};
 pub use news::WorkerEvent;
+pub use pressure::{DiskRoom, is_short};
 pub use rswarm_overlay::{
     AddressNews, Narrow, has_run_since_boot, has_sandboxes, host_network, mac_on, narrow_paths_from,
 };

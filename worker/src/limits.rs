@@ -129,6 +129,14 @@ pub const NEEDED_TIMEOUT: Duration = Duration::from_secs(3);
 pub const NEEDED_PERIOD: Duration = Duration::from_secs(5);
 /// Maximum number of images in one such question.
 pub const NEEDED_AT_ONCE: usize = 2_000;
+/// Time for which a node retries the image of an update after passing errors. Then the update has failed.
+pub const FETCH_RETRY_WITHIN: Duration = Duration::from_secs(120);
+/// First and longest pause between these attempts.
+pub const FETCH_PAUSE: Duration = Duration::from_secs(1);
+pub const FETCH_PAUSE_MAX: Duration = Duration::from_secs(20);
+/// Longest pause after the update has failed.
+pub const FETCH_PAUSE_LATE: Duration = Duration::from_secs(600);
+
 /// Timeout for asking the managers for the newest image with a name. They may have to ask other nodes first.
 pub const NEWEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time after which the next manager gets that question too.
@@ -172,3 +180,7 @@ pub const FIRST_COPY_AFTER: Duration = Duration::from_secs(3);
 pub const MEASURE_PERIOD: Duration = Duration::from_secs(60);
 /// Maximum number of reports about volumes in one message.
 pub const VOLUME_REPORTS_MAX: usize = 100;
+
+/// Time after which a node restarts a pinned task whose end no manager has recorded, in milliseconds. Managers that can
+/// be reached need less than a second.
+pub const MANAGERS_LATE_MS: u64 = 10_000;

@@ -12,7 +12,7 @@ use futures::stream::{self, BoxStream, TryStreamExt as _};
 use rswarm_api::pb::dispatcher_client::DispatcherClient;
 use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
-use rswarm_image::{Digest, ImageStore, NeighbourError, Neighbours, Piece, WantedPart};
+use rswarm_image::{Arrival, Digest, ImageStore, NeighbourError, Neighbours, Piece, WantedPart};
 use rswarm_netd::handover::{Expected, Handover};
 use rswarm_types::NodeId;
 use rswarm_types::level::LOOKUP_LEVEL;
@@ -70,7 +70,9 @@ impl OtherNodes {
     async fn ask(&self, wanted: WantedPart, ticket: Vec<u8>) -> Result<Pieces, NeighbourError> {
         let digest = wanted.digest.map(|digest| digest.to_string()).unwrap_or_default();
         let except = wanted.except.iter().filter_map(|node| node.parse::<NodeId>().ok()).map(|id| id.to_pb()).collect();
-        let managers = in_turn(self.managers.borrow().clone(), self.credentials.identity().node);
+        // All nodes ask the same manager for a part, because only that one knows who is downloading it.
+        let of_part = wanted.digest.and_then(|digest| u128::from_str_radix(digest.hex().get(..32)?, 16).ok());
+        let managers = in_turn(self.managers.borrow().clone(), of_part.unwrap_or(self.credentials.identity().node.0));
         let (image, is_local, ticket) = (self.image.clone(), self.is_local, ticket.into());
         let request = pb::FetchBlobRequest { image, digest, offset: wanted.offset, except, is_local, ticket };
         let mut trouble = NeighbourError::Nobody;
@@ -112,10 +114,10 @@ impl OtherNodes {
     }
 }
 
-/// Returns the managers in the order in which a node asks them. The nodes spread evenly, because their ids are random.
-fn in_turn(mut managers: Vec<SocketAddr>, node: NodeId) -> Vec<SocketAddr> {
+/// Returns the managers in the order in which a node asks them. Random numbers spread the requests evenly.
+fn in_turn(mut managers: Vec<SocketAddr>, number: u128) -> Vec<SocketAddr> {
     managers.order();
-    let first = node.0.checked_rem(managers.len() as u128).unwrap_or(0);
+    let first = number.checked_rem(managers.len() as u128).unwrap_or(0);
     managers.rotate_left(first as usize);
     managers
 }
@@ -124,6 +126,7 @@ fn why(status: Status) -> NeighbourError {
     match status.code() {
         // Managers with feature level 1 do not support this call.
         Code::NotFound | Code::PermissionDenied | Code::Unimplemented => NeighbourError::Nobody,
+        Code::Aborted => NeighbourError::Coming,
         _ => NeighbourError::Broken(status.message().to_owned()),
     }
 }
@@ -141,8 +144,9 @@ pub async fn give(
     mut order: pb::ReadBlobOrder,
     caller: Caller,
 ) {
-    let Some(file) = open_part(images, &order).await else {
-        return caller.refuse(pb::EnterFailure::NoContainer, "this node does not have the image".to_owned()).await;
+    let file = match open_part(images, &order).await {
+        Ok(file) => file,
+        Err(failure) => return caller.refuse(failure, "this node does not have the image".to_owned()).await,
     };
     let file = tokio::fs::File::from_std(file);
     if let Some((receiver, credentials)) = order.receiver.take().zip(credentials) {
@@ -154,15 +158,20 @@ pub async fn give(
     caller.send(file).await;
 }
 
-async fn open_part(images: &ImageStore, order: &pb::ReadBlobOrder) -> Option<File> {
-    let digest: Option<Digest> = if order.digest.is_empty() { None } else { Some(order.digest.parse().ok()?) };
+/// Opens a part, and waits for a while if it is about to arrive.
+async fn open_part(images: &ImageStore, order: &pb::ReadBlobOrder) -> Result<File, pb::EnterFailure> {
+    let missing = pb::EnterFailure::NoContainer;
+    let digest = (!order.digest.is_empty()).then(|| order.digest.parse::<Digest>()).transpose().map_err(|_| missing)?;
     let asked = Instant::now();
     loop {
-        let may_come = digest.is_some_and(|digest| images.is_downloading(&order.image, digest));
+        let arrival = digest.and_then(|digest| images.arrival(&order.image, digest));
+        let may_come = arrival.is_some_and(|arrival| order.is_claimed || arrival == Arrival::Flowing);
         let (store, image, offset) = (images.clone(), order.image.clone(), order.offset);
-        let opened = rswarm_runtime::blocking(move || store.open_part(&image, digest, offset).ok()).await.ok()?;
-        if opened.is_some() || !may_come || asked.elapsed() >= PART_STORED_WITHIN {
-            return opened;
+        if let Ok(Ok(file)) = rswarm_runtime::blocking(move || store.open_part(&image, digest, offset)).await {
+            return Ok(file);
+        }
+        if !may_come || asked.elapsed() >= PART_STORED_WITHIN {
+            return Err(if may_come && order.is_claimed { pb::EnterFailure::StillDownloading } else { missing });
         }
         sleep(PART_STORED_POLL).await;
     }
@@ -264,6 +273,7 @@ async fn needed_among(worker: &Worker, images: &[(String, Vec<String>)]) -> Resu
         let own = |(digest, names): &(String, Vec<String>)| pb::OwnImage {
             names: names.clone(),
             digests: vec![digest.clone()],
+            ..Default::default()
         };
         let places = worker.needed_images(images.iter().map(own).collect()).await?;
         needed.extend(places.into_iter().filter_map(|place| Some(images.get(place)?.0.clone())));
@@ -276,13 +286,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_spread_evenly_over_the_managers() {
+    fn requests_spread_evenly_over_the_managers() {
         let managers: Vec<SocketAddr> = (1..=3).map(|n| SocketAddr::from(([10, 0, 0, n], 2377))).collect();
-        let firsts: Vec<_> = (0..99).map(|node| in_turn(managers.clone(), NodeId(node))[0]).collect();
+        let firsts: Vec<_> = (0..99).map(|node| in_turn(managers.clone(), node)[0]).collect();
         for manager in &managers {
             assert_eq!(firsts.iter().filter(|first| *first == manager).count(), 33);
         }
-        assert_eq!(in_turn(managers, NodeId(1)).len(), 3);
-        assert!(in_turn(Vec::new(), NodeId(1)).is_empty());
+        assert_eq!(in_turn(managers, 1).len(), 3);
+        assert!(in_turn(Vec::new(), 1).is_empty());
     }
 }

@@ -174,8 +174,12 @@ impl WorkerConfig {
         let of_dashboard: Vec<PathBuf> = cgroups.iter().map(|of_edge| of_edge.with_file_name("dashboard")).collect();
         let own_cgroups = [&cgroups[..], &of_dashboard, &netd_cgroups].concat();
         let launch = rswarm_edge::Launch { run_dir: self.run_dir.clone(), exe: self.exe.clone(), cgroups };
+        let keeps_history =
+            self.place.is_some() && self.description.feature_range.1 >= rswarm_types::level::PRESSURE_LEVEL;
+        let history = keeps_history.then(|| self.data_dir.join(crate::HISTORY));
         RealHost {
             node,
+            incidents: crate::incidents::Incidents::open(history.as_deref()),
             runtime: self.runtime.clone(),
             restic: Restic::new(
                 self.exe.clone(),
@@ -193,7 +197,7 @@ impl WorkerConfig {
             handover: Handover::new(&self.run_dir, self.data_path_address),
             disk: Disk::new(self.data_dir.clone()),
             volume_names: Default::default(),
-            samples: Arc::new(Samples::new(self.data_dir.clone())),
+            samples: Arc::new(Samples::new(self.data_dir.clone(), history.as_deref())),
             events: self.events.clone(),
             credentials: self.place.as_ref().map(|place| place.credentials.clone()),
             own_cgroups,
@@ -262,6 +266,9 @@ impl Worker {
         let host = Arc::new(config.host(overlay.clone(), managed, netd_cgroups));
         if let Some(orders) = &remembered.orders {
             host.adopt_files(orders).await;
+            if config.is_first && config.runtime.is_after_boot() {
+                host.note_incident("boot", "came back after a reboot");
+            }
         }
         host.restic.clean().await;
         let running = host.containers().into_iter().filter(|(_, container)| container.is_running());
@@ -289,6 +296,8 @@ impl Worker {
         };
         let (worker, events) = Self::begin(parts, opened, remembered, records);
         worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(hooks).boxed());
+        let watching = crate::pressure::watch(Arc::clone(&host), worker.clone(), config.data_dir.clone());
+        worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(watching).boxed());
         if config.place.is_some() {
             let sampling =
                 samples.keep(worker.clone(), config.runtime.clone(), Arc::clone(&edge), config.run_dir.clone());

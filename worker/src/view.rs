@@ -23,6 +23,8 @@ pub struct ContainerView {
     pub task: TaskId,
     /// `service.slot.task`.
     pub name: String,
+    /// The name that Compose would use. Only the latest container of a slot has it.
+    pub compose_name: String,
     pub image: String,
     /// Image id of a standalone container. If it is empty, `image` identifies the image.
     pub image_id: String,
@@ -51,6 +53,7 @@ pub struct ContainerView {
     pub places: Vec<NetworkView>,
     /// `none`, `starting`, `healthy` or `unhealthy`.
     pub health: String,
+    pub annotations: BTreeMap<String, String>,
 }
 
 /// A container's attachment to a network.
@@ -125,8 +128,10 @@ pub fn view(
     Some(ContainerView {
         task: id,
         name: task.map_or_else(|| id.to_string(), task_name),
+        compose_name: task.filter(|t| t.spec.is_compose()).map(|t| t.spec.container_name(t.slot)).unwrap_or_default(),
         image: container_spec.map(|c| c.image.clone()).unwrap_or_default(),
         image_id: String::new(),
+        annotations: container_spec.map(|c| c.host.annotations.clone()).unwrap_or_default(),
         command: command_text(argv),
         created_at_ms: at.map_or(0, |at| at.0),
         state: state.into(),
@@ -160,6 +165,18 @@ pub fn view(
     })
 }
 
+/// Takes Compose's name from the earlier containers of each slot.
+pub(crate) fn name_only_latest(views: &mut [ContainerView]) {
+    let mut named: Vec<&mut ContainerView> = views.iter_mut().filter(|view| !view.compose_name.is_empty()).collect();
+    named.order_by_key(|view| std::cmp::Reverse((view.pid > 0, view.created_at_ms)));
+    let mut seen = std::collections::BTreeSet::new();
+    for view in named {
+        if !seen.insert((view.service.clone(), view.compose_name.clone())) {
+            view.compose_name.clear();
+        }
+    }
+}
+
 pub(crate) fn task_name(task: &AssignedTask) -> String {
     format!("{}.{}.{}", task.spec.name, task.slot, task.id)
 }
@@ -170,6 +187,7 @@ pub(crate) fn labels(task: &AssignedTask, node: NodeId) -> BTreeMap<String, Stri
     let mut labels = task.spec.task.container.labels.clone();
     if !task.is_standalone() {
         labels.extend(swarm_labels(task.service, &task.spec.name, task.id, task_name(task), node));
+        labels.extend(task.spec.compose_labels(task.slot));
     }
     labels
 }
@@ -213,6 +231,7 @@ pub fn standalone_view(
     record.name().clone_into(&mut shown.name);
     shown.image.clone_from(&record.image);
     shown.image_id.clone_from(&container.image);
+    shown.annotations.clone_from(&record.host.annotations);
     shown.created_at_ms = record.created.0;
     shown.service.clear();
     let exclusive = record.spec.task.networks.iter().map(|n| &n.target).filter(|target| is_exclusive(target));

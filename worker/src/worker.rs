@@ -168,7 +168,9 @@ impl Worker {
         if self.inner.agent.send(Event::View(sender)).await.is_err() {
             return Vec::new();
         }
-        receiver.await.unwrap_or_default()
+        let mut views = receiver.await.unwrap_or_default();
+        crate::view::name_only_latest(&mut views);
+        views
     }
 
     /// Returns the networks in this node's current orders.
@@ -181,7 +183,7 @@ impl Worker {
     }
 
     /// Returns the tasks in this node's current orders.
-    pub(crate) async fn table_tasks(&self) -> Table<AssignedTask> {
+    pub async fn table_tasks(&self) -> Table<AssignedTask> {
         let (sender, receiver) = oneshot::channel();
         if self.inner.agent.send(Event::Tasks(sender)).await.is_err() {
             return Table::default();
@@ -209,6 +211,16 @@ impl Worker {
     /// Returns the cluster's feature level, or 0 if it is unknown or below 3.
     pub fn level(&self) -> u32 {
         self.inner.shared.level.load(Ordering::Relaxed)
+    }
+
+    /// Returns the cluster's settings for cleaning, or `None` if the node is in no cluster that has them.
+    pub fn cleanup(&self) -> Option<rswarm_types::pressure::CleanupSpec> {
+        (self.level() >= rswarm_types::level::PRESSURE_LEVEL).then(|| *self.inner.shared.cleanup.borrow())
+    }
+
+    /// See [`Host::note_incident`].
+    pub fn note_incident(&self, topic: &str, words: &str) {
+        self.inner.host.note_incident(topic, words);
     }
 
     /// Returns whether another node is dead according to gossip, or `None` if gossip does not know.

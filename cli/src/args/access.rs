@@ -160,6 +160,12 @@ pub struct Allow {
     /// Published port, or a range of them
     #[arg(long, value_name = "PORT[-LAST]")]
     pub port: Vec<String>,
+    /// Clients that lists of ports may admit beyond the cluster's default: an address, a CIDR, private or any
+    #[arg(long, value_name = "CLIENT")]
+    pub port_allow: Vec<String>,
+    /// Let services have the priority high
+    #[arg(long, value_name = "high")]
+    pub priority: Vec<String>,
     /// Secret outside the stack
     #[arg(long, value_name = "SECRET")]
     pub secret: Vec<String>,

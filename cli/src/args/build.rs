@@ -114,7 +114,7 @@ pub struct Build {
     pub context: String,
 }
 
-#[derive(Args, Debug, Default)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct ProgressFlag {
     /// Type of the build's progress output: auto, plain, tty or quiet [default: BUILDKIT_PROGRESS, or auto]
     #[arg(long, value_name = "TYPE")]

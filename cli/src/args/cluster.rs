@@ -84,6 +84,18 @@ pub struct Update {
     /// UDP port for encrypted networks and sites, 1024-65535; open it between the nodes first
     #[arg(long, value_name = "PORT")]
     pub encrypted_port: Option<u16>,
+    /// Use of a node's disk from which it removes its own leftovers, e.g. 85%, or off
+    #[arg(long, value_name = "PERCENT")]
+    pub clean_at: Option<String>,
+    /// Time for which nodes keep the logs of removed tasks, e.g. 7d; 0s = not at all
+    #[arg(long, value_name = "DURATION")]
+    pub keep_logs: Option<String>,
+    /// Encrypt container traffic between public addresses also within a site; new clusters do that
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub encrypt_public: Option<bool>,
+    /// Clients of all published ports without a list of their own: addresses, CIDRs, private or none; '' = everyone
+    #[arg(long, value_name = "CLIENTS")]
+    pub port_allow: Vec<String>,
     /// Validity period of node certificates, at least 1h; applies from their next renewal
     #[arg(long, value_name = "DURATION")]
     pub cert_expiry: Option<String>,

@@ -7,7 +7,10 @@ use clap::Command as Tree;
 
 /// Common commands by topic, in the order in which new users need them.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("First steps", &["init", "node add", "join", "join-token", "up", "down", "status", "doctor", "leave"]),
+    (
+        "First steps",
+        &["init", "node add", "join", "join-token", "up", "down", "compose", "takeover", "status", "doctor", "leave"],
+    ),
     (
         "The cluster",
         &[

@@ -9,7 +9,12 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Id};
 use crate::errors::{Error, Result};
 
 /// Unsupported commands by group.
-pub(super) const COMMANDS: &[(&str, &[&str])] = &[("rswarm", &["plugin"]), ("context", &["export", "import"])];
+pub(super) const COMMANDS: &[(&str, &[&str])] =
+    &[("rswarm", &["plugin"]), ("context", &["export", "import"]), ("compose", COMPOSE_COMMANDS)];
+const COMPOSE_COMMANDS: &[&str] = &[
+    "attach", "bridge", "commit", "events", "export", "pause", "publish", "push", "scale", "stats", "top", "unpause",
+    "volumes", "wait", "watch",
+];
 /// Heading of unsupported flags in help texts.
 pub const HEADING: &str = "Not supported";
 

@@ -7,11 +7,10 @@ use clap::error::{ContextKind, ContextValue};
 use rswarm_types::parse::nearest;
 
 /// Commands that users of Docker expect, by group, with the replacement. `NAME` stands for the word after the command.
-const ELSEWHERE: [(&str, &[&str], &str); 31] = [
+const ELSEWHERE: [(&str, &[&str], &str); 30] = [
     ("", &["install"], "install rswarm on a machine with: rswarm node add USER@HOST"),
     ("", &["upgrade"], "upgrade the nodes with: rswarm node upgrade"),
     ("", &["uninstall"], "to remove rswarm from a host, follow docs/operations/upgrades.md#remove-rswarm-from-a-host"),
-    ("", &["compose"], "a compose project is started with: rswarm up, and removed with: rswarm down"),
     ("", &["deploy"], "a compose file is deployed with: rswarm stack deploy -c FILE STACK"),
     ("", &["scale"], "services are scaled with: rswarm service scale SERVICE=REPLICAS"),
     (
@@ -240,7 +239,6 @@ mod tests {
                 "error: invalid value 'many' for '--replicas <N>': it is no whole number\n",
             ),
             ("plugin ls", "error: \"rswarm plugin\" is not supported\n"),
-            ("compose up -d", "error: a compose project is started with: rswarm up, and removed with: rswarm down\n"),
             (
                 "service create -v a:/b nginx",
                 "error: unexpected argument '-v' found; did you mean '--mount source=NAME,target=PATH'?\n",

@@ -13,6 +13,8 @@ pub mod build;
 pub mod cluster;
 pub mod cluster_volume;
 pub mod completion;
+pub mod compose;
+pub mod compose_run;
 pub mod container;
 pub mod container_flags;
 pub mod context;
@@ -36,6 +38,7 @@ pub mod service_flags;
 pub mod service_update;
 pub mod stack;
 pub mod stack_data;
+pub mod takeover;
 pub mod ui;
 pub mod up;
 pub mod volume;
@@ -144,6 +147,7 @@ pub enum Command {
     Stack(stack::Stack),
     Up(Box<up::Up>),
     Down(up::Down),
+    Compose(Box<compose::Compose>),
     /// Manage the domains and certificates of services
     #[command(subcommand)]
     Edge(edge::Edge),
@@ -202,6 +206,7 @@ pub enum Command {
     Diff(image_from::Diff),
     Export(image_from::Export),
     Import(image_from::Import),
+    Takeover(takeover::Takeover),
     Search(image_from::Search),
     Run(Box<container::Run>),
     Start(container::Start),
@@ -296,8 +301,12 @@ pub struct Show {
 
 /// Show the state of the managers, nodes and services, and current problems
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  rswarm status")]
-pub struct Status {}
+#[command(after_help = "Example:\n  rswarm status --since 12h")]
+pub struct Status {
+    /// Also show crashes, kills and shortages since this time, e.g. 12h or 2026-01-02T13:23:37Z
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+}
 
 /// Find faults in the cluster and suggest fixes
 ///

@@ -16,6 +16,19 @@ pub enum Network {
     #[command(visible_alias = "remove")]
     Rm(Rm),
     Prune(Prune),
+    Update(Update),
+}
+
+/// Give the ingress network another subnet; tasks keep running, but connections between nodes end
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm network update --subnet 10.200.0.0/24 ingress")]
+pub struct Update {
+    /// Subnet in CIDR format, or auto for a free one
+    #[arg(long, value_name = "CIDR")]
+    pub subnet: String,
+    /// Name of the ingress network
+    #[arg(value_name = "NETWORK")]
+    pub network: String,
 }
 
 /// Create a network

@@ -78,6 +78,12 @@ pub struct Everything {
     /// Remove all unused images, not just those without a name
     #[arg(long, short)]
     pub all: bool,
+    /// On every node, remove only the leftovers that it removes by itself from a full disk
+    #[arg(long, conflicts_with_all = ["all", "filter", "volumes"])]
+    pub cluster: bool,
+    /// Only list what --cluster would remove
+    #[arg(long, requires = "cluster")]
+    pub dry_run: bool,
     #[command(flatten)]
     pub prune: PruneFlags,
     /// Remove unused anonymous volumes too

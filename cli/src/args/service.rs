@@ -88,6 +88,9 @@ pub struct Create {
     /// Placement preference, which spreads tasks over the values of a label, e.g. spread=node.labels.zone
     #[arg(long, value_name = "PREFERENCE")]
     pub placement_pref: Vec<String>,
+    /// Admit only these clients to a published port, or to all: addresses, CIDRs, private, any or none
+    #[arg(long, value_name = "[PORT=]CLIENTS")]
+    pub port_allow: Vec<String>,
     /// Publish a port on all nodes, e.g. 8080:80, 127.0.0.1:8080:80 (only nodes with this address) or
     /// published=53,target=53,protocol=udp,mode=host
     #[arg(long, short, value_name = "PORT")]
@@ -217,6 +220,9 @@ pub struct Logs {
     /// Follow log output
     #[arg(long, short)]
     pub follow: bool,
+    /// Only show lines that contain a match of this regular expression
+    #[arg(long, value_name = "REGEX")]
+    pub grep: Option<String>,
     /// Do not map IDs to names
     #[arg(long)]
     pub no_resolve: bool,
@@ -238,6 +244,9 @@ pub struct Logs {
     /// Show timestamps
     #[arg(long, short)]
     pub timestamps: bool,
+    /// Show logs before this time, e.g. 2026-01-02T13:23:37Z or 42m for 42 minutes ago
+    #[arg(long, value_name = "TIME", conflicts_with = "follow")]
+    pub until: Option<String>,
     /// Name or ID of a service, or ID of a task
     #[arg(value_name = "SERVICE|TASK")]
     pub target: String,

@@ -23,6 +23,9 @@ pub struct SpecFlags {
     /// Preferred tasks for new connections: local (on the receiving node), site (at its site) or any [default: site]
     #[arg(long, value_name = "PREFERENCE")]
     pub endpoint_prefer: Option<String>,
+    /// Open the published ports only at these sites; '*' = all
+    #[arg(long, value_name = "SITE", value_delimiter = ',')]
+    pub port_site: Vec<String>,
     /// Overwrite the default entrypoint of the image; '' = no entrypoint
     #[arg(long, value_name = "COMMAND")]
     pub entrypoint: Option<String>,
@@ -108,6 +111,9 @@ pub struct SpecFlags {
     /// Start the replicas of a stateful service together instead of one after another
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub parallel_start: Option<bool>,
+    /// Order in which services keep their memory and get scarce room: high, normal or low
+    #[arg(long, value_name = "PRIORITY")]
+    pub priority: Option<String>,
     /// Schedule of a job in crontab format, e.g. '30 3 * * *' or @daily; '' = run once
     #[arg(long, value_name = "TIMES")]
     pub schedule: Option<String>,
@@ -226,6 +232,9 @@ pub struct WaitFlags {
     /// Maximum time to wait for the tasks, e.g. 90s or 5m [default: until they run or cannot run]
     #[arg(long, value_name = "DURATION", value_parser = seconds_or_duration)]
     pub timeout: Option<Duration>,
+    /// With this list, the command waits only until the containers have started. The listed services must be ready.
+    #[arg(skip)]
+    pub only_ready: Option<Vec<String>>,
 }
 
 /// Parses a duration such as `90s`, or a plain number of seconds as in other Docker commands.

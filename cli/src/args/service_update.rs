@@ -118,6 +118,12 @@ pub struct Update {
     /// Remove a placement preference
     #[arg(long, value_name = "PREFERENCE")]
     pub placement_pref_rm: Vec<String>,
+    /// Add clients to the list of a published port, or of all: addresses, CIDRs, private, any or none
+    #[arg(long, value_name = "[PORT=]CLIENTS")]
+    pub port_allow_add: Vec<String>,
+    /// Remove clients from a list; PORT alone removes that port's list, and "all" every list
+    #[arg(long, value_name = "[PORT=]CLIENTS")]
+    pub port_allow_rm: Vec<String>,
     /// Add or update a published port
     #[arg(long, value_name = "PORT")]
     pub publish_add: Vec<String>,

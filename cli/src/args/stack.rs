@@ -14,8 +14,8 @@ use crate::listing::ListArgs;
 #[derive(Subcommand, Debug)]
 pub enum Stack {
     #[command(visible_alias = "up")]
-    Deploy(Deploy),
-    Diff(Diff),
+    Deploy(Box<Deploy>),
+    Diff(Box<Diff>),
     Config(Config),
     Source(Source),
     Edit(Edit),
@@ -27,6 +27,9 @@ pub enum Stack {
     Backup(super::stack_data::Backup),
     Restore(super::stack_data::Restore),
     Move(super::stack_data::Move),
+    Run(Box<super::compose_run::StackRun>),
+    Stop(super::compose::StackStop),
+    Start(super::compose::StackStart),
     #[command(visible_alias = "list")]
     Ls(Ls),
     Ps(Ps),
@@ -36,8 +39,20 @@ pub enum Stack {
     Allow(Box<super::access::Allow>),
 }
 
+/// The part of a project that one of Compose's commands deploys.
+#[derive(Clone, Debug, Default)]
+pub struct Scope {
+    pub selection: Option<rswarm_client::deploy::Selection>,
+    /// New and changed services do not start.
+    pub is_only_created: bool,
+    /// Only the images that no node has are built.
+    pub builds_only_missing: bool,
+    /// The command waits only until the containers have started.
+    pub is_start_enough: bool,
+}
+
 /// Flags for reading compose files.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct Files {
     /// Path to a compose file, or "-" to read from standard input; later files override earlier ones
     #[arg(long, short, value_name = "FILE", value_delimiter = ',', required = true)]
@@ -83,7 +98,7 @@ pub struct Deploy {
 #[derive(Args, Debug, Default)]
 pub struct GitFlags {
     /// Deploy each new commit of URL#BRANCH:FOLDER; paths of files then start at that folder
-    #[arg(long, value_name = "URL", conflicts_with_all = ["dry_run", "with_registry_auth", "force_recreate", "here", "to_volume"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["with_registry_auth", "force_recreate", "here", "to_volume"])]
     pub git: Option<String>,
     /// Time between polls of the repository; 0s = only after a webhook [default: 1m]
     #[arg(long, value_name = "DURATION", requires = "git", value_parser = seconds_or_duration)]
@@ -94,12 +109,18 @@ pub struct GitFlags {
     /// Secret that signs the repository's webhook, at /hooks/STACK of the dashboard's domain
     #[arg(long, value_name = "SECRET", requires = "git")]
     pub webhook_secret: Option<String>,
+    /// Set a variable that the repository lacks, for this and later commits; NAME alone takes it from the environment
+    #[arg(long, value_name = "NAME=VALUE", requires = "git", value_parser = variable)]
+    pub set: Vec<(String, String)>,
     /// For the leader: the root of a checkout, and then the project's folder in it
     #[arg(long, hide = true, value_name = "FOLDER", conflicts_with = "git")]
     pub checkout: Vec<PathBuf>,
     /// For the leader: find the files of a compose project as up does
     #[arg(long, hide = true, requires = "checkout")]
     pub files_of_up: bool,
+    /// Deploy a commit for the leader, without a user who reads the warnings
+    #[arg(long, hide = true, requires = "checkout")]
+    pub unattended: bool,
 }
 
 /// The consent to start on other data.
@@ -187,6 +208,16 @@ pub struct Edit {
     pub stack: String,
 }
 
+fn variable(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = match text.split_once('=') {
+        Some((name, value)) => (name, value.to_owned()),
+        None => (text, std::env::var(text).map_err(|_| "expected NAME=VALUE, or the name of a variable that is set")?),
+    };
+    let is_name =
+        name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    if is_name { Ok((name.to_owned(), value)) } else { Err("a name has only letters, digits and \"_\"") }
+}
+
 fn pair(text: &str) -> Result<(String, String), &'static str> {
     text.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("expected NAME=VALUE")
 }
@@ -196,8 +227,11 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 #[command(after_help = "Example:\n  rswarm stack sync shop\n  rswarm stack sync --show shop")]
 pub struct SyncStack {
     /// Only show the repository, the last commit, its messages and the drift
-    #[arg(long, conflicts_with = "accept_data")]
+    #[arg(long, conflicts_with_all = ["accept_data", "set"])]
     pub show: bool,
+    /// Set a variable that the repository lacks, for this and later commits; NAME alone takes it from the environment
+    #[arg(long, value_name = "NAME=VALUE",  value_parser = variable)]
+    pub set: Vec<(String, String)>,
     #[command(flatten)]
     pub consent: DataConsent,
     #[command(flatten)]
@@ -291,6 +325,8 @@ pub struct Wanted {
     /// See [`rswarm_client::deploy::Options::has_folder_name`].
     #[arg(skip)]
     pub has_folder_name: bool,
+    #[arg(skip)]
+    pub scope: Scope,
     /// Send registry authentication details to the nodes
     #[arg(long)]
     pub with_registry_auth: bool,

@@ -9,11 +9,10 @@ use super::build::ProgressFlag;
 use super::later::{Later, later};
 use super::service_flags::seconds_or_duration;
 
-later!(LaterUp { "abort-on-container-exit", "no-deps", "no-recreate", "no-start", "renew-anon-volumes", "scale" = VALUE, "watch" });
-later!(LaterDown { "rmi" = VALUE });
+later!(LaterUp { "abort-on-container-exit", "renew-anon-volumes", "watch" });
 
 /// Flags that select a compose project.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct Project {
     /// Compose file; can be repeated [default: COMPOSE_FILE, or compose.yaml and its override file, here or above]
     #[arg(long, short, value_name = "FILE")]
@@ -30,13 +29,10 @@ pub struct Project {
     /// Enable the services of a profile; can be repeated
     #[arg(long, value_name = "NAME")]
     pub profile: Vec<String>,
-    /// Remove services that are not in the files; down always does
-    #[arg(long, visible_alias = "prune")]
-    pub remove_orphans: bool,
 }
 
 /// Flags for a deploy with Compose's meaning.
-#[derive(Args, Debug, Default, PartialEq)]
+#[derive(Args, Clone, Debug, Default, PartialEq)]
 pub struct ProjectFlags {
     /// Replace the tasks of a compose project, even if nothing has changed
     #[arg(long)]
@@ -45,11 +41,61 @@ pub struct ProjectFlags {
     #[arg(long)]
     pub here: bool,
     /// Pull policy for all services of a compose project: always or never; missing keeps their own
-    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never", "policy"], hide_possible_values = true)]
     pub pull: Option<String>,
     /// Turn a folder of a compose project into a managed volume; its services stop during the copy
     #[arg(long, value_name = "FOLDER")]
     pub to_volume: Vec<PathBuf>,
+}
+
+/// Flags that `rswarm up` shares with `compose up` and `compose create`.
+#[derive(Args, Clone, Debug, Default)]
+pub struct DeployFlags {
+    #[command(flatten)]
+    pub flags: ProjectFlags,
+    #[command(flatten)]
+    pub consent: super::stack::DataConsent,
+    /// Back up all data of the stack to this target, now and later; "none" ends that
+    #[arg(long, value_name = "TARGET", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub backup: Option<String>,
+    /// Build images, even if they exist; rswarm up always does
+    #[arg(long, conflicts_with = "no_build")]
+    pub build: bool,
+    /// Do not build the images of services with a build section
+    #[arg(long)]
+    pub no_build: bool,
+    /// Remove services that are not in the files
+    #[arg(long, visible_alias = "prune")]
+    pub remove_orphans: bool,
+    /// Leave out the services on which the named ones depend
+    #[arg(long)]
+    pub no_deps: bool,
+    /// Leave existing services as they are, even if their settings have changed
+    #[arg(long, conflicts_with_all = ["force_recreate", "always_recreate_deps"])]
+    pub no_recreate: bool,
+    /// With --force-recreate, also replace the tasks of the named services' dependencies
+    #[arg(long)]
+    pub always_recreate_deps: bool,
+    /// Set the number of a service's replicas; can be repeated
+    #[arg(long, value_name = "SERVICE=NUMBER", value_parser = scale)]
+    pub scale: Vec<(String, u64)>,
+    /// Query the registry to resolve image digests: always, changed or never [default: as each pull_policy says]
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "changed", "never"], conflicts_with = "pull")]
+    pub resolve_image: Option<String>,
+    /// Roll the whole stack back if a service or job of this deploy fails
+    #[arg(long)]
+    pub rollback_on_failure: bool,
+    /// Send registry authentication details to the nodes
+    #[arg(long)]
+    pub with_registry_auth: bool,
+    /// Services to deploy, with their dependencies [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
+}
+
+fn scale(text: &str) -> Result<(String, u64), &'static str> {
+    let parts = text.split_once('=').and_then(|(service, number)| Some((service.to_owned(), number.parse().ok()?)));
+    parts.ok_or("must be SERVICE=NUMBER, e.g. web=3")
 }
 
 /// Deploy the compose project in this folder as a stack
@@ -61,18 +107,7 @@ pub struct Up {
     #[command(flatten)]
     pub project: Project,
     #[command(flatten)]
-    pub flags: ProjectFlags,
-    #[command(flatten)]
-    pub consent: super::stack::DataConsent,
-    /// Back up all data of the stack to this target, now and later; "none" ends that
-    #[arg(long, value_name = "TARGET", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub backup: Option<String>,
-    /// Build images; this is the default
-    #[arg(long, conflicts_with = "no_build")]
-    pub build: bool,
-    /// Do not build the images of services with a build section
-    #[arg(long)]
-    pub no_build: bool,
+    pub deploy: DeployFlags,
     /// Run the services in the background; this is the default
     #[arg(long, short)]
     pub detach: bool,
@@ -82,6 +117,9 @@ pub struct Up {
     /// Exit as soon as the cluster has accepted the stack
     #[arg(long)]
     pub no_wait: bool,
+    /// Create the services without starting them
+    #[arg(long)]
+    pub no_start: bool,
     /// Maximum time to wait for the tasks, e.g. 90s or 5m [default: until they run or cannot run]
     #[arg(long, alias = "timeout", value_name = "DURATION", value_parser = seconds_or_duration)]
     pub wait_timeout: Option<Duration>,
@@ -93,20 +131,8 @@ pub struct Up {
     /// Show what would change and where each service would run, without changing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Query the registry to resolve image digests: always, changed or never [default: as each pull_policy says]
-    #[arg(long, value_name = "WHEN", value_parser = ["always", "changed", "never"], conflicts_with = "pull")]
-    pub resolve_image: Option<String>,
-    /// Roll the whole stack back if a service or job of this deploy fails
-    #[arg(long)]
-    pub rollback_on_failure: bool,
-    /// Send registry authentication details to the nodes
-    #[arg(long)]
-    pub with_registry_auth: bool,
     #[command(flatten)]
     pub later: Later<LaterUp>,
-    /// Single services are not supported
-    #[arg(hide = true, value_name = "SERVICE")]
-    pub services: Vec<String>,
 }
 
 /// Remove the stack of the compose project in this folder; its data stays
@@ -115,9 +141,25 @@ pub struct Up {
 pub struct Down {
     #[command(flatten)]
     pub project: Project,
-    /// Not supported; remove volumes by name with rswarm volume rm
+    #[command(flatten)]
+    pub flags: DownFlags,
+}
+
+/// Flags that `rswarm down` shares with `compose down`.
+#[derive(Args, Clone, Debug, Default)]
+pub struct DownFlags {
+    /// Also remove services that are not in the files; rswarm down always does
+    #[arg(long, visible_alias = "prune")]
+    pub remove_orphans: bool,
+    /// Remove this node's images of the services: local (built, without image:) or all
+    #[arg(long, value_name = "TYPE", value_parser = ["local", "all"])]
+    pub rmi: Option<String>,
+    #[command(flatten)]
+    pub timeout: super::compose::Timeout,
+    /// Delete the volumes in the files and the unnamed ones; external volumes, folders and backups stay
     #[arg(long, short)]
     pub volumes: bool,
-    #[command(flatten)]
-    pub later: Later<LaterDown>,
+    /// Services to remove [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
 }

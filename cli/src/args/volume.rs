@@ -78,7 +78,7 @@ pub struct Inspect {
 }
 
 /// Remove one or more volumes with their content
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 #[command(after_help = "Example:\n  rswarm volume rm pgdata\n  rswarm volume rm --kept 3k9x0c1v7b2m")]
 pub struct Rm {
     /// Ignore volumes that do not exist

@@ -67,7 +67,8 @@ impl Channel {
         match wants {
             Some(Wants::Folder(wanted)) => {
                 let Some(root) = offer.folders.get(&wanted.name).cloned() else { return missing };
-                tokio::task::spawn_blocking(move || folder::serve(&root, &wanted, self)).await??;
+                let is_checkout = offer.is_checkout;
+                tokio::task::spawn_blocking(move || folder::serve(&root, &wanted, is_checkout, self)).await??;
                 return Ok(None);
             }
             Some(Wants::Archive(name)) if offer.has_stdin && name == STDIN => {

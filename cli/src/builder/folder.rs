@@ -11,13 +11,19 @@ use bytes::Bytes;
 use prost::Message as _;
 use rswarm_api::pb::channel_message::{Entries, FilePart, FileParts, Message};
 use rswarm_api::pb::open_channel::ReadFolder;
+use rswarm_client::deploy::lfs_refusal;
 use rustix::fs::{FileType, Mode, OFlags, RawMode, openat};
 
 use super::channel::{CHUNK_BYTES, Channel};
 use super::listing::{self, unreadable};
 
 /// Serves the folder `root` until the node has everything. Blocks the thread.
-pub fn serve(root: &Path, wanted: &ReadFolder, Channel { to_node, mut from_node }: Channel) -> io::Result<()> {
+pub fn serve(
+    root: &Path,
+    wanted: &ReadFolder,
+    is_checkout: bool,
+    Channel { to_node, mut from_node }: Channel,
+) -> io::Result<()> {
     let folder = OwnedFd::from(File::open(root).map_err(unreadable(root))?);
     // The path of each entry that is a regular file. The node can only ask for these.
     let mut files: Vec<Option<Bytes>> = Vec::new();
@@ -45,12 +51,15 @@ pub fn serve(root: &Path, wanted: &ReadFolder, Channel { to_node, mut from_node 
                 path.ok_or_else(|| io::Error::other(format!("entry {entry} is not a file")))?,
             ));
             let (file, mut rest) = open(&folder, path).map_err(|error| unreadable(&root.join(path))(error))?;
-            let mut is_last = false;
+            let (mut is_first, mut is_last) = (true, false);
             while !is_last {
                 let mut data = Vec::with_capacity(rest.min(CHUNK_BYTES));
                 let read = (&file).take(rest.min(CHUNK_BYTES) as u64).read_to_end(&mut data);
                 rest -= read.map_err(|error| unreadable(&root.join(path))(error))?;
-                is_last = rest == 0 || data.is_empty();
+                if let Some(refusal) = (is_checkout && is_first).then(|| lfs_refusal(path, &data)).flatten() {
+                    return Err(io::Error::other(refusal));
+                }
+                (is_first, is_last) = (false, rest == 0 || data.is_empty());
                 let part = FilePart { entry, data: data.into(), is_last };
                 bytes += part.encoded_len();
                 parts.push(part);
@@ -112,7 +121,7 @@ mod tests {
         let want =
             |entries: &[u32]| to_client.blocking_send(Message::Wanted(Wanted { entries: entries.into() })).unwrap();
         std::thread::scope(|scope| {
-            let served = scope.spawn(|| serve(&root, &ReadFolder::default(), channel));
+            let served = scope.spawn(|| serve(&root, &ReadFolder::default(), false, channel));
             assert!(matches!(next(), Message::Entries(list) if list.entries.len() == 4 && list.is_last));
             want(&[1, 2, 3]);
             for expected in [&[(1, 9, true), (2, 0, true), (3, CHUNK_BYTES, false)][..], &[(3, 1, true)]] {

@@ -33,6 +33,8 @@ pub struct Job {
 pub(super) struct Offer {
     /// The contexts that are folders, by the names in the request.
     pub(super) folders: BTreeMap<String, PathBuf>,
+    /// The folders come from a stack's repository, and the leader runs the build.
+    pub(super) is_checkout: bool,
     pub(super) has_stdin: bool,
     pub(super) secrets: BTreeMap<String, Bytes>,
     /// The sockets of ssh agents, by id.

@@ -34,7 +34,7 @@ pub use flags::job_of;
 pub use job::Job;
 pub use metadata::metadata;
 pub use progress::{Progress, Style};
-pub use stack::{Built, build_services};
+pub use stack::{Building, Built, build_services};
 
 /// Maximum number of messages that wait to be sent to the node.
 const QUEUE: usize = 8;
@@ -80,7 +80,12 @@ pub async fn run(client: &Client, job: Job, label: &str, progress: &RefCell<Prog
             Some(Output::Failure(failure)) => {
                 progress.borrow_mut().fail(label, failure.position.as_ref());
                 let message = if label.is_empty() { failure.message } else { format!("{label}: {}", failure.message) };
-                return Err(if failure.is_invalid { Error::Usage(message) } else { Error::Failed(message) });
+                return Err(match () {
+                    () if failure.is_invalid => Error::Usage(message),
+                    // The leader retries a commit after this error's exit code, and the registry may recover.
+                    () if failure.is_passing && offer.is_checkout => Error::NoManager(message),
+                    () => Error::Failed(message),
+                });
             }
             Some(Output::Instruction(_) | Output::Channel(_)) | None => {}
         }

@@ -19,11 +19,21 @@ use crate::output::note;
 /// Maximum number of builds at the same time.
 const AT_ONCE: usize = 8;
 
+/// How a stack's images are built.
+#[derive(Clone, Copy)]
+pub struct Building {
+    pub style: Style,
+    /// The command only shows what a deploy would change.
+    pub is_trial: bool,
+    /// The contexts come from the stack's repository.
+    pub is_checkout: bool,
+}
+
 /// The results of builds, by the name of their image.
 pub type Built = BTreeMap<ImageName, pb::BuildResult>;
 
 /// Builds the images. `runs_unbuilt` says whether a service is already deployed with its `image:`, which was never built here.
-/// Without `names_images`, the images get no names, so that nothing that uses a name notices them.
+/// In a trial, the images get no names, so that nothing that uses a name notices them.
 ///
 /// # Errors
 /// Returns the problems of all `build:` sections, or the error of the first build that fails. That cancels the others.
@@ -31,10 +41,10 @@ pub async fn build_services(
     client: &Client,
     builds: &[Build],
     runs_unbuilt: impl Fn(&Build) -> bool,
-    names_images: bool,
-    style: Style,
+    Building { style, is_trial, is_checkout }: Building,
 ) -> Result<Built> {
-    let jobs = jobs(builds, runs_unbuilt)?;
+    let (mut jobs, names_images) = (jobs(builds, runs_unbuilt)?, !is_trial);
+    jobs.iter_mut().for_each(|(_, job)| job.offer.is_checkout = is_checkout);
     if jobs.is_empty() {
         return Ok(Built::new());
     }

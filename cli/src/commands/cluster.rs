@@ -8,7 +8,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::NodeId;
 use rswarm_types::access::ui::callback_url;
 use rswarm_types::level::ALERTS_LEVEL;
-use rswarm_types::spec::{Availability, ClusterSpec, Role};
+use rswarm_types::spec::{Availability, ClusterSpec, PortRule, Role, STACK_LABEL};
 use tokio::time::sleep;
 
 use super::service_change::surroundings;
@@ -171,6 +171,20 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
     }
     send_settings(client, version, &spec).await?;
     line("Swarm updated.")?;
+    if !args.port_allow.is_empty() && !spec.traffic.port_allow.is_empty() {
+        note("The list does not cover domains, or containers on host and macvlan networks.\n");
+        let exceeds = |rule: &PortRule| !rule.clients.is_within(&spec.traffic.port_allow);
+        for view in super::services(client).await? {
+            let own = &view.service.spec;
+            if own.endpoint.access.allow.iter().any(exceeds) {
+                let deployers = own
+                    .labels
+                    .get(STACK_LABEL)
+                    .map(|stack| format!("; its deployers now need: rswarm stack allow --port-allow CLIENTS {stack}"));
+                note(&format!("Service {} keeps its own, wider list{}\n", own.name, deployers.unwrap_or_default()));
+            }
+        }
+    }
     let domain = &spec.ui.domain;
     if args.ui.ui_domain.is_some() && !domain.is_empty() {
         note(&format!(
@@ -210,6 +224,8 @@ pub async fn send_settings(client: &Client, version: u64, spec: &ClusterSpec) ->
         edge: spec.edge.clone(),
         ui: spec.ui.clone(),
         notify: spec.notify.clone(),
+        traffic: spec.traffic.clone(),
+        cleanup: spec.cleanup,
         ..ClusterSpec::default()
     };
     check_nodes(client, newer.needs_level()).await?;
@@ -218,6 +234,7 @@ pub async fn send_settings(client: &Client, version: u64, spec: &ClusterSpec) ->
     spec.edge.get_or_insert_default();
     spec.ui.get_or_insert_default();
     spec.notify.get_or_insert_default();
+    spec.traffic.get_or_insert_default();
     let request = pb::UpdateClusterRequest { version, spec: Some(spec), rotate_unlock_key: false };
     client.change(request, async |mut c, r| c.update_cluster(r).await).await.map(drop)
 }

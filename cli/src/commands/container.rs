@@ -445,6 +445,8 @@ pub async fn logs(client: &Client, args: Logs) -> Result<()> {
         until_ns: args.until.as_deref().map(|text| moment("--until", text, now)).transpose()?,
     };
     let request = pb::LogsRequest {
+        with_history: false,
+        grep: String::new(),
         name: args.container.clone(),
         follow: args.follow,
         tail: tail(&args.tail)?,

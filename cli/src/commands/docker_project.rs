@@ -20,9 +20,9 @@ use crate::local_daemon;
 use crate::output::note;
 use crate::view::ServiceView;
 
-const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
-const SERVICE_LABEL: &str = "com.docker.compose.service";
-const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+pub const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
+pub const SERVICE_LABEL: &str = "com.docker.compose.service";
+pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
 /// Services that are about to be deployed.
 pub struct Arrival<'a> {
@@ -207,6 +207,8 @@ impl Arrival<'_> {
         );
         let mut text = format!("{problem}\n       copy it as root, while no container uses it:\n         {copy}");
         if spec.is_compose() {
+            let takeover = shell::command(&["takeover", "--project", self.stack]);
+            text += &format!("\n       or move the whole project: {takeover}");
             text += &format!("\n       or start without it: {}", self.consent(spec, target));
         }
         text
@@ -239,7 +241,7 @@ fn still_active(containers: &[Container]) -> Option<String> {
     let is_running = containers.iter().any(|container| matches!(container.state, State::Running { .. }));
     let verb = if is_running { "runs" } else { "would restart" };
     (!commands.is_empty()).then(|| {
-        format!("Docker {verb} this project on this host, and two copies can destroy its data\n       stop Docker's copy first:{commands}")
+        format!("Docker {verb} this project on this host, and two copies can destroy its data\n       move it with its data: rswarm takeover\n       or stop Docker's copy first:{commands}")
     })
 }
 
@@ -264,12 +266,12 @@ fn has_mount(container: &Container, mount: &Mount) -> bool {
         || matches!(container.state, State::Running { pid } if is_same_file(folder, Path::new(&format!("/proc/{pid}/root{}", mount.target))))
 }
 
-fn is_same_file(one: &Path, other: &Path) -> bool {
+pub fn is_same_file(one: &Path, other: &Path) -> bool {
     matches!((one.metadata(), other.metadata()), (Ok(one), Ok(other)) if (one.dev(), one.ino()) == (other.dev(), other.ino()))
 }
 
 /// Returns `false` only for a folder that is known to be empty or missing.
-fn may_have_data(folder: &Path) -> bool {
+pub fn may_have_data(folder: &Path) -> bool {
     match folder.read_dir() {
         Ok(mut entries) => entries.next().is_some(),
         Err(error) => error.kind() != std::io::ErrorKind::NotFound,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::swarm_import::get;
+use super::docker_call::get;
 use crate::errors::Result;
 use crate::host::Host;
 use crate::patience::waits_for;
@@ -146,7 +146,7 @@ impl Docker {
 
 impl Container {
     /// Reads the answer of `docker inspect`, or the similar files on disk.
-    fn of(config: &Value, host_config: &Value, origin: Origin) -> Self {
+    pub fn of(config: &Value, host_config: &Value, origin: Origin) -> Self {
         let pid = config["State"]["Pid"].as_u64().unwrap_or(0);
         let was_running = config["State"]["Running"] == true;
         // After a crash, the files still say that the container runs, and another process may have its pid.
@@ -235,10 +235,10 @@ fn json(path: &Path) -> io::Result<Value> {
     }
 }
 
-fn text(value: &Value) -> &str {
+pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn items(value: &Value) -> &[Value] {
+pub fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }

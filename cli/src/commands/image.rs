@@ -53,7 +53,7 @@ pub async fn run(client: &Client, command: Image) -> Result<()> {
 
 fn transfer(reference: String) -> Result<pb::PullImageRequest> {
     let registry_auth = credentials(&reference)?;
-    Ok(pb::PullImageRequest { reference, registry_auth, all_tags: false })
+    Ok(pb::PullImageRequest { reference, registry_auth, all_tags: false, is_implied: false })
 }
 
 /// Returns the user's credentials for the registry of an image.
@@ -61,11 +61,16 @@ pub fn credentials(image: &str) -> Result<String> {
     config::header_for(image)
 }
 
-/// Pulls an image and returns its full name.
+/// Pulls the image for a container, and returns its full name. Stacks with the same tag keep their version.
 ///
 /// # Errors
 /// Returns the error of the daemon or the registry, or says why the credentials cannot be read.
 pub async fn pull(client: &Client, image: &str, quiet: bool) -> Result<String> {
+    pull_as(client, pb::PullImageRequest { is_implied: true, ..transfer(image.to_owned())? }, quiet).await
+}
+
+/// Pulls an image as `rswarm pull` does, so that the next `up` takes this version.
+pub async fn pull_newest(client: &Client, image: &str, quiet: bool) -> Result<String> {
     pull_as(client, transfer(image.to_owned())?, quiet).await
 }
 
@@ -126,14 +131,18 @@ pub async fn load(client: &Client, args: Load) -> Result<()> {
         }
         None => Box::new(tokio::io::stdin()),
     };
-    let (chunks, failure) = until_failure(ReaderStream::with_capacity(archive, CHUNK_BYTES));
-    let chunks = chunks.map(|data| pb::ImageChunk { data });
-    let client = &client.waiting_for("unpacking the archive".into());
-    let reply = while_read(failure, client.node(chunks, async |mut c, r| c.load_image(r).await)).await?;
-    for name in reply.loaded {
+    for name in load_archive(client, archive).await? {
         line(&format!("Loaded image: {name}"))?;
     }
     Ok(())
+}
+
+/// Returns the name or the id of each image in the archive.
+pub async fn load_archive(client: &Client, archive: Box<dyn AsyncRead + Send + Unpin>) -> Result<Vec<String>> {
+    let (chunks, failure) = until_failure(ReaderStream::with_capacity(archive, CHUNK_BYTES));
+    let chunks = chunks.map(|data| pb::ImageChunk { data });
+    let client = &client.waiting_for("unpacking the archive".into());
+    Ok(while_read(failure, client.node(chunks, async |mut c, r| c.load_image(r).await)).await?.loaded)
 }
 
 /// Returns the chunks of an archive until a read fails. After a failure, the stream stays open without data, so that

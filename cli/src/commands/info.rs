@@ -62,6 +62,11 @@ pub async fn containers(client: &Client, args: &Ps) -> Result<()> {
     let list = client.node(request, async |mut c, r| c.containers(r).await).await?;
     // The default table has no platform, and saves the call.
     let platform = &if args.list.format.is_some() { crate::platform::of_node(client).await? } else { String::new() };
-    let shown = render::container::Shown { all, platform, last, no_trunc: args.no_trunc, size: args.size, now: now() };
+    let images = &match filters.has("ancestor") {
+        true => client.node(pb::Empty {}, async |mut c, r| c.list_images(r).await).await?.images,
+        false => Vec::new(),
+    };
+    let shown =
+        render::container::Shown { all, platform, images, last, no_trunc: args.no_trunc, size: args.size, now: now() };
     out(&render::container::listing(list.containers, &filters, shown)?.show(&args.list)?)
 }

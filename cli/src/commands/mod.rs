@@ -32,11 +32,13 @@ mod backup_target;
 mod build;
 mod cluster;
 mod cluster_volume;
+mod compose;
 mod container;
 mod context;
 mod copy;
 mod data_checks;
 mod df;
+mod docker_call;
 mod docker_project;
 mod docker_state;
 mod doctor;
@@ -59,6 +61,7 @@ mod node_add;
 mod node_upgrade;
 mod payload;
 mod placement;
+mod port_site;
 mod prune;
 mod resolve;
 mod root;
@@ -78,6 +81,7 @@ mod stack_restore;
 mod stack_source;
 mod status;
 mod swarm_import;
+mod takeover;
 mod ui;
 mod up;
 mod volume;
@@ -107,6 +111,7 @@ pub async fn run(cli: Cli) -> Result<()> {
     match command {
         // The following commands also work without a daemon.
         Command::Version(args) => info::version(&host, &args).await,
+        Command::Compose(args) => Box::pin(compose::run(&host, *args)).await,
         Command::Logout(args) => login::logout(&args),
         Command::Completion(args) => complete::print(&args),
         Command::Manual(args) => complete::write_manual(&args.folder),
@@ -191,14 +196,15 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Events(args) => on_system(client, System::Events(args)).await,
         Command::Info(args) => on_system(client, System::Info(args)).await,
         Command::Import(args) => image_from::import(client, args).await,
+        Command::Takeover(args) => Box::pin(takeover::run(client, &args)).await,
         Command::Search(args) => image_from::search(client, args).await,
         Command::PortForward(args) => access::while_permitted(client, forward::run(client, args)).await,
         Command::Inspect(args) => inspect::run(client, args).await,
         Command::Login(args) => login::login(client, args).await,
-        Command::Status(_) => status::run(client).await,
+        Command::Status(args) => status::run(client, &args).await,
         Command::Doctor(args) => doctor::run(client, &args).await,
         // These commands need no daemon, so `main` and `run` have already handled them.
-        Command::Daemon(_) | Command::Context(_) | Command::Version(_) => Ok(()),
+        Command::Daemon(_) | Command::Compose(_) | Command::Context(_) | Command::Version(_) => Ok(()),
         Command::Logout(_) | Command::Completion(_) | Command::Manual(_) => Ok(()),
         Command::SignIn(_) | Command::SignOut(_) => Ok(()),
     }

@@ -10,7 +10,7 @@ use rswarm_types::task::Task;
 
 use super::local_networks::Found;
 use super::{list_tasks, local_networks, services, some_nodes};
-use crate::args::network::{Create, Disconnect, Inspect, Ls, Network, Prune, Rm};
+use crate::args::network::{Create, Disconnect, Inspect, Ls, Network, Prune, Rm, Update};
 use crate::client::{Client, is_missing, reference};
 use crate::confirm::is_confirmed;
 use crate::docker_json::{self, Attached, OnNetwork};
@@ -47,7 +47,21 @@ pub async fn run(client: &Client, command: Network) -> Result<()> {
         Network::Inspect(args) => inspect(client, args).await,
         Network::Rm(args) => rm(client, args).await,
         Network::Prune(args) => prune(client, args).await,
+        Network::Update(args) => update(client, args).await,
     }
+}
+
+async fn update(client: &Client, Update { subnet, network }: Update) -> Result<()> {
+    if subnet != "auto" && subnet.parse::<ipnet::IpNet>().is_err() {
+        return Err(Error::Usage(format!(
+            "invalid --subnet {subnet:?}: must be a CIDR such as 10.200.0.0/24, or auto"
+        )));
+    }
+    super::check_nodes(client, rswarm_types::level::PORTS_LEVEL).await?;
+    let request =
+        pb::UpdateNetworkRequest { name: network.clone(), subnet: Some(subnet).filter(|text| text != "auto") };
+    let subnet = client.change(request, async |mut c, r| c.update_network(r).await).await?.name;
+    line(&format!("Network {network} now has the subnet {subnet}."))
 }
 
 async fn create(client: &Client, args: Create) -> Result<()> {

@@ -142,6 +142,14 @@ async fn change_site(client: &Client, args: &Update) -> Result<()> {
         }
     }
     for spec in super::services(client).await?.iter().map(|view| &view.service.spec) {
+        let opens = [&node.site, &moved.site].map(|site| spec.endpoint.access.opens_at(site));
+        if opens[0] != opens[1] {
+            let verb = if opens[1] { "open" } else { "close" };
+            note(&format!(
+                "warning: service {} has --port-site, so its ports {verb} on this node; to change that: rswarm service update --port-site SITE {0}\n",
+                spec.name
+            ));
+        }
         if let Some(text) = spec.task.placement.constraints.iter().find(is_lost) {
             note(&format!("warning: service {} has the constraint {text}, so its tasks leave this node\n", spec.name));
         }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use futures::{StreamExt as _, stream};
 use rswarm_api::pb;
+use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ANONYMOUS_LABEL;
@@ -16,6 +18,7 @@ use crate::filter::Filters;
 use crate::human::size;
 use crate::output::{line, note, out};
 use crate::render;
+use crate::view::NodeView;
 
 /// Removed objects of one kind: their names, and their total size in bytes.
 #[derive(Default)]
@@ -108,12 +111,19 @@ pub async fn images(client: &Client, args: Images) -> Result<()> {
     if !may_go_on(&args.prune, what)? {
         return Ok(());
     }
-    let gone = remove_images(client, &chosen, args.all).await?;
+    let (gone, still_cached) = remove_images(client, &chosen, args.all).await?;
     tell("Images", &gone)?;
+    if still_cached > 0 {
+        note(&format!(
+            "The build cache still holds {} of these images; to free it: rswarm builder prune\n",
+            size(still_cached)
+        ));
+    }
     total(gone.bytes)
 }
 
-async fn remove_images(client: &Client, chosen: &Chosen, is_all: bool) -> Result<Gone> {
+/// Also returns the bytes of the removed images that the build cache still holds.
+async fn remove_images(client: &Client, chosen: &Chosen, is_all: bool) -> Result<(Gone, u64)> {
     let values = |key: &str| chosen.filters.values(key).map(str::to_owned).collect();
     let request = pb::PruneImagesRequest {
         all: is_all,
@@ -127,7 +137,7 @@ async fn remove_images(client: &Client, chosen: &Chosen, is_all: bool) -> Result
     }
     let untagged = reply.untagged.iter().map(|name| format!("untagged: {name}"));
     let deleted = reply.deleted.iter().map(|id| format!("deleted: {id}"));
-    Ok(Gone { names: untagged.chain(deleted).collect(), bytes: reply.reclaimed })
+    Ok((Gone { names: untagged.chain(deleted).collect(), bytes: reply.reclaimed }, reply.still_cached))
 }
 
 pub async fn volumes(client: &Client, args: Volumes) -> Result<()> {
@@ -168,6 +178,9 @@ async fn remove_volumes(client: &Client, chosen: &Chosen, is_all: bool) -> Resul
 }
 
 pub async fn everything(client: &Client, args: Everything) -> Result<()> {
+    if args.cluster {
+        return leftovers(client, &args).await;
+    }
     let chosen = Chosen::read(&args.prune)?;
     let images =
         if args.all { "all images without at least one container associated to them" } else { "all dangling images" };
@@ -184,11 +197,39 @@ pub async fn everything(client: &Client, args: Everything) -> Result<()> {
     tell("Networks", &Gone { names: networks, bytes: 0 })?;
     let volumes = if args.volumes { remove_volumes(client, &chosen, false).await? } else { Gone::default() };
     tell("Volumes", &volumes)?;
-    let images = remove_images(client, &chosen, args.all).await?;
+    let (images, _) = remove_images(client, &chosen, args.all).await?;
     tell("Images", &images)?;
     let cache = remove_build_cache(client, &chosen, args.all).await?;
     tell("build cache objects", &cache)?;
     total(containers.bytes + volumes.bytes + images.bytes + cache.bytes)
+}
+
+/// Lets each node remove its leftovers, or list them.
+async fn leftovers(client: &Client, args: &Everything) -> Result<()> {
+    const NODES_AT_ONCE: usize = 16;
+    let what = " from every node:\n  - unused images that a registry has, or that were built for services and that no \
+                revision needs\n  - unused build cache\n";
+    if !args.dry_run && !may_go_on(&args.prune, what)? {
+        return Ok(());
+    }
+    let verb = if args.dry_run { Verb::ListLeftovers } else { Verb::Clean }.into();
+    let clean = async |view: NodeView| {
+        let order = pb::UpkeepOrder { node: view.node.id.to_string(), verb, container: String::new() };
+        (view.node.display_name(), client.read(order, async |mut c, r| c.keep_up_node(r).await).await)
+    };
+    let mut answers = stream::iter(super::nodes(client).await?).map(clean).buffered(NODES_AT_ONCE);
+    let (mut bytes, mut failed) = (0, Vec::new());
+    while let Some((node, answer)) = answers.next().await {
+        match answer {
+            Ok(own) => {
+                bytes += own.reclaimed;
+                out(&own.leftovers.iter().map(|name| format!("{node}: {name}\n")).collect::<String>())?;
+            }
+            Err(error) => failed.push(error.to_string()),
+        }
+    }
+    if args.dry_run { line(&format!("Would reclaim about {}", size(bytes))) } else { total(bytes) }?;
+    if failed.is_empty() { Ok(()) } else { Err(Error::Failed(failed.join("\n       "))) }
 }
 
 async fn remove_build_cache(client: &Client, chosen: &Chosen, is_all: bool) -> Result<Gone> {

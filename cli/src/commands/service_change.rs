@@ -59,7 +59,7 @@ pub async fn create(client: &Client, mut args: Create) -> Result<()> {
     confirm_writers(client, std::slice::from_ref(&spec)).await?;
     let image = spec.task.container.image.clone();
     if !args.flags.no_resolve_image {
-        resolve::pin(client, &mut spec).await?;
+        resolve::pin(client, &mut spec, None).await?;
     }
     let registry_auth = if args.flags.with_registry_auth { credentials(&image)? } else { String::new() };
     let is_chosen = spec.endpoint.ports.iter().any(|port| port.published == 0 && port.mode == PublishMode::Ingress);
@@ -155,11 +155,14 @@ async fn send(
 ) -> Result<u64> {
     check_level(client, std::iter::once(spec)).await?;
     confirm_writers(client, std::slice::from_ref(spec)).await?;
+    let mut spec = spec.to_pb();
+    // Without this field, managers keep the present lists of ports.
+    spec.endpoint.get_or_insert_default().access.get_or_insert_default();
     let request = pb::UpdateServiceRequest {
         accept_data: accept_data.to_vec(),
         name: view.service.id.to_string(),
         version: view.service.meta.version,
-        spec: Some(spec.to_pb()),
+        spec: Some(spec),
         registry_auth: auth,
         rollback: false,
         revision: 0,
@@ -198,7 +201,7 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
             // The new image may support other platforms than the old one.
             spec.task.placement.platforms.clear();
             if !args.flags.no_resolve_image {
-                resolve::pin(client, &mut spec).await?;
+                resolve::pin(client, &mut spec, Some(&view.service)).await?;
             }
         }
         let auth = match args.flags.with_registry_auth {

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use rswarm_api::{Wire, pb};
+use rswarm_types::service::Service;
 use rswarm_types::session::LogLine;
-use rswarm_types::task::Task;
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::{ServiceId, TaskId};
 
 use super::{list_tasks, names_of, service_named};
@@ -34,15 +35,25 @@ struct Printer<'a> {
 }
 
 pub async fn run(client: &Client, args: Logs) -> Result<()> {
+    let read = |flag, text: &Option<String>| {
+        text.as_deref().map(|text| moment(flag, text, jiff::Timestamp::now())).transpose()
+    };
+    let (tail, since_ns, until_ns) = (tail(&args.tail)?, read("--since", &args.since)?, read("--until", &args.until)?);
+    let grep = args.grep.clone().unwrap_or_default();
+    let matches =
+        rswarm_types::log::filter(&grep).map_err(|why| Error::Usage(format!("invalid --grep \"{grep}\": {why}")))?;
     let request = pb::LogsRequest {
         name: args.target.clone(),
         follow: args.follow,
-        tail: tail(&args.tail)?,
-        since_ns: args.since.as_deref().map_or(Ok(0), |text| moment("--since", text, jiff::Timestamp::now()))?,
-        until_ns: None,
+        tail,
+        since_ns: since_ns.unwrap_or(0),
+        until_ns,
         with_details: args.details,
+        // `--tail` counts for each task, so the lines of all removed tasks would bury the latest ones.
+        with_history: tail.is_none() || since_ns.is_some(),
+        grep,
     };
-    let tasks = tasks_of(client, &args.target).await?;
+    let (service, tasks) = tasks_of(client, &args.target).await?;
     let mut printer = Printer {
         client,
         style: Style::from(&args),
@@ -56,21 +67,24 @@ pub async fn run(client: &Client, args: Logs) -> Result<()> {
     drop(tasks);
     let mut stream = client.read(request, async |mut c, r| c.logs(r).await).await?;
     hush();
-    while let Some(data) = stream.message().await.map_err(|status| client.explain(status))? {
+    while let Some(mut data) = stream.message().await.map_err(|status| client.explain(status))? {
+        printer.learn_former(service.as_ref(), &data.former).await?;
+        // Older nodes and managers send all lines.
+        data.lines.retain(|line| matches(&line.text) && until_ns.is_none_or(|until| line.at_ns <= until));
         printer.print(data).await?;
     }
     if printer.problems.is_empty() { Ok(()) } else { Err(Error::Failed("the logs are incomplete".into())) }
 }
 
-/// Returns the tasks of the service `target`. If there is no such service, returns the task with this id.
-async fn tasks_of(client: &Client, target: &str) -> Result<Vec<Task>> {
+/// Returns the service `target` and its tasks. If there is no such service, returns the task with this id.
+async fn tasks_of(client: &Client, target: &str) -> Result<(Option<Service>, Vec<Task>)> {
     match service_named(client, target).await {
         Ok(view) => {
             let list = pb::ListTasksRequest { service: view.service.id.to_string(), ..Default::default() };
-            list_tasks(client, list).await
+            Ok((Some(view.service), list_tasks(client, list).await?))
         }
         Err(Error::NotFound(why)) => match task_named(client, target).await {
-            Ok(task) => Ok(vec![task]),
+            Ok(task) => Ok((None, vec![task])),
             Err(Error::NotFound(_)) => Err(Error::NotFound(why)),
             Err(error) => Err(error),
         },
@@ -88,6 +102,27 @@ impl Printer<'_> {
         for task in tasks {
             self.prefixes.insert(task.id, (prefix(task, &self.nodes, self.style), task.service));
         }
+    }
+
+    /// Stores the prefixes of tasks whose records are gone.
+    async fn learn_former(&mut self, service: Option<&Service>, former: &[pb::LoggedTask]) -> Result<()> {
+        let Some(service) = service.filter(|_| !former.is_empty()) else { return Ok(()) };
+        let mut tasks = Vec::new();
+        for logged in former.iter().cloned() {
+            let (id, node) = (Wire::from_pb(logged.task)?, Wire::from_pb(logged.node)?);
+            let slot = if logged.slot == 0 { Slot::Node(node) } else { Slot::Number(logged.slot) };
+            tasks.push(Task {
+                id,
+                service: service.id,
+                slot,
+                node: Some(node),
+                spec: service.spec.clone(),
+                ..Task::default()
+            });
+        }
+        self.nodes.extend(names_of(self.client, &tasks).await?);
+        self.learn(&tasks);
+        Ok(())
     }
 
     /// Looks up a task that was created after this command started, and stores the prefix for its lines.

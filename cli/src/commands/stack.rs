@@ -1,6 +1,6 @@
 //! The `stack` commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,6 +13,7 @@ use rswarm_client::project_files;
 use rswarm_stack::{Compose, ComposeFile, Home, Input, StackError};
 use rswarm_types::ServiceId;
 use rswarm_types::command::Fate;
+use rswarm_types::follow::SET_PREFIX;
 use rswarm_types::node::Node;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::CollectExt;
@@ -22,16 +23,15 @@ use tonic::Status;
 
 use super::data_checks::{ask, can_ask, warn_of_covered};
 use super::image::credentials;
-use super::stack_build::Building;
 use super::stack_data;
 use super::stack_history::{self, Watch};
 use super::{
-    access, edge, list_tasks, names_for, names_of, placement, services, services_of_stack, some_nodes, stack_diff,
-    stack_git, stack_prepare, stack_source,
+    access, compose, edge, list_tasks, names_for, names_of, placement, services, services_of_stack, some_nodes,
+    stack_diff, stack_git, stack_prepare, stack_source,
 };
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack};
-use crate::builder::Style;
+use crate::builder::{Building, Style};
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result, shortened, with_list_of};
 use crate::filter::Filters;
@@ -44,7 +44,7 @@ use crate::wait::Awaited;
 /// Keys of `stack services --filter`.
 const SERVICE_FILTERS: [&str; 5] = ["id", "label", "mode", "name", "node"];
 /// Interval between checks whether the nodes of the remaining tasks are down.
-const LOOK_PERIOD: Duration = Duration::from_secs(2);
+pub const LOOK_PERIOD: Duration = Duration::from_secs(2);
 /// Maximum size of a file in bytes. The parser has its own, lower limit for the text.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of bytes to count beyond [`FILE_BYTES_MAX`], so that the error message can name the size of the file.
@@ -71,7 +71,8 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
         Stack::Sync(args) => stack_git::sync(client, args).await,
         Stack::Unfollow(args) => stack_git::unfollow(client, &args.stack).await,
         Stack::Diff(args) => {
-            let building = Building { style: Style::of(&args.wanted.progress, false)?, is_trial: true };
+            let building =
+                Building { style: Style::of(&args.wanted.progress, false)?, is_trial: true, is_checkout: false };
             let files = compose_files(&args.wanted.files.compose_file)?;
             let options = stack_prepare::options(&args.wanted);
             let prepared = stack_prepare::folder(client, &args.wanted, &files, &options, building).await?;
@@ -88,6 +89,9 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
         Stack::Backup(args) => stack_data::backup(client, &args).await,
         Stack::Restore(args) => super::stack_restore::restore(client, &args).await,
         Stack::Move(args) => stack_data::move_to(client, &args).await,
+        Stack::Run(args) => compose::run_in_stack(client, &args.stack, &args.run).await,
+        Stack::Stop(args) => compose::stop(client, &compose::Project::named(&args.stack), &args.stop).await,
+        Stack::Start(args) => compose::start(client, &compose::Project::named(&args.stack), &args.start).await,
         Stack::Allow(args) => access::allow(client, &args).await,
         Stack::Ls(args) => ls(client, args).await,
         Stack::Ps(args) => ps(client, args).await,
@@ -142,15 +146,13 @@ pub fn with_files<T>(
     load(&folder(args, files).input(name, compose.as_ref(), &read)).map_err(file_errors)
 }
 
-/// Returns a project with the variables of this process. A repository gets none of them.
+/// Returns a project with the variables of this process. A repository gets only those of `--set`.
 pub fn folder(args: &Files, files: &[ComposeFile]) -> Folder {
-    let mut env = BTreeMap::new();
-    if !args.is_checkout {
-        // Skip variables that are not valid UTF-8, because `${…}` can only insert text.
-        env = std::env::vars_os()
-            .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
-            .collect_tree();
-    }
+    let prefix = if args.is_checkout { SET_PREFIX } else { "" };
+    // Skip variables that are not valid UTF-8, because `${…}` can only insert text.
+    let env = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.to_str()?.strip_prefix(prefix)?.to_owned(), value.into_string().ok()?)))
+        .collect_tree();
     Folder {
         files: files.to_vec(),
         env_files: args.env_file.clone(),
@@ -177,21 +179,27 @@ pub fn login(image: &str) -> std::result::Result<String, Status> {
 pub fn config(args: &Config) -> Result<()> {
     let is_interpolated = !args.skip_interpolation;
     let home = args.files.compose.then(|| Home { is_here: true, node_name: "this node".into(), ..Home::default() });
-    let config = with_files("stack", &args.files, &compose_files(&args.files.compose_file)?, home, |input| {
-        rswarm_stack::config(input, is_interpolated)
-    })?;
+    let files = compose_files(&args.files.compose_file)?;
+    let project = with_files("stack", &args.files, &files, None, |input| Ok(rswarm_stack::project_name(input)))?;
+    let name = project.filter(|name| args.files.compose && !name.is_empty()).unwrap_or_else(|| "stack".to_owned());
+    let config = with_files(&name, &args.files, &files, home, |input| rswarm_stack::config(input, is_interpolated))?;
     config.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
     out(&config.text)
 }
 
 pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Result<()> {
-    let building = Building { style: Style::of(&args.wanted.progress, args.wait.quiet)?, is_trial: args.dry_run };
+    let (style, is_checkout) = (Style::of(&args.wanted.progress, args.wait.quiet)?, args.wanted.files.is_checkout);
+    let building = Building { style, is_trial: args.dry_run, is_checkout };
     let options = Options {
+        is_unattended: args.git.unattended,
         rolls_back_on_failure: args.rollback_on_failure,
         can_ask: !args.dry_run && can_ask(),
         ..stack_prepare::options(&args.wanted)
     };
-    let prepared = stack_prepare::folder(client, &args.wanted, files, &options, building).await?;
+    let mut prepared = stack_prepare::folder(client, &args.wanted, files, &options, building).await?;
+    if options.can_ask {
+        super::port_site::ask(client, &mut prepared.change).await?;
+    }
     let folders = &args.wanted.project.to_volume;
     if args.dry_run {
         folders.iter().for_each(|path| note(&format!("{} would become a volume\n", path.display())));
@@ -200,7 +208,15 @@ pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Re
     let project = files.first().map_or(Path::new("/"), |file| &file.dir);
     let folders: Vec<PathBuf> =
         folders.iter().map(|path| Path::new(".").join(path.strip_prefix(project).unwrap_or(path))).collect();
-    send(client, prepared, &folders, &args.wait).await
+    let mut wait = args.wait.clone();
+    if args.wanted.scope.is_start_enough {
+        wait.only_ready = Some(compose::awaited_by(&specs_of(&prepared.change)?));
+    }
+    send(client, prepared, &folders, &wait).await
+}
+
+pub fn specs_of(change: &pb::StackChange) -> Result<Vec<ServiceSpec>> {
+    Ok(Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?)
 }
 
 /// Asks the questions of a deploy, turns these folders into volumes, sends it, and waits for its services.
@@ -212,7 +228,7 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
         false => None,
     };
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
-    let specs: Vec<ServiceSpec> = Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?;
+    let specs = specs_of(&change)?;
     let (name, protects) =
         (change.name.clone(), !["", rswarm_types::stack::NO_BACKUP].contains(&change.backup.as_str()));
     for folder in folders {
@@ -389,7 +405,7 @@ pub async fn gone(client: &Client, outcomes: &[pb::StackOutcome]) -> Result<()> 
 }
 
 /// Returns the names of the tasks' nodes if all of these nodes are down.
-fn only_on_lost_nodes(tasks: &[Task], nodes: &[NodeView]) -> Option<String> {
+pub fn only_on_lost_nodes(tasks: &[Task], nodes: &[NodeView]) -> Option<String> {
     let node_of = |task: &Task| nodes.iter().map(|view| &view.node).find(|node| Some(node.id) == task.node);
     let lost: Option<BTreeSet<String>> =
         tasks.iter().map(|task| node_of(task).filter(|node| node.is_lost()).map(Node::display_name)).collect();

@@ -4,38 +4,30 @@ use std::collections::BTreeMap;
 
 use rswarm_api::pb;
 use rswarm_client::deploy::{BUILT_LABEL, deployed};
-use rswarm_client::resolve::Resolution;
+use rswarm_client::resolve::{Held, Resolution};
 use rswarm_stack::{Build, Stack};
 use rswarm_types::parse::ImageName;
 use rswarm_types::spec::Platform;
 
-use crate::builder::{Built, Style, build_services};
-use crate::client::Client;
+use crate::builder::{Building, Built, build_services};
+use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
 use crate::view::ServiceView;
 
-/// How a stack's images are built.
-#[derive(Clone, Copy)]
-pub struct Building {
-    pub style: Style,
-    /// The command only shows what a deploy would change.
-    pub is_trial: bool,
-}
-
-/// Builds the stack's images, and labels their services. Returns the exact version of each image that no registry may be asked for, by its name
+/// Builds some of the stack's images, and labels their services. Returns the exact version of each image that no registry may be asked for, by its name
 /// in the files.
 ///
 /// # Errors
 /// Returns an error if a build fails.
 pub async fn images(
     client: &Client,
-    stack: &mut Stack,
+    (stack, builds): (&mut Stack, &[Build]),
     present: &[ServiceView],
     building: Building,
 ) -> Result<BTreeMap<String, Resolution>> {
     let runs_unbuilt =
         |build: &Build| deployed(build, present).is_some_and(|spec| !spec.labels.contains_key(BUILT_LABEL));
-    let built = build_services(client, &stack.builds, runs_unbuilt, !building.is_trial, building.style).await;
+    let built = build_services(client, builds, runs_unbuilt, building).await;
     let built = built.map_err(|error| match error {
         Error::Denied(why) if client.daemon().is_limited() => {
             Error::Denied(format!("{why}\n       push the images to a registry, and add --no-build"))
@@ -57,9 +49,21 @@ pub async fn images(
         let mut parts = result.platform.split('/').map(str::to_owned);
         let platform =
             Platform { os: parts.next().unwrap_or_default(), architecture: parts.next().unwrap_or_default() };
-        images.insert(image.clone(), Resolution::Held { reference: pinned, platforms: vec![platform], is_local: true });
+        images.insert(image.clone(), Resolution::Held(Held::built(pinned, vec![platform])));
     }
     Ok(images)
+}
+
+/// Returns the builds whose images no node has.
+pub async fn missing(client: &Client, builds: Vec<Build>) -> Result<Vec<Build>> {
+    let mut missing = Vec::new();
+    for build in builds {
+        match client.read(reference(&build.image), async |mut c, r| c.find_image(r).await).await {
+            Err(Error::NotFound(_)) => missing.push(build),
+            found => drop(found?),
+        }
+    }
+    Ok(missing)
 }
 
 /// Returns the result of the build that gives an image this name, with `image:` or with `tags`.

@@ -76,12 +76,15 @@ impl StackData {
 }
 
 pub async fn edit(client: &Client, stack: &str, verb: StackVerb, names: Vec<String>) -> Result<()> {
-    send(client, StackEdit { stack: stack.to_owned(), verb, names, node: None }).await
+    send(client, StackEdit { stack: stack.to_owned(), verb, names, ..StackEdit::default() }).await
 }
 
 pub async fn set_home(client: &Client, stack: &str, node: NodeId) -> Result<()> {
-    send(client, StackEdit { stack: stack.to_owned(), verb: StackVerb::SetHome, names: Vec::new(), node: Some(node) })
-        .await
+    send(
+        client,
+        StackEdit { stack: stack.to_owned(), verb: StackVerb::SetHome, node: Some(node), ..StackEdit::default() },
+    )
+    .await
 }
 
 async fn send(client: &Client, edit: StackEdit) -> Result<()> {

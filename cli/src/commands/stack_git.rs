@@ -6,28 +6,29 @@ use std::time::Duration;
 use rswarm_api::Wire as _;
 use rswarm_api::pb;
 use rswarm_client::deploy::{Meaning, meaning};
-use rswarm_types::follow::{Follow, FollowChange, FollowVerb, GitOption, GitSpec, OneDeploy, short_commit};
-use rswarm_types::level::{FILES_OF_UP_LEVEL, RECORD_LEVEL, SOURCES_LEVEL, lacking};
+use rswarm_client::source::Following;
+use rswarm_types::follow::{EVERY_DEFAULT, FollowChange, FollowVerb, GitOption, GitSpec, OneDeploy, short_commit};
+use rswarm_types::level::{RECORD_LEVEL, SOURCES_LEVEL};
 use rswarm_types::parse::format_duration;
 use tokio::time::Instant;
 
 use super::stack_history::{Watch, present};
-use super::{check_nodes, services, some_nodes, stack_prepare, up};
+use super::{check_nodes, services, stack_prepare, up};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{Deploy, SyncStack, Wanted};
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
 use crate::patience::waits_for;
-use crate::visible::visible;
+use crate::visible::visible_lines;
 
-const EVERY: Duration = Duration::from_secs(60);
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
 
 pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
     let Wanted { files, no_build, prune, resolve_image, project, stack, .. } = &args.wanted;
     check_nodes(client, SOURCES_LEVEL).await?;
     let (resolve, pull) = (resolve_image.as_deref(), project.pull.as_deref());
+    let files_of_up = client.daemon().follows_files_of_up(stack).await.map_err(|status| client.explain(status))?;
     let options = [
         (files.compose, GitOption::Compose),
         (*no_build, GitOption::NoBuild),
@@ -38,13 +39,13 @@ pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
         (resolve == Some("never"), GitOption::ResolveNever),
         (pull == Some("always"), GitOption::PullAlways),
         (pull == Some("never"), GitOption::PullNever),
-        (files.compose_file.is_empty() && reads_files_of_up(client, stack).await?, GitOption::FilesOfUp),
+        (files.compose_file.is_empty() && files_of_up, GitOption::FilesOfUp),
     ];
     let flags = options.into_iter().filter(|(is_set, _)| *is_set).map(|(_, option)| option).collect();
     let texts = |paths: &[PathBuf]| paths.iter().map(|path| path.display().to_string()).collect();
     let spec = GitSpec {
         url: url.to_owned(),
-        every: args.git.every.unwrap_or(EVERY),
+        every: args.git.every.unwrap_or(EVERY_DEFAULT),
         credentials: args.git.git_secret.clone().unwrap_or_default(),
         webhook: args.git.webhook_secret.clone().unwrap_or_default(),
         files: texts(&files.compose_file),
@@ -53,19 +54,9 @@ pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
         flags,
     };
     let backup = args.wanted.backup.clone().unwrap_or_default();
-    let once = OneDeploy { accept_data: args.wanted.consent.accept_data.clone(), backup };
+    let (accept_data, variables) = (args.wanted.consent.accept_data.clone(), args.git.set.iter().cloned().collect());
+    let once = OneDeploy { accept_data, backup, variables, is_dry_run: args.dry_run };
     deploy(client, stack, Some(spec), once, &args.wait).await
-}
-
-/// Returns whether a new record gets [`GitOption::FilesOfUp`]. A stack that follows one file stays with that file.
-async fn reads_files_of_up(client: &Client, stack: &str) -> Result<bool> {
-    let (old, _) = client.daemon().follow_of(stack).await.map_err(|status| client.explain(status))?;
-    if old.is_some_and(|old| old.spec.files.is_empty() && !old.spec.flags.contains(&GitOption::FilesOfUp)) {
-        return Ok(false);
-    }
-    let nodes =
-        some_nodes(client, pb::ListNodesRequest { older_than: FILES_OF_UP_LEVEL, ..Default::default() }).await?;
-    Ok(lacking(FILES_OF_UP_LEVEL, nodes.iter().map(|view| &view.node)).is_none())
 }
 
 pub async fn unfollow(client: &Client, stack: &str) -> Result<()> {
@@ -73,17 +64,23 @@ pub async fn unfollow(client: &Client, stack: &str) -> Result<()> {
     line(stack)
 }
 
-async fn record(client: &Client, stack: &str) -> Result<(Follow, Vec<String>)> {
-    let (follow, drift) = client.daemon().follow_of(stack).await.map_err(|status| client.explain(status))?;
-    Ok((follow.ok_or_else(|| Error::NotFound(format!("stack {stack} follows no repository")))?, drift))
+async fn record(client: &Client, stack: &str) -> Result<Following> {
+    let following = client.daemon().follow_of(stack).await.map_err(|status| client.explain(status))?;
+    following.ok_or_else(|| Error::NotFound(format!("stack {stack} follows no repository")))
 }
 
 pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
     if !args.show {
-        let once = OneDeploy { accept_data: args.consent.accept_data, ..OneDeploy::default() };
+        let once = OneDeploy {
+            accept_data: args.consent.accept_data,
+            variables: args.set.into_iter().collect(),
+            ..OneDeploy::default()
+        };
         return deploy(client, &args.stack, None, once, &args.wait).await;
     }
-    let (follow, drift) = record(client, &args.stack).await?;
+    let Following { record: follow, running, drift } = record(client, &args.stack).await?;
+    // A commit that changes no service has no entry in the history.
+    let has_arrived = !follow.commit.is_empty() && !follow.failed.contains(&follow.commit) && follow.pause.is_empty();
     let rows = [
         ("Repository", follow.spec.url),
         ("Every", format_duration(follow.spec.every)),
@@ -100,32 +97,37 @@ pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
             "Commit",
             format!("{}{}", follow.commit, if follow.failed.contains(&follow.commit) { " (failed)" } else { "" }),
         ),
+        ("Running", if has_arrived { String::new() } else { running }),
+        ("Variables", Vec::from_iter(follow.variables.into_keys()).join(", ")),
         ("Paused", follow.pause),
         ("Drift", drift.join(", ")),
         ("Last poll", follow.poll_error),
         ("Messages", follow.notes + &follow.refusal),
     ];
-    rows.iter()
-        .filter(|(_, text)| !text.is_empty())
-        .try_for_each(|(name, text)| line(&format!("{:12}{}", format!("{name}:"), visible(text))))
+    for (name, text) in rows.iter().filter(|(_, text)| !text.is_empty()) {
+        line(&format!("{:12}{}", format!("{name}:"), visible_lines(text).replace('\n', &format!("\n{:12}", ""))))?;
+    }
+    Ok(())
 }
 
 /// Has the leader deploy the newest commit, and waits for the result. A `spec` starts following.
 async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDeploy, flags: &WaitFlags) -> Result<()> {
     let protects = !["", rswarm_types::stack::NO_BACKUP].contains(&once.backup.as_str());
+    let is_dry_run = once.is_dry_run;
     let once = (once != OneDeploy::default()).then_some(once);
     if once.is_some() {
         check_nodes(client, RECORD_LEVEL).await?;
     }
     let (daemon, began) = (client.daemon(), Instant::now());
-    let is_new = daemon.follow_of(stack).await.map_err(|status| client.explain(status))?.0.is_none();
+    let known = daemon.follow_of(stack).await.map_err(|status| client.explain(status))?;
+    let is_new = known.is_none_or(|known| known.record.is_only_tried());
     let (watch, verb) =
         (Watch::prepare(client, stack).await?, if spec.is_some() { FollowVerb::Start } else { FollowVerb::Sync });
     let change = FollowChange { stack: stack.to_owned(), verb, spec, once };
     client.change(change.to_pb(), async |mut c, r| c.follow_stack(r).await).await?;
     let follow = loop {
-        let follow = record(client, stack).await?.0;
-        if follow.answered >= follow.version || !follow.pause.is_empty() {
+        let follow = record(client, stack).await?.record;
+        if !follow.is_asked() || !follow.pause.is_empty() {
             break follow;
         }
         if flags.timeout.is_some_and(|timeout| began.elapsed() > timeout) {
@@ -136,6 +138,18 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
         waits_for("the leader fetches the repository, and builds its images");
         tokio::time::sleep(LOOK_PERIOD).await;
     };
+    if is_dry_run {
+        if follow.is_only_tried() {
+            daemon.follow_stack(stack, FollowVerb::Stop).await.map_err(|status| client.explain(status))?;
+        }
+        return match follow.rejection.as_str() {
+            "" if follow.plan.is_empty() => {
+                Err(Error::Failed("another command has ended the dry run; try again".into()))
+            }
+            "" => line(&visible_lines(&follow.plan)),
+            why => Err(Error::Failed(format!("cannot deploy this repository\n{why}"))),
+        };
+    }
     if !follow.rejection.is_empty() {
         return Err(Error::Failed(format!(
             "cannot deploy this repository; stack {stack} still follows {} as before\n{}",

@@ -65,7 +65,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         line(&format!("Rolling back stack {} to deploy {}", args.stack, answer.restores))?;
     }
     let awaited = tell(&answer)?;
-    let WaitFlags { detach, quiet, timeout } = args.wait;
+    let WaitFlags { detach, quiet, timeout, only_ready: _ } = args.wait;
     let wait = crate::args::cluster_volume::Waiting { detach, quiet, timeout };
     if let Some(restores) = &restores {
         restores.run(client, &wait).await?;

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use rswarm_client::deploy::{self, Caller, Images, Lookup, Meaning, Options, Prepared, Project, Reason, Refused};
 use rswarm_client::{Daemon, project_files};
 use rswarm_stack::{ComposeFile, Found, Home, Pull, Stack};
+use rswarm_types::stack::Starting;
 use tonic::Status;
 
 use super::docker_project::{self, Arrival};
-use super::stack_build::{self, Building};
-use super::stack_home;
-use super::{services, stack};
+use super::{services, stack, stack_build, stack_home};
 use crate::args::stack::Wanted;
+use crate::builder::Building;
 use crate::client::{Client, NO_ANSWER};
 use crate::errors::{Error, Result, shortened};
 use crate::output::note;
@@ -41,6 +41,13 @@ pub fn options(args: &Wanted) -> Options {
         accept_data: args.consent.accept_data.clone(),
         backup: args.backup.clone(),
         has_folder_name: args.has_folder_name,
+        starting: match (args.scope.is_only_created, args.files.is_checkout) {
+            (true, _) => Starting::None,
+            // A commit changes only what it names.
+            (false, true) => Starting::Keep,
+            (false, false) => Starting::All,
+        },
+        selection: args.scope.selection.clone(),
         ..Options::default()
     }
 }
@@ -169,7 +176,11 @@ impl Caller for CommandLine<'_> {
     async fn build(&self, stack: &mut Stack, present: &[ServiceView]) -> Result<Option<Images>> {
         let built = match &self.folder {
             Some(folder) if !folder.args.no_build => {
-                Some(stack_build::images(self.client, stack, present, folder.building).await?)
+                let mut builds = stack.builds.clone();
+                if folder.args.scope.builds_only_missing {
+                    builds = stack_build::missing(self.client, builds).await?;
+                }
+                Some(stack_build::images(self.client, (stack, &builds), present, folder.building).await?)
             }
             _ => None,
         };

@@ -10,8 +10,10 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use super::{access, doctor, list_tasks, nodes, services};
+use crate::args::Status;
 use crate::client::Client;
 use crate::errors::Result;
+use crate::logs::past_moment;
 use crate::output::{is_coloured, out};
 use crate::patience::waits_for;
 use crate::render::status;
@@ -21,7 +23,17 @@ const EXPLAINED_MAX: usize = 10;
 /// Maximum time to check the links between nodes. The rest of the output does not wait for this.
 const LINKS_WITHIN: Duration = Duration::from_secs(7);
 
-pub async fn run(client: &Client) -> Result<()> {
+pub async fn run(client: &Client, args: &Status) -> Result<()> {
+    let since = args.since.as_deref().map(|text| past_moment("--since", text, jiff::Timestamp::now())).transpose()?;
+    present(client).await?;
+    let Some(since_ns) = since else { return Ok(()) };
+    waits_for("asking the nodes what has happened");
+    let request = pb::IncidentsRequest { since: since_ns / 1_000_000, service: String::new() };
+    let list = client.read(request, async |mut c, r| c.list_incidents(r).await).await?;
+    out(&status::history(&list, &jiff::Zoned::now()))
+}
+
+async fn present(client: &Client) -> Result<()> {
     // Each call restores the message that it found, so both must find the same one.
     let before = waits_for(crate::client::NO_ANSWER);
     let (nodes, services) = tokio::join!(nodes(client), services(client));

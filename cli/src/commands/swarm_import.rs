@@ -9,10 +9,8 @@ use rswarm_docker_api::swarm_import::{Objects, Plan};
 use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::sort::CollectExt;
-use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::timeout;
 
+use super::docker_call::get;
 use super::docker_project::{self, Arrival};
 use super::{check_level, networks, payload, services, stack, stack_diff};
 use crate::client::Client;
@@ -20,36 +18,8 @@ use crate::errors::{Error, Result};
 use crate::host::{Host, Proofs};
 use crate::output::{line, note, out};
 
-/// Maximum time to wait for an answer. Docker lists even a large swarm within this time.
-const ANSWER_WAIT: std::time::Duration = std::time::Duration::from_secs(60);
-/// Maximum size of an answer, in bytes. It is large because configs include their content.
-const ANSWER_MAX: u64 = 256 << 20;
 /// Name of the import in messages. The cluster receives the whole import as one change.
 const NAME: &str = "import";
-
-/// Sends a GET request to the API of another Docker engine.
-pub async fn get(from: &Host, path: &str) -> Result<Value> {
-    let failed = |why: String| Error::Failed(format!("cannot read {path} from {from}: {why}"));
-    let asked = async {
-        let mut stream = from.open().await?;
-        // HTTP/1.0 closes the connection after the answer, which marks its end.
-        stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: docker\r\n\r\n").as_bytes()).await?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_MAX).read_to_end(&mut answer).await?;
-        Ok::<_, std::io::Error>(answer)
-    };
-    let answer = timeout(ANSWER_WAIT, asked).await.map_err(|_| failed("no answer".into()))?;
-    let answer = answer.map_err(|error| failed(error.to_string()))?;
-    let end = answer.windows(4).position(|window| window == b"\r\n\r\n");
-    let (head, body) = answer.split_at(end.map_or(answer.len(), |end| end + 4));
-    let status = String::from_utf8_lossy(head).split(' ').nth(1).unwrap_or_default().to_owned();
-    let value: Value = serde_json::from_slice(body).map_err(|error| failed(format!("answer {status}: {error}")))?;
-    match value.get("message").and_then(Value::as_str) {
-        Some(message) if status != "200" => Err(failed(message.to_owned())),
-        _ if status != "200" => Err(failed(format!("answer {status}"))),
-        _ => Ok(value),
-    }
-}
 
 async fn read(from: &str) -> Result<Plan> {
     let from = Host::parse(from, &Proofs::default())?;
@@ -59,14 +29,27 @@ async fn read(from: &str) -> Result<Plan> {
                 .into(),
         ));
     }
-    Ok(Plan::read(&Objects {
-        swarm: get(&from, "/swarm").await?,
-        networks: get(&from, "/networks").await?,
-        configs: get(&from, "/configs").await?,
-        secrets: get(&from, "/secrets").await?,
-        services: get(&from, "/services").await?,
-        volumes: get(&from, "/volumes").await?,
-    }))
+    Ok(Plan::read(&objects(&from).await?))
+}
+
+pub async fn objects(from: &Host) -> Result<Objects> {
+    Ok(Objects {
+        swarm: get(from, "/swarm").await?,
+        networks: get(from, "/networks").await?,
+        configs: get(from, "/configs").await?,
+        secrets: get(from, "/secrets").await?,
+        services: get(from, "/services").await?,
+        volumes: get(from, "/volumes").await?,
+    })
+}
+
+/// Gives up the subnets of the plan that the cluster already uses, if Docker may have chosen them itself.
+pub async fn give_way(client: &Client, plan: &mut Plan) -> Result<()> {
+    let blocks = networks(client).await?.into_values().flat_map(|network| network.blocks);
+    for (network, subnet) in plan.give_way(&Vec::from_iter(blocks.map(|block| block.subnet))) {
+        note(&format!("warning: network {network} gets a new subnet, because this cluster already uses {subnet}\n"));
+    }
+    Ok(())
 }
 
 /// Removes objects from the plan if the cluster already uses their names. Returns these names.
@@ -133,7 +116,7 @@ fn advice(plan: &Plan, missing: &[String]) -> String {
     text
 }
 
-fn change_of(plan: &Plan) -> Result<pb::StackChange> {
+pub fn change_of(plan: &Plan) -> Result<pb::StackChange> {
     let stack = Stack {
         name: NAME.into(),
         networks: plan.networks.iter().cloned().map(StackNetwork::Own).collect(),
@@ -147,6 +130,7 @@ fn change_of(plan: &Plan) -> Result<pb::StackChange> {
 pub async fn import(client: &Client, from: &str, is_dry: bool) -> Result<()> {
     let mut plan = read(from).await?;
     let known = leave_out_known(client, &mut plan).await?;
+    give_way(client, &mut plan).await?;
     let here = names(client, PayloadKind::Secret).await?;
     let missing: Vec<String> = plan.secrets.iter().filter(|name| !here.contains(*name)).cloned().collect();
     if !known.is_empty() {
@@ -166,7 +150,9 @@ pub async fn import(client: &Client, from: &str, is_dry: bool) -> Result<()> {
         return out(&advice(&plan, &missing));
     }
     if !is_whole {
-        let advice = advice(&Plan { volumes: Default::default(), constraints: Default::default(), ..plan }, &missing);
+        plan.volumes.clear();
+        plan.constraints.clear();
+        let advice = advice(&plan, &missing);
         return Err(Error::Failed(format!("nothing was made\n{}", advice.trim_end())));
     }
     if plan.networks.is_empty() && plan.configs.is_empty() && plan.services.is_empty() {

@@ -9,9 +9,9 @@ use rswarm_stack::ComposeFile;
 use rswarm_types::edge::domain::{self, Tls};
 use rswarm_types::spec::{PortConfig, PublishMode};
 
-use super::{services_of_stack, some_nodes, stack};
+use super::{compose, services_of_stack, some_nodes, stack};
 use crate::args::service_flags::WaitFlags;
-use crate::args::stack::{Deploy, Files, Rm, Wanted};
+use crate::args::stack::Files;
 use crate::args::up::{Down, Project, Up};
 use crate::client::Client;
 use crate::errors::{Error, Result};
@@ -26,53 +26,30 @@ const SHOWN_MAX: usize = 12;
 
 pub async fn up(client: &Client, args: Up) -> Result<()> {
     args.later.refuse()?;
-    if !args.services.is_empty() {
-        return Err(Error::Usage(
-            "up takes no services; it deploys the whole project, and leaves unchanged services running".into(),
-        ));
-    }
-    let (stack, files, read) = open(&args.project)?;
-    let has_folder_name = args.project.project_name.is_none() && !is_named_in_files(&files, &read)?;
-    let Up {
-        no_build, progress, resolve_image, with_registry_auth, dry_run, rollback_on_failure, flags: project, ..
-    } = args;
-    let wanted = Wanted {
-        files,
-        no_build,
-        progress,
-        prune: args.project.remove_orphans,
-        resolve_image,
-        project,
-        consent: args.consent,
-        backup: args.backup,
-        has_folder_name,
-        with_registry_auth,
-        stack,
-    };
-    let wait = WaitFlags { detach: args.no_wait, quiet: args.quiet, timeout: args.wait_timeout };
-    let deploy = Deploy { wanted, wait, dry_run, rollback_on_failure, git: Default::default() };
-    stack::deploy(client, &deploy, &read).await?;
-    if dry_run || args.no_wait { Ok(()) } else { addresses(client, &deploy.wanted.stack).await }
+    let project = compose::Project::open(&args.project, &args.deploy.services)?;
+    let wait = WaitFlags { detach: args.no_wait, quiet: args.quiet, timeout: args.wait_timeout, only_ready: None };
+    let flags = &args.deploy;
+    let is_whole = flags.services.is_empty() && flags.scale.is_empty() && !flags.no_recreate;
+    let mut wanted = project.wanted(flags, args.progress)?;
+    wanted.scope.selection.take_if(|_| is_whole);
+    (wanted.scope.is_only_created, wanted.scope.builds_only_missing) = (args.no_start, false);
+    compose::deploy(client, &project, flags, (wanted, wait), args.dry_run).await?;
+    if args.dry_run || args.no_wait { Ok(()) } else { addresses(client, &project.name).await }
 }
 
-pub async fn down(client: &Client, args: Down) -> Result<()> {
-    args.later.refuse()?;
-    if args.volumes {
-        return Err(Error::Usage(
-            "--volumes is not supported; after rswarm down, find the volumes with: rswarm volume ls --cluster\n       \
-             and delete each on its node: rswarm volume rm NAME"
-                .into(),
-        ));
-    }
-    let name = match &args.project.project_name {
-        Some(name) => name.clone(),
-        None => open(&args.project)?.0,
+pub async fn down(client: &Client, mut args: Down) -> Result<()> {
+    let flags = &mut args.flags;
+    let needs_files = flags.volumes || flags.rmi.is_some();
+    let project = match &args.project.project_name {
+        Some(name) if !needs_files => compose::Project::named(name),
+        _ => compose::Project::open_or_named(&args.project, &flags.services, needs_files)?,
     };
-    stack::rm(client, Rm { detach: false, forget: false, stacks: vec![name] }).await
+    flags.remove_orphans = true;
+    compose::down(client, &project, flags).await
 }
 
 /// Returns the project's name, the flags for reading its files, and those files.
-fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
+pub fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
     let absolute = |path: &Path| {
         path.canonicalize().map_err(|error| Error::Failed(format!("cannot open {}: {error}", path.display())))
     };
@@ -135,7 +112,7 @@ pub fn first(dir: &Path, names: &[&str]) -> Option<PathBuf> {
 }
 
 /// Returns whether `name:` or a variable names the project.
-fn is_named_in_files(flags: &Files, files: &[ComposeFile]) -> Result<bool> {
+pub fn is_named_in_files(flags: &Files, files: &[ComposeFile]) -> Result<bool> {
     stack::with_files("stack", flags, files, None, |input| Ok(rswarm_stack::names_project(input)))
 }
 
@@ -145,7 +122,7 @@ async fn addresses(client: &Client, name: &str) -> Result<()> {
     tasks.retain(|task| task.is_live() && task.has_run());
     services.sort_by(|a, b| a.service.spec.name.cmp(&b.service.spec.name));
     let nodes = some_nodes(client, nodes_of(&tasks)).await?;
-    for service in services.iter().map(|view| &view.service) {
+    for service in services.iter().map(|view| &view.service).filter(|service| !service.spec.is_one_off()) {
         let (mut names, mut all) = (BTreeSet::new(), BTreeSet::new());
         for task in tasks.iter().filter(|task| task.service == service.id).take(SHOWN_MAX) {
             let Some(node) = nodes.iter().map(|view| &view.node).find(|node| Some(node.id) == task.node) else {
@@ -166,12 +143,18 @@ async fn addresses(client: &Client, name: &str) -> Result<()> {
             all.insert(format!("{}://{one}", if one.tls == Tls::Off { "http" } else { "https" }));
         }
         let [names, all] = [names, all].map(|texts| Vec::from_iter(texts).join(", "));
-        let state = if names.is_empty() {
+        let state = if service.is_stopped() {
+            "is stopped".to_owned()
+        } else if names.is_empty() {
             if service.spec.mode.is_job() { "is a job" } else { "has no running task" }.to_owned()
         } else {
             format!("runs on {names}")
         };
         line(&format!("{} {state}{}{all}", service.spec.name, if all.is_empty() { "" } else { ": " }))?;
+        if !service.ports.is_empty() {
+            let reach = super::service_named(client, &service.id.to_string()).await?.reach;
+            reach.iter().for_each(|text| note(&format!("  {text}\n")));
+        }
     }
     Ok(())
 }

@@ -137,7 +137,7 @@ async fn rm(client: &Client, args: Rm) -> Result<()> {
 }
 
 /// Removes a volume. For a managed one, returns all volumes of its group.
-async fn remove(client: &Client, name: &str, args: &Rm) -> Result<Vec<String>> {
+pub async fn remove(client: &Client, name: &str, args: &Rm) -> Result<Vec<String>> {
     if !args.cluster {
         let request = pb::RemoveVolumeRequest { name: name.to_owned(), force: args.force };
         let Err(error) = client.node(request, async |mut c, r| c.remove_volume(r).await).await else {

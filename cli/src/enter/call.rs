@@ -88,6 +88,6 @@ fn refusal(end: &End) -> Option<Error> {
         EnterFailure::NoContainer => Error::NotFound(text),
         EnterFailure::NotRunning => Error::Conflict(text),
         EnterFailure::Invalid => Error::Usage(text),
-        EnterFailure::Other => Error::Failed(text),
+        EnterFailure::Other | EnterFailure::StillDownloading => Error::Failed(text),
     })
 }

@@ -38,3 +38,43 @@ pub fn run(_options: Options) -> ExitCode {
 pub fn import_settings(_host: &Host, _from: &Path, _args: &Import) -> Result<()> {
     Err(refusal("\"import --from FILE\"", "run the command on the node whose settings it should change"))
 }
+
+/// `rswarm takeover` refuses a client before it calls any of these.
+pub mod folders {
+    use std::io::{ErrorKind, Result};
+    use std::path::{Path, PathBuf};
+
+    use crate::local_daemon::Barrier;
+
+    pub fn mirror(
+        _: Vec<(String, PathBuf)>,
+        _: &Path,
+        _: Option<Barrier<'_>>,
+    ) -> impl Future<Output = Result<()>> + use<> {
+        std::future::ready(Err(ErrorKind::Unsupported.into()))
+    }
+
+    pub fn mirrored(work: &Path, name: &str) -> PathBuf {
+        work.join(name)
+    }
+
+    pub fn move_content(_source: &Path, _target: &Path, _work: &Path) -> Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    pub fn remove_folder(_folder: &Path) -> Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    pub fn unmount(_path: &Path) -> Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    pub fn usage(_folder: &Path) -> Result<u64> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    pub fn read_in_container(_pid: u64, _path: &Path, _bytes_max: u64) -> Result<Vec<u8>> {
+        Err(ErrorKind::Unsupported.into())
+    }
+}

@@ -14,6 +14,9 @@ pub use included::*;
 
 use crate::errors::Error;
 
+/// Returns once every `write` that was in progress at its call has ended.
+pub type Barrier<'a> = &'a (dyn Fn() -> futures::future::BoxFuture<'a, Result<(), String>> + Sync);
+
 /// Advice for a client that has no daemon to talk to.
 pub const USE_A_CONTEXT: &str =
     "to use a cluster: rswarm context create NAME --docker host=ssh://USER@HOST, then: rswarm context use NAME";

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rswarm_client::service::{Action, promote_command};
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::UPDATE_MONITOR_MS;
+use rswarm_types::message::StopReason;
 use rswarm_types::service::{Service, UpdateState, UpdateStatus};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{Dependency, ServiceMode, ServiceSpec};
@@ -87,9 +88,22 @@ pub enum Verdict {
     Failed(String),
 }
 
+/// How far a service must get before a command stops waiting for it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Goal {
+    /// Each slot's container has started, as for `docker compose up --detach`.
+    Started,
+    /// Each slot's task is healthy, or has completed.
+    Ready,
+    /// The tasks have also outlasted the monitor period.
+    #[default]
+    Stable,
+}
+
 /// Follows one service while a command waits for it.
 #[derive(Clone, Debug, Default)]
 pub struct Tracker {
+    goal: Goal,
     /// The latest message from the managers.
     present: Progress,
     /// Ended tasks that the managers no longer report, because they keep only a few per slot. Repeated failures can
@@ -108,6 +122,8 @@ pub struct Tracker {
     asked: Option<Arc<ServiceSpec>>,
     /// Whether the managers started a rollback during the wait.
     was_rolled_back: bool,
+    /// The service was meant to run at an earlier look, so a stop since then makes the wait fail.
+    was_started: bool,
     /// Whether the wait has seen an unfinished update with canaries.
     has_seen_canaries: bool,
     /// Error message for an automatic rollback, with its reason.
@@ -134,6 +150,10 @@ impl Tracker {
     /// did not change the service.
     pub fn after(version: Option<u64>) -> Self {
         Self { version, ..Self::default() }
+    }
+
+    pub fn until(self, goal: Goal) -> Self {
+        Self { goal, ..self }
     }
 
     /// Returns the service from the last message.
@@ -169,7 +189,10 @@ impl Tracker {
         let is_changed = self.version.is_some_and(|version| version < service.meta.version);
         let has_same_tasks = |asked: &Arc<ServiceSpec>| {
             let spec = &service.spec;
-            (&asked.task, asked.mode_after(Some(spec)), &asked.endpoint) == (&spec.task, spec.mode, &spec.endpoint)
+            // A deploy keeps the lists of ports that its files lack.
+            let endpoint =
+                rswarm_types::spec::EndpointSpec { access: spec.endpoint.access.clone(), ..asked.endpoint.clone() };
+            (&asked.task, asked.mode_after(Some(spec)), &endpoint) == (&spec.task, spec.mode, &spec.endpoint)
         };
         is_changed && !self.asked.as_ref().is_some_and(has_same_tasks)
     }
@@ -180,7 +203,22 @@ impl Tracker {
             let gone = "the service was removed before it was running".to_owned();
             return (Frame::default(), Verdict::Failed(gone));
         };
-        let slots = slots(view, &self.present.tasks);
+        let is_stopped = view.service.is_stopped();
+        self.was_started |= !is_stopped;
+        if is_stopped && self.was_started {
+            return (Frame::default(), Verdict::Failed("the service was stopped before it was running".into()));
+        }
+        if is_stopped {
+            return (Frame { overall: "overall progress: stopped".into(), ..Frame::default() }, Verdict::Converged);
+        }
+        let mut slots = slots(view, &self.present.tasks);
+        if self.goal == Goal::Started {
+            let started =
+                self.present.tasks.iter().filter(|task| is_present(&view.service, task) && task.has_started());
+            for task in started {
+                slots.entry(task.slot).and_modify(|slot| slot.is_good = true);
+            }
+        }
         let total = total(view, &slots);
         let good = slots.values().filter(|slot| slot.is_good).count() as u64;
         let mut frame = Frame {
@@ -192,6 +230,10 @@ impl Tracker {
             bars: bars(view, &slots, total, nodes),
             verify: None,
         };
+        let mut old = self.present.tasks.iter().filter(|task| task.is_live());
+        if let Some(task) = old.find(|task| task.stop_reason() == StopReason::WaitsForImage) {
+            frame.overall = format!("{}; {} {}", frame.overall, task.short_name(), task.desired_reason);
+        }
         if self.is_replaced(&view.service) {
             match rolled_back(&view.service, self.version) {
                 Some(status) => {
@@ -229,6 +271,9 @@ impl Tracker {
         if good != total {
             self.stable_since = None;
             return (frame, self.missing(view, &slots, since, now));
+        }
+        if self.goal != Goal::Stable && self.undone.is_none() {
+            return (frame, Verdict::Converged);
         }
         if let Some((canary, trial)) = view.service.trial()
             && let Some(status) = &view.service.update
@@ -288,6 +333,10 @@ impl Tracker {
         now: TimestampMs,
     ) -> Verdict {
         let tasks: Vec<&Task> = self.ended.iter().chain(&self.present.tasks).collect();
+        if let Some(task) = tasks.iter().find(|task| view.service.spec.is_one_off() && task.status.state.is_terminal())
+        {
+            return Verdict::Failed(task.status.error.clone());
+        }
         let verdict = trouble::gated(&tasks, since)
             .or_else(|| trouble::of(view, slots, &tasks, now))
             .or_else(|| trouble::blocked(view, &tasks, since))
@@ -348,10 +397,15 @@ struct SlotView<'a> {
     error: &'a str,
 }
 
+/// Returns whether a task has the current spec, and no restart replaces it.
+fn is_present(service: &Service, task: &Task) -> bool {
+    task.spec_version == service.spec_version && !service.has_restarted_since(task)
+}
+
 /// Returns the slots that have a task with the current spec.
 fn slots<'a>(view: &ServiceView, tasks: &'a [Task]) -> BTreeMap<Slot, SlotView<'a>> {
     let mut slots: BTreeMap<Slot, SlotView<'a>> = BTreeMap::new();
-    let mut present: Vec<&Task> = tasks.iter().filter(|t| t.spec_version == view.service.spec_version).collect();
+    let mut present: Vec<&Task> = tasks.iter().filter(|task| is_present(&view.service, task)).collect();
     // The last task of a slot wins: tasks that should run come after others, and newer tasks after older ones.
     present.order_by_key(|t| (t.desired <= DesiredState::Running, t.created, t.meta.created_at, t.id));
     for task in present {

@@ -63,7 +63,7 @@ fn message(replicas: u64, condition: i32, update: Option<(i32, &str)>, tasks: &[
         ..Default::default()
     });
     Progress::read(pb::ServiceProgress {
-        service: Some(pb::ServiceView { service: Some(service), running: 0, desired: replicas, completed: 0 }),
+        service: Some(pb::ServiceView { service: Some(service), running: 0, desired: replicas, ..Default::default() }),
         tasks: tasks.collect(),
         removed: false,
     })

@@ -15,6 +15,7 @@ use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::{SlotView, Verdict, is_being_updated};
 use crate::view::ServiceView;
+use rswarm_types::message::TaskFailure;
 
 /// Number of consecutive short runs that count as a problem.
 const ENDS_IN_A_ROW: usize = 3;
@@ -37,6 +38,7 @@ pub(super) fn of(
     let verdicts = unwell().filter_map(|slot| {
         let ends = || {
             given_up(slot.task)
+                .or_else(|| never_healthy(slot.task))
                 .or_else(|| failed_until_later(view, slot.task, tasks))
                 .or_else(|| ends_again_and_again(view, slot.task.slot, tasks, now))
         };
@@ -52,6 +54,20 @@ pub(super) fn of(
         Verdict::Wait(_) => (2, TimestampMs(0)),
         Verdict::Struggles { since, .. } => (1, *since),
         _ => (0, TimestampMs(0)),
+    })
+}
+
+/// Returns a problem if a compose project's task keeps running although its first health checks have failed.
+fn never_healthy(task: &Task) -> Option<Verdict> {
+    let is_unhealthy = matches!(TaskFailure::of(&task.status.error), TaskFailure::Unhealthy { .. });
+    (is_unhealthy && task.is_live()).then(|| Verdict::Struggles {
+        since: task.meta.updated_at,
+        why: format!(
+            "task {}: {}\n       it keeps running, and gets requests once it is healthy; look at: rswarm service logs {}",
+            task.short_name(),
+            task.status.error,
+            task.spec.name
+        ),
     })
 }
 

@@ -38,6 +38,8 @@ pub struct Shown<'a> {
     pub size: bool,
     /// The node's platform, such as `linux/amd64`.
     pub platform: &'a str,
+    /// The node's images, for the filter `ancestor`.
+    pub images: &'a [pb::Image],
     pub now: TimestampMs,
 }
 
@@ -62,8 +64,8 @@ pub fn listing(containers: Vec<pb::Container>, filters: &Filters, shown: Shown<'
     containers.retain(|read| {
         let c = &read.container;
         (shown.all || matches!(c.state.as_str(), "running" | "paused" | "restarting"))
-            && filters.any("name", |pattern| fits_container(pattern, &c.name))
-            && read.passes(&others)
+            && filters.any("name", |pattern| read.names().any(|name| fits_container(pattern, name)))
+            && read.passes(&others, shown.images)
             && before.is_none_or(|at| c.created_at < at)
             && since.is_none_or(|at| c.created_at > at)
     });

@@ -71,7 +71,7 @@ pub fn text(view: &ServiceView, networks: &Networks, now: TimestampMs) -> String
         })
         .collect();
     page.some("Networks:", names.join(" "));
-    endpoint(&mut page, service);
+    endpoint(&mut page, view);
     if let Some(check) = &spec.task.container.healthcheck {
         health(&mut page, check);
     }
@@ -110,6 +110,9 @@ fn mode(page: &mut Page, service: &Service, now: TimestampMs) {
     if spec.starts_in_parallel {
         page.line(" Start:", "in parallel");
     }
+    if !spec.priority.is_empty() {
+        page.line("Priority:", spec.priority);
+    }
     let awaited = spec.depends_on.iter().map(|d| format!("{} ({})", d.service, d.condition));
     page.some("Depends On:", awaited.collect::<Vec<_>>().join(", "));
 }
@@ -129,7 +132,7 @@ fn placement(page: &mut Page, spec: &ServiceSpec) {
 }
 
 /// Adds how clients reach the service.
-fn endpoint(page: &mut Page, service: &Service) {
+fn endpoint(page: &mut Page, ServiceView { service, reach, .. }: &ServiceView) {
     let balance = service.spec.endpoint.balance;
     page.line("Endpoint Mode:", service.spec.endpoint.mode);
     if balance.by_client {
@@ -150,6 +153,9 @@ fn endpoint(page: &mut Page, service: &Service) {
         page.line("  TargetPort", format!("= {}", port.target));
         page.line("  PublishMode", format!("= {}", port.mode));
     }
+    page.some("Port Allow:", rswarm_types::access::fields::joined(&service.spec.endpoint.access.allow));
+    page.some("Port Sites:", service.spec.endpoint.access.sites.join(", "));
+    reach.iter().for_each(|text| page.line("Reach:", text));
 }
 
 fn update_status(page: &mut Page, view: &ServiceView, now: TimestampMs) {

@@ -36,7 +36,10 @@ pub fn text(
     part("Managers", format!("{voters}, {leads}"), of_managers(nodes));
 
     let ready = nodes.iter().filter(|view| view.node.status.state == NodeState::Ready).count();
-    part("Nodes", format!("{ready} of {} ready", nodes.len()), nodes.iter().flat_map(of_node).collect());
+    let (shortages, found): (Vec<_>, Vec<_>) =
+        found.iter().partition(|finding| ["nodes", "disks"].contains(&finding.check.as_str()));
+    let of_nodes = nodes.iter().flat_map(of_node).chain(shortages.iter().map(|finding| finding.problem.clone()));
+    part("Nodes", format!("{ready} of {} ready", nodes.len()), of_nodes.collect());
 
     let go_on = services.iter().filter(|view| {
         !view.service.spec.runs_to_an_end()
@@ -50,6 +53,34 @@ pub fn text(
     let own =
         services.iter().filter_map(|view| of_service(view, reasons.get(&view.service.spec.name).map(String::as_str)));
     part("Services", summary, own.chain(others).collect());
+    out
+}
+
+/// Returns the incidents, with times in the zone of `now`.
+pub fn history(list: &pb::IncidentList, now: &jiff::Zoned) -> String {
+    let clock = |ms: u64| {
+        let at = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or_default()).unwrap_or_default();
+        let at = at.to_zoned(now.time_zone().clone());
+        at.strftime(if at.date() == now.date() { "%H:%M" } else { "%b %d %H:%M" }).to_string()
+    };
+    let mut out = format!("\nHistory (times in {})\n", now.strftime("%Z"));
+    if list.left_out > 0 {
+        out += &format!("{} earlier incidents are left out\n", list.left_out);
+    }
+    for pb::Incident { at, last_at, count, text, .. } in &list.incidents {
+        let again = if *count > 1 {
+            format!(" (and {} more like it until {})", count - 1, clock(*last_at))
+        } else {
+            String::new()
+        };
+        out += &format!("{}  {}{again}\n", clock(*at), one_line(text));
+    }
+    if list.incidents.is_empty() {
+        out += "no node has reported a crash, a kill or a shortage that you may see\n";
+    }
+    if !list.missing.is_empty() {
+        out += &format!("unknown, because they are down, silent or older than 0.6.0: {}\n", list.missing.join(", "));
+    }
     out
 }
 

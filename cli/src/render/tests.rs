@@ -123,7 +123,7 @@ fn service(number: u8, name: &str, change: impl Fn(&mut pb::Service)) -> Service
         ..Default::default()
     };
     change(&mut service);
-    ServiceView::read(pb::ServiceView { service: Some(service), running: 2, desired: 3, completed: 0 }).unwrap()
+    ServiceView::read(pb::ServiceView { service: Some(service), running: 2, desired: 3, ..Default::default() }).unwrap()
 }
 
 #[test]

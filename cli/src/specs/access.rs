@@ -59,6 +59,8 @@ pub fn allowances(args: &Allow) -> Result<Vec<pb::Allowed>> {
         ("managers", &managers),
         ("network", &args.network),
         ("port", &args.port),
+        ("port-allow", &args.port_allow),
+        ("priority", &args.priority),
         ("secret", &args.secret),
         ("security-opt", &args.security_opt),
         ("sysctl", &args.sysctl),
@@ -129,7 +131,7 @@ mod tests {
     fn every_kind_of_allowance_has_a_flag_and_commas_stay_in_values() {
         let all = allowed(
             "--bind /srv/a:ro --cap net_admin --config c --device /dev/fuse --domain *.a.test --image web --log-driver \
-             journald --managers --network n --port 80-90 --secret s --security-opt userns=host --sysctl a.b --ulimit \
+             journald --managers --network n --port 80-90 --port-allow any --priority high --secret s --security-opt userns=host --sysctl a.b --ulimit \
              core --volume data,size=1g",
         )
         .unwrap();

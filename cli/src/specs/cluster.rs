@@ -103,7 +103,9 @@ pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundin
     let numbers = (args.task_history_limit, args.balance.auto_rebalance);
     let keeps_domains = args.edge == Box::default() && args.ui == Box::default();
     let keeps_rest = args.autolock.is_none() && args.encrypted_port.is_none() && args.alerts == Box::default();
-    let keeps_all = texts == (&None, &None) && numbers == (None, None) && keeps_domains && keeps_rest;
+    let keeps_traffic = args.port_allow.is_empty() && args.encrypt_public.is_none();
+    let keeps_rest = keeps_rest && args.clean_at.is_none() && args.keep_logs.is_none();
+    let keeps_all = texts == (&None, &None) && numbers == (None, None) && keeps_domains && keeps_traffic && keeps_rest;
     if keeps_all && !args.notify_test {
         problems.say("nothing to change: add a flag; rswarm swarm update --help lists them");
     }
@@ -117,6 +119,15 @@ pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundin
     spec.moves_per_hour = args.balance.auto_rebalance.unwrap_or(spec.moves_per_hour);
     spec.autolock = args.autolock.unwrap_or(spec.autolock);
     spec.encrypted_port = args.encrypted_port.unwrap_or(spec.encrypted_port);
+    spec.traffic.encrypts_public = args.encrypt_public.unwrap_or(spec.traffic.encrypts_public);
+    if !args.port_allow.is_empty() {
+        let lists: Vec<String> = args.port_allow.iter().filter(|text| !text.is_empty()).cloned().collect();
+        spec.traffic.port_allow =
+            problems.each("--port-allow", &lists, rswarm_types::spec::port_access::parse_clients).concat();
+    }
+    let cleanup = &mut spec.cleanup;
+    cleanup.clean_at = problems.read("--clean-at", args.clean_at.as_ref(), clean_at).or(cleanup.clean_at);
+    cleanup.keep_logs = problems.read("--keep-logs", args.keep_logs.as_ref(), parse_duration).or(cleanup.keep_logs);
     edge::change_edge(&args.edge, &mut spec.edge, around, &mut problems);
     access::change_ui(&args.ui, &mut spec.ui);
     change_notify(&args.alerts, &mut spec.notify, &mut problems);
@@ -154,4 +165,11 @@ fn check_finding_code(code: &str) -> std::result::Result<(), String> {
         None => "use the code that an alert or rswarm doctor shows, such as disk-slow".to_owned(),
     };
     Err(format!("{code:?}: no finding has this code\n       {advice}"))
+}
+
+fn clean_at(text: &str) -> std::result::Result<u32, rswarm_types::parse::ParseError> {
+    let never = rswarm_types::pressure::CleanupSpec::NEVER;
+    let percent = text.strip_suffix('%').unwrap_or(text).parse().ok().filter(|percent| (1..never).contains(percent));
+    let wrong = || rswarm_types::parse::ParseError::new(text, "not a percentage", "1% to 99%, or off");
+    percent.or((text == "off").then_some(never)).ok_or_else(wrong)
 }

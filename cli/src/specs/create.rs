@@ -62,6 +62,9 @@ pub fn service_spec(args: &Create, around: &Surroundings<'_>) -> Result<ServiceS
     spec.task.placement.preferences = problems.each("--placement-pref", &args.placement_pref, parse_placement_pref);
     spec.task.networks = problems.each("--network", &args.network, parse_network);
     spec.endpoint.ports = problems.each("--publish", &args.publish, parse_publish).concat();
+    spec.endpoint.access.add(
+        problems.each("--port-allow", &args.port_allow, rswarm_types::spec::port_access::parse_port_allow).concat(),
+    );
     flags::apply(&args.flags, &mut spec, &mut problems);
     spec.starts_in_parallel = args.flags.parallel_start == Some(true);
     if args.flags.stateful == Some(true) {

@@ -57,9 +57,15 @@ pub fn apply(flags: &SpecFlags, spec: &mut ServiceSpec, problems: &mut Problems)
     set!(spec.endpoint.mode, problems.read("--endpoint-mode", flags.endpoint_mode.as_ref(), choice));
     let affinity = problems.read("--endpoint-affinity", flags.endpoint_affinity.as_ref(), choice::<AffinityWord>);
     set!(spec.endpoint.balance.by_client, affinity.map(|word| word == AffinityWord::ClientIp));
+    spec.priority = problems.read("--priority", flags.priority.as_ref(), choice).unwrap_or(spec.priority);
     let prefer = problems.read("--endpoint-prefer", flags.endpoint_prefer.as_ref(), choice::<PreferWord>);
     if let Some(word) = prefer {
         spec.endpoint.balance.set_prefer(word);
+    }
+    if !flags.port_site.is_empty() {
+        let named: Vec<String> = flags.port_site.iter().filter(|name| !name.is_empty()).cloned().collect();
+        spec.endpoint.access.sites =
+            problems.each("--port-site", &named, rswarm_types::spec::port_access::parse_port_site);
     }
     set!(spec.autoscale, problems.read("--autoscale", flags.autoscale.as_ref(), parse_autoscale));
     counts(flags, &mut spec.mode, problems);

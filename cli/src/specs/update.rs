@@ -2,13 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rswarm_types::access::fields::joined;
 use rswarm_types::parse::{
     ImageName, ParseError, parse_env, parse_file, parse_generic, parse_host, parse_mount, parse_network,
     parse_placement_pref, parse_publish, parse_ulimit, split_words, with_tag,
 };
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::{FileRef, HostEntry, PortConfig, Protocol, ServiceMode, ServiceSpec, share_address};
+use rswarm_types::spec::port_access::parse_port_allow;
+use rswarm_types::spec::{
+    FileRef, HostEntry, PortAccess, PortConfig, Protocol, ServiceMode, ServiceSpec, share_address,
+};
 use rswarm_types::validate;
 
 use super::create::{address, last_of_each};
@@ -33,7 +37,10 @@ pub fn change_service(
     container(args, spec, around, &mut problems);
     placement(args, spec, &mut problems);
     networks(args, spec, network_id, &mut problems);
+    let old_ports = spec.endpoint.ports.clone();
     ports(args, &mut spec.endpoint.ports, &mut problems);
+    spec.endpoint.renumber_lists(&old_ports);
+    port_lists(args, &mut spec.endpoint.access, &mut problems);
     let old = spec.task.container.image.clone();
     if let Some(image) = &args.image {
         spec.task.container.image.clone_from(image);
@@ -297,6 +304,28 @@ fn ports(args: &Update, ports: &mut Vec<PortConfig>, problems: &mut Problems) {
         ports.retain(|old| !is_replaced(old, &port));
         ports.push(port);
     }
+}
+
+/// Changes the lists of ports. Removing what a list lacks is an error, because the user believes that a client is out.
+fn port_lists(args: &Update, access: &mut PortAccess, problems: &mut Problems) {
+    let present = Some(joined(&access.allow)).filter(|text| !text.is_empty()).unwrap_or_else(|| "no list".into());
+    for text in &args.port_allow_rm {
+        let missing = |what: &dyn std::fmt::Display| format!("{what} is in no list; the service has: {present}");
+        match text.parse::<u16>() {
+            _ if text == "all" => access.allow.clear(),
+            Ok(port) if port > 0 && access.entries(port).next().is_some() => {
+                access.allow.retain(|rule| rule.port != port)
+            }
+            Ok(port) => problems.add("--port-allow-rm", missing(&format!("port {port}"))),
+            Err(_) => {
+                let rules = problems.take("--port-allow-rm", parse_port_allow(text)).unwrap_or_default();
+                for rule in rules.into_iter().filter(|rule| !access.remove(*rule)) {
+                    problems.add("--port-allow-rm", missing(&rule));
+                }
+            }
+        }
+    }
+    access.add(problems.each("--port-allow-add", &args.port_allow_add, parse_port_allow).concat());
 }
 
 /// Returns whether a new port replaces an old one. This is the case if both have the same target and published port,

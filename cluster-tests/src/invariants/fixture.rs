@@ -121,7 +121,12 @@ impl Cluster {
             Record::Network(_) | Record::Payload(_) | Record::Certificate(_) | Record::EdgeKeys(_) => 2,
             Record::VolumeGroup(_) | Record::VolumePolicy(_) | Record::VolumeLocation(_) | Record::BackupTarget(_) => 2,
             Record::Subject(_) | Record::Token(_) | Record::Allowance(_) | Record::Audit(_) => 2,
-            Record::Service(_) | Record::Deploy(_) | Record::Follow(_) | Record::Stack(_) | Record::ServiceData(_) => 3,
+            Record::Service(_)
+            | Record::Deploy(_)
+            | Record::Follow(_)
+            | Record::Stack(_)
+            | Record::ServiceData(_)
+            | Record::Tag(_) => 3,
             Record::Task(_) => 4,
             Record::Restarts(_) | Record::Request(_) | Record::Retired(_) | Record::Alerts(_) => 5,
             Record::Cursor(_) => 6,

@@ -1,5 +1,8 @@
 //! The administrator's commands, and actions on hosts such as a power cut.
 
+use rswarm_types::stack::StackVerb;
+
+use super::tags::{TagVerb, Weather};
 use super::{File, STACK, TARGET};
 
 /// The lab's client serves the folder `$OPS` at this address.
@@ -70,6 +73,14 @@ pub enum Command {
     /// `service update`, with nothing but `--accept-data`.
     Accept(String),
     Scale(String, u64),
+    /// Limits the ports of this service to private addresses.
+    Limit(String),
+    /// Prints the id of this service, and its lists of clients.
+    ShowLists(String),
+    /// Stops, starts or restarts all services of the stack.
+    Switch(StackVerb),
+    /// A one-off job with the settings of this service of the file.
+    Run(&'static str),
     Promote,
     RollBack(String),
     Rotate(u64),
@@ -102,6 +113,10 @@ pub enum Command {
     PowerOn(String),
     /// Saves the cluster, replaces these hosts with empty ones, restores the cluster on the first, and joins the others.
     LoseAll(Vec<String>),
+    Tag(TagVerb),
+    SetWeather(Weather),
+    /// Prints the digest of each container that runs for this stack.
+    ListDigests(&'static str),
 }
 
 /// A command, and how the user types it.
@@ -125,6 +140,7 @@ impl Command {
         use Command::*;
         matches!(self, Move { .. } | MoveStack(_) | BackUp(_) | BackUpStack)
             || matches!(self, Drain(_) | Activate(_) | Join(_) | ShutDown(_) | PowerOn(_))
+            || matches!(self, Tag(_) | SetWeather(_))
     }
 
     /// Returns whether the command has the flag `--accept-data`.
@@ -180,7 +196,19 @@ impl Typed {
                 file.data_mark()
             ),
             Command::Accept(service) => format!("{rswarm} service update -d{accept} {service}"),
+            Command::Limit(service) => {
+                format!("{rswarm} service update -d --no-resolve-image --port-allow-add private {service}")
+            }
+            Command::ShowLists(service) => {
+                format!("rswarm service inspect --format '{{{{.ID}}}} {{{{json .Spec.EndpointSpec}}}}' {service}")
+            }
             Command::Scale(service, count) => format!("{rswarm} service scale -d {service}={count}"),
+            Command::Switch(StackVerb::Stop) => format!("timeout 60 {rswarm} stack stop {STACK}"),
+            Command::Switch(StackVerb::Start) => format!("{rswarm} stack start --wait-timeout 20 {STACK}"),
+            Command::Switch(_) => format!("cd /; timeout 20 {rswarm} compose -p {STACK} restart"),
+            Command::Run(service) => {
+                format!("timeout 30 {rswarm} stack run --rm -T --entrypoint true {STACK} {service}")
+            }
             Command::Promote => format!("{rswarm} service promote -d {STACK}_web"),
             Command::RollBack(service) => format!("{rswarm} service rollback -d{accept} {service}"),
             Command::Rotate(secret) => format!("printf {secret} | {rswarm} secret update -d {STACK}_key -"),
@@ -202,6 +230,9 @@ impl Typed {
             Command::ShutDown(host) => format!("# {host} shuts down"),
             Command::PowerOff(host) => format!("# {host} loses power"),
             Command::PowerOn(host) => format!("# {host} boots"),
+            Command::Tag(verb) => verb.words(),
+            Command::SetWeather(weather) => format!("# the registry is now: {weather:?}"),
+            Command::ListDigests(stack) => format!("rswarm stack ps --no-trunc {stack}"),
             Command::LoseAll(_) => "# all hosts are lost; `backup restore --from` and the joins follow".into(),
         }
     }

@@ -13,6 +13,7 @@ mod permits;
 mod play;
 mod rows;
 mod script;
+pub mod tags;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -54,7 +54,9 @@ impl Permits {
     /// Uses up a permit that covers a loss.
     pub fn spend(&mut self, loss: &Loss) -> Option<Permit> {
         let covering = self.0.iter().enumerate().filter(|(_, (place, one))| *place == loss.place && one.covers(loss));
-        let (at, _) = covering.min_by_key(|(_, (_, permit))| !permit.is_choice())?;
+        // A restore and a new mount are two losses, and the restore must not use the consent for the mount.
+        let is_restore = |permit: &Permit| matches!(permit, Permit::Restored(_)) && loss.before.store == loss.by.store;
+        let (at, _) = covering.min_by_key(|(_, (_, permit))| (!is_restore(permit), !permit.is_choice()))?;
         Some(self.0.remove(at).1)
     }
 

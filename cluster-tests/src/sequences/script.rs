@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::tags::{TagVerb, Weather};
 use super::{Image, Protection, Store};
 use crate::sim::dice::Dice;
 
@@ -71,6 +72,14 @@ pub enum Action {
     Scale(u64),
     /// Scales the web service to 0, and back.
     RestartWeb,
+    /// `Stop`, `Start` and `Restart` affect all services of the stack.
+    Stop,
+    Start,
+    Restart,
+    /// Runs a one-off job with the database's settings.
+    Run,
+    /// Gives the web service a list of clients, which its file does not have.
+    LimitWeb,
     Promote,
     RollBackWeb,
     RollBackStack,
@@ -85,6 +94,10 @@ pub enum Action {
     MoveStack,
     /// `stack rollback --with-data`. Upgrades the database first, unless that was the stack's last change.
     UndoUpgrade,
+    /// A command for the stacks whose tag moves.
+    Tag(TagVerb),
+    /// Changes the registry for the next such command.
+    Registry(Weather),
 
     // The remaining actions affect the host on which the database ran last.
     Drain,
@@ -135,23 +148,25 @@ fn themes(managers: u8, is_real: bool) -> Vec<Vec<Action>> {
     let mut themes = vec![
         vec![Rename, Redeploy, RemoveStack, Deploy, UpdateDatabase, Join],
         vec![Share, AddVolume, AddFolder, UpdateDatabase, Protect(Protection::Managed), Protect(Protection::None)],
-        vec![Scale(0), Scale(1), Scale(2), Autoscale, Pin, RollBackStack],
-        vec![Canary, UpdateWeb, UpdateWeb, BreakWeb, Promote, RollBackWeb, RollBackStack, Rotate, RestartWeb],
+        vec![Scale(0), Scale(1), Scale(2), Autoscale, Pin, RollBackStack, LimitWeb],
+        vec![Canary, UpdateWeb, UpdateWeb, BreakWeb, Promote, RollBackWeb, RollBackStack, Rotate, RestartWeb, LimitWeb],
         vec![Drain, Activate, Move, Join, Reboot, RemoveNode],
         vec![copies, copies, Pin, Reboot, CutPower, FailOver],
         vec![Up, Up, Share, AddFolder, Redeploy, Rename, UpdateDatabase],
         [&Store::ALL.map(Mount)[..], &[Localtime, RollBackStack]].concat(),
         vec![declared, declared, moved, DockerUpdate, RollBackDatabase, Move],
         vec![RenameFolder, Namesake, Neighbour, FromCopy, Mount(Store::FixedName), folder],
-        vec![RemoveStack, RemoveStack, Prune, Prune, StackDeploy, StackDeploy, Edit],
+        vec![RemoveStack, RemoveStack, Prune, Prune, StackDeploy, StackDeploy, Edit, LimitWeb],
         vec![Rejoin, Rejoin, RemoveAndRejoin, folder, Localtime],
         vec![Outage, Outage, LimitWait, Protect(Protection::Leave), Drain, Scale(0)],
         vec![backups, backups, BackUp, BackUp, Restore, Restore, AddVolume],
         vec![backups, backups, Localtime, LoseAll, LoseAll],
         vec![ProtectStack, Upgrade, Upgrade, BackUp, Restore, Restore, declared],
         vec![ProtectStack, folder, Move, Drain, Restore, LoseAll],
+        vec![Stop, Stop, Start, Start, Restart, Edit, Reboot],
     ];
     if is_real {
+        themes.push(vec![Run, Run, Stop, Start, Restart, Share]);
         themes.push(vec![Sleep, UpdateWeb, BreakWeb, Rotate]);
         themes.push(vec![FormSite, FormSite, copies, Move, Drain, Activate, Reboot]);
         themes.push(vec![Edit, Edit, Follow, Follow, Sync, Sync, Unfollow, RollBackStack, Rotate]);
@@ -162,6 +177,12 @@ fn themes(managers: u8, is_real: bool) -> Vec<Vec<Action>> {
     } else {
         themes.push(vec![ProtectStack, AutoUpdate, AutoUpdate, Upgrade, RollBackDatabase, Restore]);
         themes.push(vec![Edit, Upload, Upload, FromCopy, DockerUpdate, RollBackStack]);
+        let weather = [Weather::Slow, Weather::Limited, Weather::Down].map(Registry);
+        let of_project = [TagVerb::Pull, TagVerb::Up, TagVerb::UpAlways, TagVerb::Down].map(Tag);
+        let of_services = [TagVerb::Deploy, TagVerb::Deploy, TagVerb::RollBack].map(Tag);
+        let push = [Tag(TagVerb::Push); 2];
+        themes.push([&push[..], &of_project, &of_project, &weather].concat());
+        themes.push([&push[..], &of_services, &of_services, &weather].concat());
     }
     themes
 }

@@ -12,6 +12,7 @@ use rswarm_api::pb;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::examination::{Examination, ExamineRequest};
+use rswarm_types::image_fetch::{FetchState, NextImage};
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::{Mount, PortConfig, Protocol, PublishMode};
@@ -19,7 +20,8 @@ use rswarm_types::units::TimestampMs;
 use rswarm_types::volume::HeldVolume;
 use rswarm_types::{NetworkId, NodeId, TaskId};
 use rswarm_worker::host::{
-    Check, Container, Containers, Host, Networks, PrepareError, ProbeResult, StartFailure, StopSignal, VolumeRemoval,
+    Check, Container, Containers, FetchFailure, Host, Networks, PrepareError, ProbeResult, StartFailure, StopSignal,
+    VolumeRemoval,
 };
 use rswarm_worker::volumes::VolumeHost;
 use tokio::sync::watch;
@@ -29,6 +31,7 @@ use tokio_util::task::TaskTracker;
 use super::dice::Dice;
 use super::mounts;
 use super::network::{Network, Process};
+use super::registry::Registry;
 use super::trace::{Event, Trace};
 use super::volumes::Storage;
 use super::witness::Witness;
@@ -60,6 +63,8 @@ struct Inner {
     tasks: TaskTracker,
     /// Set in runs with managed volumes.
     storage: OnceLock<Storage>,
+    /// Set in runs of sequences.
+    registry: OnceLock<Registry>,
 }
 
 #[derive(Default)]
@@ -74,6 +79,8 @@ struct State {
     is_troubled: bool,
     /// Additional time that containers need to stop.
     lingers: Duration,
+    /// The images that were downloaded from the registry.
+    images: BTreeSet<String>,
 }
 
 struct Unit {
@@ -104,6 +111,7 @@ impl Kernel {
             changed: watch::Sender::new(0),
             tasks: TaskTracker::new(),
             storage: OnceLock::new(),
+            registry: OnceLock::new(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -116,6 +124,19 @@ impl Kernel {
     /// Gives the host a disk for managed volumes. All containers with a mount then use it.
     pub fn attach(&self, storage: Storage) {
         self.inner.storage.get_or_init(|| storage);
+    }
+
+    pub(super) fn use_registry(&self, registry: Registry) {
+        self.inner.registry.get_or_init(|| registry);
+    }
+
+    async fn get_image(&self, image: &str) -> Result<(), FetchFailure> {
+        let is_missing = !self.lock().images.contains(image);
+        if let Some(registry) = self.inner.registry.get().filter(|_| is_missing) {
+            registry.download(image).await?;
+            self.lock().images.insert(image.to_owned());
+        }
+        Ok(())
     }
 
     /// Returns the running containers that mount a volume.
@@ -315,8 +336,17 @@ impl Host for Handle {
         self.kernel.inner.dice.number()
     }
 
-    async fn prepare(&self, _: &AssignedTask) -> Result<u16, PrepareError> {
+    async fn fetch_image(&self, next: &NextImage) -> Result<(), FetchFailure> {
         self.take_time(1, 120).await;
+        if self.kernel.goes_wrong(3) {
+            return Err(FetchFailure { state: FetchState::Retrying, text: "the registry hung up".to_owned() });
+        }
+        self.kernel.get_image(&next.image).await
+    }
+
+    async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError> {
+        self.take_time(1, 120).await;
+        self.kernel.get_image(&task.spec.task.container.image).await?;
         if self.kernel.goes_wrong(3) {
             return Err(PrepareError::Failed("the registry hung up".to_owned()));
         }

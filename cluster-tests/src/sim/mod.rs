@@ -27,6 +27,7 @@ mod moves;
 mod network;
 mod owner;
 mod recovery;
+mod registry;
 mod scaling;
 mod sequences;
 mod user;

@@ -19,6 +19,14 @@ fn check(scripts: impl IntoIterator<Item = Script>) {
     assert!(rows > 0, "no task has run");
 }
 
+/// Plays a script whose fault needs the timing of one seed.
+fn check_seed(seed: u64, text: &str) {
+    let script = text.parse().unwrap_or_else(|why| panic!("{text}: {why}"));
+    if let Some(failure) = Failure::of(&script, &sim::sequence(seed, &script)) {
+        panic!("{failure}");
+    }
+}
+
 fn check_texts(scripts: &[&str]) {
     check(scripts.iter().map(|text| text.parse().unwrap_or_else(|why| panic!("{text}: {why}"))));
 }
@@ -49,6 +57,7 @@ fn the_sequences_that_lost_data_in_0_5_0_lose_none() {
         "1+0 Mount(FixedName) RenameFolder",
         "1+0 Mount(ProjectFolder) RenameFolder",
         "1+0 Namesake",
+        "1+0 Up Mount(Anonymous) Mount(HostPath) RollBackStack Mount(OtherName)",
         "1+0 Use(WithVolume)",
         "1+0 Up Use(WithVolume) Use(WithMovedVolume)",
         "1+1 Up Use(WithVolume) Move",
@@ -56,6 +65,10 @@ fn the_sequences_that_lost_data_in_0_5_0_lose_none() {
         "3+0 Deploy Outage Scale(0)",
         "1+0 Up Localtime Protect(Backup) LoseAll",
         "1+0 Mount(Anonymous)/nowait Up RemoveStack StackDeploy",
+        "1+0 Up Mount(HostPath) Autoscale",
+        "1+1 Mount(ProjectFolder) RenameFolder/nowait Rename",
+        "1+2 Mount(Anonymous) Up/nowait RollBackStack",
+        "1+2 Mount(HostPath) Outage Scale(0)",
     ]);
 }
 
@@ -97,4 +110,19 @@ fn the_time_zone_ties_no_service_to_its_node() {
 #[test]
 fn an_unnamed_volume_that_was_given_up_holds_no_service() {
     check_texts(&["1+2 Up Mount(Anonymous) Mount(ProjectFolder)"; 3]);
+}
+
+#[test]
+fn a_task_that_has_not_started_before_a_shutdown_does_not_start_after_the_boot() {
+    check_seed(1712, "1+1 Mount(Anonymous) Up/nowait Reboot");
+}
+
+#[test]
+fn a_sidecar_starts_only_beside_a_task_that_has_their_shared_data() {
+    check_seed(1114, "1+1 Mount(FixedName) AddFolder Mount(Anonymous) Share Mount(ProjectFolder)");
+}
+
+#[test]
+fn a_list_of_clients_outlasts_deploys_whose_file_lacks_it() {
+    check_texts(&["1+1 Deploy LimitWeb UpdateWeb BreakWeb Edit", "1+0 Up LimitWeb/deployer BreakWeb/nowait Reboot"]);
 }

@@ -383,6 +383,8 @@ pub struct EdgeBackend {
     pub can_sleep: bool,
     #[prost(message, optional, tag = "2600")]
     pub balance: ::core::option::Option<Balance>,
+    #[prost(string, repeated, tag = "6000")]
+    pub sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StickyCookie {
@@ -2040,6 +2042,35 @@ pub struct ClusterSpec {
     pub ui: ::core::option::Option<UiSpec>,
     #[prost(message, optional, tag = "1750")]
     pub notify: ::core::option::Option<NotifySpec>,
+    #[prost(message, optional, tag = "6000")]
+    pub traffic: ::core::option::Option<TrafficSpec>,
+    #[prost(message, optional, tag = "6100")]
+    pub cleanup: ::core::option::Option<CleanupSpec>,
+}
+/// Since 0.6.0. In UpdateCluster, absent = keep the current settings. port_allow: entries of `--port-allow`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficSpec {
+    #[prost(string, repeated, tag = "1")]
+    pub port_allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "2")]
+    pub encrypts_public: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LeftAccess {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub domains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "3")]
+    pub endpoint: ::core::option::Option<EndpointSpec>,
+}
+/// Since 0.6.0. In UpdateService, absent = keep the current settings. allow: `\[PORT=\]CLIENT`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PortAccess {
+    #[prost(string, repeated, tag = "1")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Since 0.4.0. In UpdateCluster, absent = keep the current settings. secret: its name; empty = no alerts. after: nanoseconds.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2366,6 +2397,17 @@ pub struct FileRef {
     pub is_archive: bool,
     #[prost(string, tag = "2601")]
     pub fills: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6000")]
+    pub original: ::core::option::Option<Original>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Original {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_writable: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Resources {
@@ -2538,6 +2580,8 @@ pub struct EndpointSpec {
     pub ports: ::prost::alloc::vec::Vec<PortConfig>,
     #[prost(message, optional, tag = "3")]
     pub balance: ::core::option::Option<Balance>,
+    #[prost(message, optional, tag = "6000")]
+    pub access: ::core::option::Option<PortAccess>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replicated {
@@ -2633,6 +2677,8 @@ pub struct ServiceSpec {
     pub canary: ::core::option::Option<Canary>,
     #[prost(bool, tag = "2500")]
     pub starts_in_parallel: bool,
+    #[prost(enumeration = "Priority", tag = "6100")]
+    pub priority: i32,
     #[prost(message, optional, tag = "71")]
     pub schedule: ::core::option::Option<Schedule>,
     #[prost(bool, tag = "600")]
@@ -2641,6 +2687,28 @@ pub struct ServiceSpec {
     pub as_given: ::prost::alloc::string::String,
     #[prost(bool, tag = "900")]
     pub shows_uname: bool,
+    #[prost(message, optional, tag = "6000")]
+    pub compose: ::core::option::Option<ComposeService>,
+    #[prost(message, optional, tag = "6001")]
+    pub one_off: ::core::option::Option<OneOff>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ComposeService {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub container_name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub restarts_with: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OneOff {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_removed_at_end: bool,
+    #[prost(bool, tag = "3")]
+    pub is_attached: bool,
 }
 /// Objects of the replicated state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2791,6 +2859,8 @@ pub struct NodeDescription {
     pub volumes: ::core::option::Option<HeldVolumes>,
     #[prost(message, repeated, tag = "2500")]
     pub symptoms: ::prost::alloc::vec::Vec<Symptom>,
+    #[prost(message, optional, tag = "6100")]
+    pub pressure: ::core::option::Option<Pressure>,
     #[prost(message, repeated, tag = "2600")]
     pub site_paths: ::prost::alloc::vec::Vec<SitePath>,
 }
@@ -2803,6 +2873,88 @@ pub struct Symptom {
     pub task: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint32, tag = "3")]
     pub port: u32,
+}
+/// Since 0.6.0. See common/types/src/pressure.rs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Pressure {
+    #[prost(message, repeated, tag = "1")]
+    pub shortages: ::prost::alloc::vec::Vec<NodeShortage>,
+    #[prost(message, repeated, tag = "2")]
+    pub kills: ::prost::alloc::vec::Vec<MemoryKill>,
+    #[prost(uint32, tag = "3")]
+    pub tightness: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeShortage {
+    #[prost(enumeration = "node_shortage::Resource", tag = "1")]
+    pub resource: i32,
+    #[prost(bool, tag = "2")]
+    pub is_exhausted: bool,
+    #[prost(string, tag = "3")]
+    pub largest: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub growing: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `NodeShortage`.
+pub mod node_shortage {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Resource {
+        Memory = 0,
+        Disk = 1,
+        Inodes = 2,
+        Processes = 3,
+    }
+    impl Resource {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Memory => "RESOURCE_MEMORY",
+                Self::Disk => "RESOURCE_DISK",
+                Self::Inodes => "RESOURCE_INODES",
+                Self::Processes => "RESOURCE_PROCESSES",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "RESOURCE_MEMORY" => Some(Self::Memory),
+                "RESOURCE_DISK" => Some(Self::Disk),
+                "RESOURCE_INODES" => Some(Self::Inodes),
+                "RESOURCE_PROCESSES" => Some(Self::Processes),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemoryKill {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub service: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub task: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub is_at_limit: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CleanupSpec {
+    #[prost(uint32, optional, tag = "1")]
+    pub clean_at: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "2")]
+    pub keep_logs: ::core::option::Option<u64>,
 }
 /// Since 0.5.0; see common/types/src/volume/location.rs.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2971,6 +3123,8 @@ pub struct Node {
     pub public_address: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "2602")]
     pub seen_address: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(enumeration = "Doubt", optional, tag = "6000")]
+    pub doubt: ::core::option::Option<i32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubnetBlock {
@@ -3050,6 +3204,8 @@ pub struct UpdateStatus {
     pub trial: ::core::option::Option<Trial>,
     #[prost(uint64, repeated, tag = "1701")]
     pub rejected: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, optional, tag = "6100")]
+    pub placed: ::core::option::Option<u64>,
 }
 /// See `Trial` in common/types/src/service.rs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3185,6 +3341,17 @@ pub struct Service {
     pub author: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4700")]
     pub image_watch: ::core::option::Option<ImageWatch>,
+    #[prost(message, optional, tag = "6000")]
+    pub run_state: ::core::option::Option<RunState>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunState {
+    #[prost(bool, tag = "1")]
+    pub is_stopped: bool,
+    #[prost(uint64, tag = "2")]
+    pub restarted: u64,
+    #[prost(message, optional, tag = "3")]
+    pub order: ::core::option::Option<StopOrder>,
 }
 /// limit: maximum number of tasks that the cluster moves by itself. 0 = a user started this, without a limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3233,6 +3400,144 @@ pub struct TaskStatus {
     pub image_port: u32,
     #[prost(string, repeated, tag = "6000")]
     pub image_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "6001")]
+    pub fetch: ::core::option::Option<ImageFetch>,
+}
+/// Since 0.6.0. The result for the image of a task's successor, or the reason why the task lacks its own.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageFetch {
+    #[prost(string, tag = "1")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    #[prost(enumeration = "image_fetch::State", tag = "3")]
+    pub state: i32,
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `ImageFetch`.
+pub mod image_fetch {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        Present = 0,
+        Retrying = 1,
+        Undelivered = 2,
+        NoSpace = 3,
+        Unusable = 4,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Present => "STATE_PRESENT",
+                Self::Retrying => "STATE_RETRYING",
+                Self::Undelivered => "STATE_UNDELIVERED",
+                Self::NoSpace => "STATE_NO_SPACE",
+                Self::Unusable => "STATE_UNUSABLE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STATE_PRESENT" => Some(Self::Present),
+                "STATE_RETRYING" => Some(Self::Retrying),
+                "STATE_UNDELIVERED" => Some(Self::Undelivered),
+                "STATE_NO_SPACE" => Some(Self::NoSpace),
+                "STATE_UNUSABLE" => Some(Self::Unusable),
+                _ => None,
+            }
+        }
+    }
+}
+/// Since 0.6.0. The image that a node must get before an update stops its task.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NextImage {
+    #[prost(string, tag = "1")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    #[prost(string, tag = "3")]
+    pub registry_auth: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub fallback_auth: ::prost::alloc::string::String,
+}
+/// Since 0.6.0. The image that a tag has meant for a service, or for the last pull if `service` is empty.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TagRecord {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub platforms: ::prost::alloc::vec::Vec<Platform>,
+    #[prost(string, tag = "4")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(enumeration = "tag_record::Source", tag = "6")]
+    pub source: i32,
+    #[prost(uint64, tag = "7")]
+    pub index: u64,
+    #[prost(uint64, tag = "8")]
+    pub at: u64,
+    #[prost(string, repeated, tag = "9")]
+    pub rejected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `TagRecord`.
+pub mod tag_record {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Source {
+        Given = 0,
+        Registry = 1,
+        Rollback = 2,
+    }
+    impl Source {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Given => "SOURCE_GIVEN",
+                Self::Registry => "SOURCE_REGISTRY",
+                Self::Rollback => "SOURCE_ROLLBACK",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "SOURCE_GIVEN" => Some(Self::Given),
+                "SOURCE_REGISTRY" => Some(Self::Registry),
+                "SOURCE_ROLLBACK" => Some(Self::Rollback),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attachment {
@@ -3371,6 +3676,54 @@ pub struct StackChange {
     pub backup: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "6003")]
     pub without_backup: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6004")]
+    pub looked_up: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(enumeration = "stack_change::Starting", tag = "6005")]
+    pub starting: i32,
+    #[prost(message, repeated, tag = "6006")]
+    pub others: ::prost::alloc::vec::Vec<ListedService>,
+}
+/// Nested message and enum types in `StackChange`.
+pub mod stack_change {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Starting {
+        Keep = 0,
+        All = 1,
+        None = 2,
+    }
+    impl Starting {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Keep => "STARTING_KEEP",
+                Self::All => "STARTING_ALL",
+                Self::None => "STARTING_NONE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STARTING_KEEP" => Some(Self::Keep),
+                "STARTING_ALL" => Some(Self::All),
+                "STARTING_NONE" => Some(Self::None),
+                _ => None,
+            }
+        }
+    }
 }
 /// to: number of a deploy; 0 = the one before the last. basis: as in `StackChange`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3409,6 +3762,12 @@ pub struct StackRecord {
     pub save_points: ::prost::alloc::vec::Vec<SavePoint>,
     #[prost(string, repeated, tag = "11")]
     pub restoring: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "12")]
+    pub stays_together: bool,
+    #[prost(string, repeated, tag = "13")]
+    pub port_sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "14")]
+    pub left_ports: ::prost::alloc::vec::Vec<LeftAccess>,
 }
 /// Nested message and enum types in `StackRecord`.
 pub mod stack_record {
@@ -3554,6 +3913,8 @@ pub struct ProjectFacts {
     pub relocates: bool,
     #[prost(string, repeated, tag = "5")]
     pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub port_sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StackEdit {
@@ -3565,6 +3926,8 @@ pub struct StackEdit {
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub node: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "5")]
+    pub order: ::core::option::Option<StopOrder>,
 }
 /// Nested message and enum types in `StackEdit`.
 pub mod stack_edit {
@@ -3586,6 +3949,9 @@ pub mod stack_edit {
         AwaitRestores = 2,
         SkipSavePoint = 3,
         Forget = 4,
+        Stop = 5,
+        Start = 6,
+        Restart = 7,
     }
     impl Verb {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -3599,6 +3965,9 @@ pub mod stack_edit {
                 Self::AwaitRestores => "VERB_AWAIT_RESTORES",
                 Self::SkipSavePoint => "VERB_SKIP_SAVE_POINT",
                 Self::Forget => "VERB_FORGET",
+                Self::Stop => "VERB_STOP",
+                Self::Start => "VERB_START",
+                Self::Restart => "VERB_RESTART",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3609,6 +3978,9 @@ pub mod stack_edit {
                 "VERB_AWAIT_RESTORES" => Some(Self::AwaitRestores),
                 "VERB_SKIP_SAVE_POINT" => Some(Self::SkipSavePoint),
                 "VERB_FORGET" => Some(Self::Forget),
+                "VERB_STOP" => Some(Self::Stop),
+                "VERB_START" => Some(Self::Start),
+                "VERB_RESTART" => Some(Self::Restart),
                 _ => None,
             }
         }
@@ -3785,6 +4157,8 @@ pub struct Deploy {
     pub source: ::core::option::Option<StackSource>,
     #[prost(string, tag = "15")]
     pub commit: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6000")]
+    pub is_auto_update: bool,
 }
 /// Nested message and enum types in `Deploy`.
 pub mod deploy {
@@ -3908,6 +4282,19 @@ pub struct StackSource {
     pub is_at_home: bool,
     #[prost(string, repeated, tag = "6000")]
     pub edited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "6001")]
+    pub tracked: ::prost::alloc::vec::Vec<TrackedPath>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrackedPath {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub accepted: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub latest: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub target: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GitSpec {
@@ -3973,16 +4360,32 @@ pub struct Follow {
     pub rejection: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "6000")]
     pub once: ::core::option::Option<OneDeploy>,
+    #[prost(string, tag = "6001")]
+    pub reference: ::prost::alloc::string::String,
+    #[prost(string, tag = "6002")]
+    pub plan: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "6003")]
+    pub variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// Since 0.6.0.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OneDeploy {
     #[prost(string, repeated, tag = "1")]
     pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "2")]
     pub backup: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(bool, tag = "4")]
+    pub is_dry_run: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FollowChange {
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
@@ -4058,6 +4461,10 @@ pub struct FollowReport {
     pub refusal: ::prost::alloc::string::String,
     #[prost(string, tag = "9")]
     pub poll_error: ::prost::alloc::string::String,
+    #[prost(string, tag = "6000")]
+    pub reference: ::prost::alloc::string::String,
+    #[prost(string, tag = "6001")]
+    pub plan: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageWatch {
@@ -4158,7 +4565,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 4700, 4701, 4702, 6000, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 4700, 4701, 4702, 6000, 6001, 6002, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -4443,6 +4850,10 @@ pub mod body {
         ReportImage(super::ImageReport),
         #[prost(message, tag = "6000")]
         EditStack(super::StackEdit),
+        #[prost(message, tag = "6001")]
+        RecordPull(super::TagRecord),
+        #[prost(string, tag = "6002")]
+        MoveIngress(::prost::alloc::string::String),
         #[prost(message, tag = "10")]
         SetNodeState(SetNodeState),
         #[prost(message, tag = "11")]
@@ -4512,7 +4923,7 @@ pub struct TaskReport {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 70, 71, 1720, 600, 4200"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 70, 71, 1720, 600, 4200, 6000"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -4653,6 +5064,8 @@ pub mod change {
         SetRebalance(SetRebalance),
         #[prost(message, tag = "4200")]
         Volume(super::VolumeChange),
+        #[prost(message, tag = "6000")]
+        RemoveOneOff(ForgetService),
     }
 }
 /// Replies to commands.
@@ -4968,7 +5381,7 @@ pub struct Record {
     pub shared_spec: ::core::option::Option<u32>,
     #[prost(
         oneof = "record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1740, 4700, 6000, 6001, 1750, 1000, 1001, 60, 4200, 4201, 4202, 4203, 1600, 1601, 1602, 1603"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 1740, 4700, 6000, 6001, 6002, 1750, 1000, 1001, 60, 4200, 4201, 4202, 4203, 1600, 1601, 1602, 1603"
     )]
     pub record: ::core::option::Option<record::Record>,
 }
@@ -5004,6 +5417,8 @@ pub mod record {
         Stack(super::StackRecord),
         #[prost(message, tag = "6001")]
         ServiceData(super::ServiceData),
+        #[prost(message, tag = "6002")]
+        Tag(super::TagRecord),
         #[prost(message, tag = "1750")]
         Alerts(super::Alerts),
         #[prost(message, tag = "1000")]
@@ -5064,6 +5479,16 @@ pub struct AssignedTask {
     pub registry_auth: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "12")]
     pub ingress: ::core::option::Option<Addresses>,
+    #[prost(string, tag = "6000")]
+    pub fallback_auth: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6001")]
+    pub next_image: ::core::option::Option<NextImage>,
+    #[prost(message, optional, tag = "6002")]
+    pub access: ::core::option::Option<PortAccess>,
+    #[prost(bool, tag = "6003")]
+    pub is_pinned: bool,
+    #[prost(enumeration = "Priority", tag = "6100")]
+    pub priority: i32,
     /// Only stored on the node itself, never sent to another node.
     #[prost(message, optional, boxed, tag = "690")]
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
@@ -5162,6 +5587,8 @@ pub struct AssignedService {
     pub stack: ::prost::alloc::string::String,
     #[prost(bool, tag = "600")]
     pub is_stateful: bool,
+    #[prost(message, optional, tag = "6000")]
+    pub access: ::core::option::Option<PortAccess>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Endpoint {
@@ -5212,6 +5639,10 @@ pub struct SiteChange {
     pub public_address: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "4")]
     pub seen_address: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(enumeration = "Doubt", optional, tag = "6000")]
+    pub doubt: ::core::option::Option<i32>,
+    #[prost(bool, tag = "6001")]
+    pub is_proved: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Peer {
@@ -5237,6 +5668,8 @@ pub struct Peer {
     pub public: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "12")]
     pub control: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6000")]
+    pub is_apart: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeOrders {
@@ -5266,6 +5699,12 @@ pub struct NodeOrders {
     pub site: ::prost::alloc::string::String,
     #[prost(bool, tag = "13")]
     pub has_sites: bool,
+    #[prost(bool, tag = "6000")]
+    pub is_apart: bool,
+    #[prost(string, repeated, tag = "6001")]
+    pub port_allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "6100")]
+    pub cleanup: ::core::option::Option<CleanupSpec>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignmentChanges {
@@ -6053,6 +6492,35 @@ impl PayloadKind {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum Priority {
+    Normal = 0,
+    Low = 1,
+    High = 2,
+}
+impl Priority {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Normal => "PRIORITY_NORMAL",
+            Self::Low => "PRIORITY_LOW",
+            Self::High => "PRIORITY_HIGH",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PRIORITY_NORMAL" => Some(Self::Normal),
+            "PRIORITY_LOW" => Some(Self::Low),
+            "PRIORITY_HIGH" => Some(Self::High),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum MacvlanMode {
     Bridge = 0,
     Private = 1,
@@ -6108,6 +6576,32 @@ impl PathState {
             "PATH_STATE_DIRECT" => Some(Self::Direct),
             "PATH_STATE_RELAYED" => Some(Self::Relayed),
             "PATH_STATE_UNREACHABLE" => Some(Self::Unreachable),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Doubt {
+    Unchecked = 0,
+    Unproved = 1,
+}
+impl Doubt {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unchecked => "DOUBT_UNCHECKED",
+            Self::Unproved => "DOUBT_UNPROVED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DOUBT_UNCHECKED" => Some(Self::Unchecked),
+            "DOUBT_UNPROVED" => Some(Self::Unproved),
             _ => None,
         }
     }
@@ -6464,6 +6958,7 @@ pub struct StoredHook {
 /// The receiver replies with Started or End. After Started, both ends send the copier's stream as `output`.
 /// from: set by the manager.
 /// needs_quota: a volume has a size limit.
+/// direct_address: set by the manager, if the sender should connect to the receiver at this address.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReceiveVolumesOrder {
     #[prost(bytes = "bytes", tag = "1")]
@@ -6476,6 +6971,8 @@ pub struct ReceiveVolumesOrder {
     pub copy: ::core::option::Option<CopyId>,
     #[prost(bool, tag = "5")]
     pub needs_quota: bool,
+    #[prost(string, tag = "6000")]
+    pub direct_address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EnterOrder {
@@ -6687,6 +7184,7 @@ pub struct UpdateContainerRequest {
 /// digest: empty = the manifest.
 /// receiver: since 0.4.0, and only in `read_blob`. If the node can connect to it, the data goes there, and the caller only gets
 /// Started every few seconds, and End.
+/// is_claimed: since 0.6.0. The node should be downloading the part for its site, and answers STILL_DOWNLOADING meanwhile.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadBlobOrder {
     #[prost(string, tag = "1")]
@@ -6697,6 +7195,8 @@ pub struct ReadBlobOrder {
     pub offset: u64,
     #[prost(message, optional, tag = "4")]
     pub receiver: ::core::option::Option<BlobReceiver>,
+    #[prost(bool, tag = "6000")]
+    pub is_claimed: bool,
 }
 /// address: the node's IP address for gossip.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6775,7 +7275,7 @@ pub struct WindowSize {
 pub struct EnterMessage {
     #[prost(
         oneof = "enter_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 450"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 450, 6000"
     )]
     pub message: ::core::option::Option<enter_message::Message>,
 }
@@ -6831,6 +7331,9 @@ pub mod enter_message {
         Usage(super::ContainerUsage),
         #[prost(message, tag = "450")]
         Ports(super::PublishedPorts),
+        /// Since 0.6.0: where the receiver of volumes accepts a direct connection. The sender replies with Started if it cannot connect.
+        #[prost(message, tag = "6000")]
+        Receiver(super::BlobReceiver),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6939,6 +7442,7 @@ pub struct PacketCounts {
 /// PRUNE removes images without a name and the unused build cache, PRUNE_ALL also unused images with a name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpkeepOrder {
+    /// container: for REMOVE_VOLUME (since 0.6.0), the volume.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
     #[prost(enumeration = "upkeep_order::Verb", tag = "2")]
@@ -6967,6 +7471,10 @@ pub mod upkeep_order {
         Start = 3,
         Stop = 4,
         Remove = 5,
+        RemoveVolume = 6,
+        /// Since 0.6.0: remove, or only list, what the node would remove by itself from a full disk.
+        Clean = 7,
+        ListLeftovers = 8,
     }
     impl Verb {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -6981,6 +7489,9 @@ pub mod upkeep_order {
                 Self::Start => "VERB_START",
                 Self::Stop => "VERB_STOP",
                 Self::Remove => "VERB_REMOVE",
+                Self::RemoveVolume => "VERB_REMOVE_VOLUME",
+                Self::Clean => "VERB_CLEAN",
+                Self::ListLeftovers => "VERB_LIST_LEFTOVERS",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6992,6 +7503,9 @@ pub mod upkeep_order {
                 "VERB_START" => Some(Self::Start),
                 "VERB_STOP" => Some(Self::Stop),
                 "VERB_REMOVE" => Some(Self::Remove),
+                "VERB_REMOVE_VOLUME" => Some(Self::RemoveVolume),
+                "VERB_CLEAN" => Some(Self::Clean),
+                "VERB_LIST_LEFTOVERS" => Some(Self::ListLeftovers),
                 _ => None,
             }
         }
@@ -7007,6 +7521,7 @@ pub enum EnterFailure {
     NotRunning = 4,
     Invalid = 5,
     Other = 6,
+    StillDownloading = 7,
 }
 impl EnterFailure {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -7022,6 +7537,7 @@ impl EnterFailure {
             Self::NotRunning => "ENTER_FAILURE_NOT_RUNNING",
             Self::Invalid => "ENTER_FAILURE_INVALID",
             Self::Other => "ENTER_FAILURE_OTHER",
+            Self::StillDownloading => "ENTER_FAILURE_STILL_DOWNLOADING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -7034,6 +7550,7 @@ impl EnterFailure {
             "ENTER_FAILURE_NOT_RUNNING" => Some(Self::NotRunning),
             "ENTER_FAILURE_INVALID" => Some(Self::Invalid),
             "ENTER_FAILURE_OTHER" => Some(Self::Other),
+            "ENTER_FAILURE_STILL_DOWNLOADING" => Some(Self::StillDownloading),
             _ => None,
         }
     }
@@ -7120,6 +7637,53 @@ pub struct ServiceLoad {
     #[prost(uint64, tag = "3")]
     pub task_memory_max: u64,
 }
+/// Since 0.6.0. service: empty = everything that the caller may see.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IncidentsRequest {
+    #[prost(uint64, tag = "1")]
+    pub since: u64,
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+}
+/// incidents: oldest first. missing: names of nodes that did not answer, or keep no history. left_out: number of older ones.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IncidentList {
+    #[prost(message, repeated, tag = "1")]
+    pub incidents: ::prost::alloc::vec::Vec<Incident>,
+    #[prost(string, repeated, tag = "2")]
+    pub missing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    pub left_out: u64,
+}
+/// Something that went wrong on a node, or that the node did by itself. It happened `count` times from `at` to `last_at`.
+/// service: absent if it concerns the node. topic: the same for repetitions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Incident {
+    #[prost(uint64, tag = "1")]
+    pub at: u64,
+    #[prost(uint64, tag = "2")]
+    pub last_at: u64,
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub service: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(string, tag = "5")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub text: ::prost::alloc::string::String,
+}
+/// A task whose log a node has. slot: 0 for a global service. ended_at: 0 if its container still exists.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoggedTask {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub task: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub slot: u64,
+    #[prost(uint64, tag = "4")]
+    pub ended_at: u64,
+}
 /// See `LoadQuestion` in common/types/src/load.rs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoadQuestion {
@@ -7137,6 +7701,10 @@ pub struct LoadQuestion {
     pub has_tasks: bool,
     #[prost(bool, tag = "1710")]
     pub is_of_splits: bool,
+    #[prost(uint64, optional, tag = "6100")]
+    pub incidents_since: ::core::option::Option<u64>,
+    #[prost(bool, tag = "6101")]
+    pub is_of_logs: bool,
 }
 /// points: newest first, and only as many as the node has. Steps without requests have no buckets.
 /// complete_steps: number of the latest steps from which the node has neither lost nor dropped samples.
@@ -7155,6 +7723,42 @@ pub struct NodeSamples {
     pub tasks: ::prost::alloc::vec::Vec<TaskLoad>,
     #[prost(message, optional, tag = "1710")]
     pub splits: ::core::option::Option<SplitSamples>,
+    #[prost(message, optional, tag = "6100")]
+    pub history: ::core::option::Option<NodeHistory>,
+}
+/// Since 0.6.0. The answer to a question for incidents or logs, and the content of the file `history/incidents`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeHistory {
+    #[prost(message, repeated, tag = "1")]
+    pub incidents: ::prost::alloc::vec::Vec<Incident>,
+    #[prost(message, repeated, tag = "2")]
+    pub logs: ::prost::alloc::vec::Vec<LoggedTask>,
+}
+/// Since 0.6.0. The content of the file `history/load`. The series without a service is the host's.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SavedLoad {
+    #[prost(uint64, tag = "1")]
+    pub step: u64,
+    #[prost(uint64, tag = "2")]
+    pub dropped: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub series: ::prost::alloc::vec::Vec<saved_load::Series>,
+}
+/// Nested message and enum types in `SavedLoad`.
+pub mod saved_load {
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Series {
+        #[prost(bytes = "bytes", optional, tag = "1")]
+        pub service: ::core::option::Option<::prost::bytes::Bytes>,
+        #[prost(message, repeated, tag = "2")]
+        pub short: ::prost::alloc::vec::Vec<super::LoadPoint>,
+        #[prost(message, repeated, tag = "3")]
+        pub long: ::prost::alloc::vec::Vec<super::LoadPoint>,
+        #[prost(uint64, tag = "4")]
+        pub first: u64,
+        #[prost(uint64, tag = "5")]
+        pub last: u64,
+    }
 }
 /// Totals since each split began. A service has one entry for each port and edge process.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7223,7 +7827,7 @@ pub struct EnterSiteRequest {
     #[prost(string, tag = "5")]
     pub data_path: ::prost::alloc::string::String,
 }
-/// has_others: a node at another site is ready.
+/// has_others: a node at another site is ready. encrypts_public: see TrafficSpec.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EnterSiteReply {
     #[prost(string, tag = "1")]
@@ -7236,6 +7840,8 @@ pub struct EnterSiteReply {
     pub source: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint32, tag = "5")]
     pub encrypted_port: u32,
+    #[prost(bool, tag = "6000")]
+    pub encrypts_public: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRootCaRequest {}
@@ -7394,6 +8000,10 @@ pub struct ProjectTask {
     pub is_running: bool,
     #[prost(uint64, tag = "9")]
     pub created_at: u64,
+    #[prost(string, tag = "10")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(bool, tag = "11")]
+    pub is_one_off: bool,
 }
 /// digest: a blob of the image. Empty: the manifest of `image`.
 /// offset: number of bytes to skip.
@@ -7431,6 +8041,51 @@ pub struct OwnImage {
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "2")]
     pub digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(enumeration = "own_image::Rollbacks", tag = "6100")]
+    pub rollbacks: i32,
+}
+/// Nested message and enum types in `OwnImage`.
+pub mod own_image {
+    /// Since 0.6.0: which earlier versions of services count as a need.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Rollbacks {
+        All = 0,
+        Last = 1,
+        None = 2,
+    }
+    impl Rollbacks {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::All => "ROLLBACKS_ALL",
+                Self::Last => "ROLLBACKS_LAST",
+                Self::None => "ROLLBACKS_NONE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ROLLBACKS_ALL" => Some(Self::All),
+                "ROLLBACKS_LAST" => Some(Self::Last),
+                "ROLLBACKS_NONE" => Some(Self::None),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NeededImagesRequest {
@@ -7505,6 +8160,8 @@ pub struct Open {
     pub raft_lost: bool,
     #[prost(message, optional, tag = "4410")]
     pub digests: ::core::option::Option<Digests>,
+    #[prost(string, optional, tag = "6000")]
+    pub dialled: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpMessage {
@@ -7727,6 +8384,8 @@ pub struct StreamRequest {
     pub with_details: bool,
     #[prost(string, optional, tag = "140")]
     pub edge_domain: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "6100")]
+    pub grep: ::prost::alloc::string::String,
 }
 /// known: number of lines with the timestamp `since_ns` that the reader already has.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7785,6 +8444,9 @@ pub struct StreamData {
     pub is_gone: bool,
     #[prost(bytes = "bytes", tag = "927")]
     pub node: ::prost::bytes::Bytes,
+    /// Since 0.6.0, only to clients: the tasks without a record whose lines follow.
+    #[prost(message, repeated, tag = "6100")]
+    pub former: ::prost::alloc::vec::Vec<LoggedTask>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamTaken {
@@ -7803,6 +8465,8 @@ pub struct ExamineRequest {
     pub peers: ::prost::alloc::vec::Vec<ExaminePeer>,
     #[prost(string, repeated, tag = "4")]
     pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "6000")]
+    pub site_peers: ::prost::alloc::vec::Vec<ExaminePeer>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExaminePeer {
@@ -7893,6 +8557,8 @@ pub struct Examination {
     pub network: ::core::option::Option<HostNetwork>,
     #[prost(message, optional, tag = "1400")]
     pub fast_path: ::core::option::Option<FastPathState>,
+    #[prost(bool, tag = "6000")]
+    pub reaches_site: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FastPathState {
@@ -9601,6 +10267,7 @@ pub struct BuildResult {
 }
 /// position: absent if no line is at fault. exit_code: that of a RUN step, or 0. command: that of a RUN step that has exited with this code.
 /// is_invalid: the request or the Dockerfile is not valid, and no step has run.
+/// is_passing: since 0.6.0. A registry was unreachable or busy, so the same build may succeed later.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildFailure {
     #[prost(string, tag = "1")]
@@ -9613,6 +10280,8 @@ pub struct BuildFailure {
     pub is_invalid: bool,
     #[prost(string, tag = "5")]
     pub command: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6000")]
+    pub is_passing: bool,
 }
 /// The node asks for something. The client answers with ChannelMessages that have the same id, and must keep reading the call meanwhile.
 /// Several channels can be open at once. If the client does not have what is asked for, it sends `missing`.
@@ -10184,7 +10853,7 @@ pub struct PlannedVolume {
 /// reference: the image's name with its digest.
 /// nodes: names of the nodes that have the image.
 /// is_local: the image was never pushed to or pulled from a registry.
-/// warnings: since 0.4.0.
+/// warnings: since 0.4.0. named_at: since 0.6.0, the time at which the image got this name.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FoundImage {
     #[prost(string, tag = "1")]
@@ -10197,6 +10866,8 @@ pub struct FoundImage {
     pub is_local: bool,
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "6000")]
+    pub named_at: u64,
 }
 /// name: the host name with the path, or the rule from Traefik's labels.
 /// certificate: its source: acme, internal, off, or `secret NAME`.
@@ -10555,6 +11226,7 @@ pub struct ServiceAnswer {
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// reach: who reaches the ports that have a list, a site or a public address, as sentences. Only GetService fills it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceView {
     #[prost(message, optional, tag = "1")]
@@ -10565,6 +11237,16 @@ pub struct ServiceView {
     pub desired: u64,
     #[prost(uint64, tag = "4")]
     pub completed: u64,
+    #[prost(string, repeated, tag = "6000")]
+    pub reach: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// subnet: absent = a free one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateNetworkRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub subnet: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A service must match one prefix of each list that is not empty, and all labels (`NAME` or `NAME=VALUE`).
 /// from, next: see ListNodesRequest.
@@ -10747,6 +11429,12 @@ pub struct LogsRequest {
     pub until_ns: ::core::option::Option<u64>,
     #[prost(bool, tag = "91")]
     pub with_details: bool,
+    /// Since 0.6.0. with_history: also the logs of tasks whose records are gone. grep: see `filter` in common/types; older
+    /// nodes ignore it.
+    #[prost(bool, tag = "6100")]
+    pub with_history: bool,
+    #[prost(string, tag = "6101")]
+    pub grep: ::prost::alloc::string::String,
 }
 /// only_links: since 0.4.0. Checks only the links between nodes, and only between a sample of a large cluster's nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10933,6 +11621,7 @@ pub struct StackSourceRequest {
     pub from_specs: bool,
 }
 /// drift: the services that other commands have changed since. follows: the address of the stack's repository.
+/// is_from_commit: since 0.6.0.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackSourceView {
     #[prost(message, optional, tag = "1")]
@@ -10945,15 +11634,21 @@ pub struct StackSourceView {
     pub drift: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "5")]
     pub follows: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6000")]
+    pub is_from_commit: bool,
 }
+/// running: since 0.6.0, the commit whose files the services have.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FollowView {
     #[prost(message, optional, tag = "1")]
     pub follow: ::core::option::Option<Follow>,
     #[prost(string, repeated, tag = "2")]
     pub drift: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "6000")]
+    pub running: ::prost::alloc::string::String,
 }
 /// signature: HMAC-SHA256 of the body, in hexadecimal digits. token: the secret itself, from servers that do not sign.
+/// id, timestamp, signatures: since 0.6.0, the headers of the Standard Webhooks specification.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Webhook {
     #[prost(string, tag = "1")]
@@ -10964,6 +11659,25 @@ pub struct Webhook {
     pub signature: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub token: ::prost::alloc::string::String,
+    #[prost(string, tag = "6000")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "6001")]
+    pub timestamp: ::prost::alloc::string::String,
+    #[prost(string, tag = "6002")]
+    pub signatures: ::prost::alloc::string::String,
+}
+/// names: the tags whose pulls are wanted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TagsRequest {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TagList {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<TagRecord>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StackImage {
@@ -10985,6 +11699,9 @@ pub struct NodeContents {
     pub cache_bytes: u64,
     #[prost(uint64, tag = "5")]
     pub reclaimed: u64,
+    /// Since 0.6.0: what a cleaning has removed, or would remove.
+    #[prost(string, repeated, tag = "6100")]
+    pub leftovers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What earlier deploys with `--compose` have decided.
 /// node: the node of the first deploy. For a new stack, the node that the caller should use.
@@ -11018,6 +11735,13 @@ pub struct StackHome {
     pub record: ::core::option::Option<StackRecord>,
     #[prost(message, repeated, tag = "6001")]
     pub others: ::prost::alloc::vec::Vec<StackRecord>,
+    #[prost(bool, tag = "6002")]
+    pub stays_together: bool,
+    /// Since 0.6.0. far_addresses: the public addresses of the nodes at other sites than `site`, which is the home's. Only for a new stack.
+    #[prost(string, tag = "6003")]
+    pub site: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "6004")]
+    pub far_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// home: the name of the stack's home; empty = it has none, or that node was removed.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11396,6 +12120,17 @@ pub struct Container {
     /// All mounts of the container, including the volumes that its image declares.
     #[prost(message, repeated, tag = "770")]
     pub mounted: ::prost::alloc::vec::Vec<MountPoint>,
+    /// Since 0.6.0. The name that Compose would give to the container; empty = it has none.
+    #[prost(string, tag = "6000")]
+    pub compose_name: ::prost::alloc::string::String,
+    /// Since 0.6.0. failed_checks: the number of consecutive health checks that have failed.
+    #[prost(uint32, tag = "6001")]
+    pub failed_checks: u32,
+    #[prost(btree_map = "string, string", tag = "6002")]
+    pub annotations: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// path: the folder on the node that is mounted. Empty: a tmpfs mount.
 /// mount: names the volume driver only if it is not the default one.
@@ -11639,6 +12374,7 @@ pub struct ResolvedImage {
     pub warning: ::prost::alloc::string::String,
 }
 /// all_tags: transfer all tags of the repository. `reference` then contains no tag.
+/// is_implied: since 0.6.0. The pull only serves one container, and does not change what the tag means for stacks.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PullImageRequest {
     #[prost(string, tag = "1")]
@@ -11647,6 +12383,8 @@ pub struct PullImageRequest {
     pub registry_auth: ::prost::alloc::string::String,
     #[prost(bool, tag = "750")]
     pub all_tags: bool,
+    #[prost(bool, tag = "6000")]
+    pub is_implied: bool,
 }
 /// layer: the layer's digest, or the tag that is being pulled. Empty: the message concerns the whole image.
 /// done: the result, in the last message. After a push, `total` is then the size of the manifest.
@@ -11914,6 +12652,9 @@ pub struct PruneImagesReply {
     pub reclaimed: u64,
     #[prost(string, repeated, tag = "4")]
     pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Since 0.6.0: bytes of the removed images that the build cache still holds.
+    #[prost(uint64, tag = "6100")]
+    pub still_cached: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoginRequest {
@@ -12239,6 +12980,19 @@ pub mod control_api_client {
                 request: tonic::Request<super::Ref>,
             ) -> Reply<'static, super::Empty> {
                 caller.unary("/rswarm.v1.ControlApi/RemoveNetwork", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Since 0.6.0. Changes the subnet of the ingress network, and returns the new one.
+        pub fn update_network(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateNetworkRequest>,
+        ) -> Reply<'static, super::Ref> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::UpdateNetworkRequest>,
+            ) -> Reply<'static, super::Ref> {
+                caller.unary("/rswarm.v1.ControlApi/UpdateNetwork", request)
             }
             call(&self.0, request.into_request())
         }
@@ -12679,6 +13433,32 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Returns what tags have last meant for a stack's services, and in pulls.
+        pub fn get_tags(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TagsRequest>,
+        ) -> Reply<'static, super::TagList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::TagsRequest>,
+            ) -> Reply<'static, super::TagList> {
+                caller.unary("/rswarm.v1.ControlApi/GetTags", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Records that a user has pulled or pushed a tag. Only the name, the digest and the platforms count.
+        pub fn record_pull(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TagRecord>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::TagRecord>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/RecordPull", request)
+            }
+            call(&self.0, request.into_request())
+        }
         pub fn send_webhook(
             &mut self,
             request: impl tonic::IntoRequest<super::Webhook>,
@@ -12883,6 +13663,19 @@ pub mod control_api_client {
                 request: tonic::Request<super::LoadRequest>,
             ) -> Reply<'static, super::Load> {
                 caller.unary("/rswarm.v1.ControlApi/GetLoad", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Since 0.6.0.
+        pub fn list_incidents(
+            &mut self,
+            request: impl tonic::IntoRequest<super::IncidentsRequest>,
+        ) -> Reply<'static, super::IncidentList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::IncidentsRequest>,
+            ) -> Reply<'static, super::IncidentList> {
+                caller.unary("/rswarm.v1.ControlApi/ListIncidents", request)
             }
             call(&self.0, request.into_request())
         }
@@ -13092,6 +13885,11 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::Ref>,
         ) -> Reply<'_, super::Empty>;
+        /// Since 0.6.0. Changes the subnet of the ingress network, and returns the new one.
+        fn update_network(
+            &self,
+            request: tonic::Request<super::UpdateNetworkRequest>,
+        ) -> Reply<'_, super::Ref>;
         /// Secrets and configs. No call returns the content of a secret.
         fn create_payload(
             &self,
@@ -13271,6 +14069,16 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::StackEdit>,
         ) -> Reply<'_, super::Empty>;
+        /// Returns what tags have last meant for a stack's services, and in pulls.
+        fn get_tags(
+            &self,
+            request: tonic::Request<super::TagsRequest>,
+        ) -> Reply<'_, super::TagList>;
+        /// Records that a user has pulled or pushed a tag. Only the name, the digest and the platforms count.
+        fn record_pull(
+            &self,
+            request: tonic::Request<super::TagRecord>,
+        ) -> Reply<'_, super::Empty>;
         fn send_webhook(
             &self,
             request: tonic::Request<super::Webhook>,
@@ -13360,6 +14168,11 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::LoadRequest>,
         ) -> Reply<'_, super::Load>;
+        /// Since 0.6.0.
+        fn list_incidents(
+            &self,
+            request: tonic::Request<super::IncidentsRequest>,
+        ) -> Reply<'_, super::IncidentList>;
         /// Returns what UpdateService would change, or why it would fail.
         fn plan_service(
             &self,
@@ -13512,6 +14325,9 @@ pub mod control_api_server {
                 "/rswarm.v1.ControlApi/RemoveNetwork" => {
                     call.unary(|service, request| service.remove_network(request))
                 }
+                "/rswarm.v1.ControlApi/UpdateNetwork" => {
+                    call.unary(|service, request| service.update_network(request))
+                }
                 "/rswarm.v1.ControlApi/CreatePayload" => {
                     call.unary(|service, request| service.create_payload(request))
                 }
@@ -13619,6 +14435,12 @@ pub mod control_api_server {
                 "/rswarm.v1.ControlApi/EditStack" => {
                     call.unary(|service, request| service.edit_stack(request))
                 }
+                "/rswarm.v1.ControlApi/GetTags" => {
+                    call.unary(|service, request| service.get_tags(request))
+                }
+                "/rswarm.v1.ControlApi/RecordPull" => {
+                    call.unary(|service, request| service.record_pull(request))
+                }
                 "/rswarm.v1.ControlApi/SendWebhook" => {
                     call.unary(|service, request| service.send_webhook(request))
                 }
@@ -13668,6 +14490,9 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/GetLoad" => {
                     call.unary(|service, request| service.get_load(request))
+                }
+                "/rswarm.v1.ControlApi/ListIncidents" => {
+                    call.unary(|service, request| service.list_incidents(request))
                 }
                 "/rswarm.v1.ControlApi/PlanService" => {
                     call.unary(|service, request| service.plan_service(request))
@@ -15086,6 +15911,8 @@ crate::grpc::coded!(ImageList);
 crate::grpc::coded!(ImageMade);
 crate::grpc::coded!(ImageProgress);
 crate::grpc::coded!(ImportPart);
+crate::grpc::coded!(IncidentList);
+crate::grpc::coded!(IncidentsRequest);
 crate::grpc::coded!(InitReply);
 crate::grpc::coded!(InitRequest);
 crate::grpc::coded!(IssueCertificateReply);
@@ -15200,6 +16027,9 @@ crate::grpc::coded!(StreamData);
 crate::grpc::coded!(StreamEnd);
 crate::grpc::coded!(StreamTaken);
 crate::grpc::coded!(TagImageRequest);
+crate::grpc::coded!(TagList);
+crate::grpc::coded!(TagRecord);
+crate::grpc::coded!(TagsRequest);
 crate::grpc::coded!(Task);
 crate::grpc::coded!(TaskList);
 crate::grpc::coded!(TroubleList);
@@ -15207,6 +16037,7 @@ crate::grpc::coded!(UnlockKey);
 crate::grpc::coded!(UpMessage);
 crate::grpc::coded!(UpdateClusterRequest);
 crate::grpc::coded!(UpdateContainerRequest);
+crate::grpc::coded!(UpdateNetworkRequest);
 crate::grpc::coded!(UpdateNodeRequest);
 crate::grpc::coded!(UpdatePayloadRequest);
 crate::grpc::coded!(UpdateServiceRequest);
@@ -15234,6 +16065,7 @@ crate::encoded::encoded!(Empty);
 crate::encoded::encoded!(EnterMessage);
 crate::encoded::encoded!(EventsRequest);
 crate::encoded::encoded!(FollowChange);
+crate::encoded::encoded!(IncidentsRequest);
 crate::encoded::encoded!(ListBackupsRequest);
 crate::encoded::encoded!(ListClusterVolumesRequest);
 crate::encoded::encoded!(ListNetworksRequest);
@@ -15258,7 +16090,10 @@ crate::encoded::encoded!(StackEdit);
 crate::encoded::encoded!(StackImage);
 crate::encoded::encoded!(StackRollback);
 crate::encoded::encoded!(StackSourceRequest);
+crate::encoded::encoded!(TagRecord);
+crate::encoded::encoded!(TagsRequest);
 crate::encoded::encoded!(UpdateClusterRequest);
+crate::encoded::encoded!(UpdateNetworkRequest);
 crate::encoded::encoded!(UpdateNodeRequest);
 crate::encoded::encoded!(UpdatePayloadRequest);
 crate::encoded::encoded!(UpdateServiceRequest);

@@ -1,7 +1,5 @@
 //! Connections to the processes in a container.
 
-use std::time::Duration;
-
 use rswarm_api::pb::enter_message::Message;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::{Reason, pb};
@@ -10,14 +8,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::daemon::Daemon;
+use crate::retry::{Attempts, Next};
 
 /// Maximum number of bytes of input in one message.
 pub const INPUT_BYTES: usize = 32 * 1_024;
 /// Maximum number of queued messages, each with up to [`INPUT_BYTES`] bytes.
 const QUEUE: usize = 4;
-/// Pause between two attempts while the cluster has no leader.
-const PAUSE: Duration = Duration::from_millis(200);
-const ATTEMPTS: usize = 50;
 
 /// A connection to a container.
 pub struct ContainerStream {
@@ -41,19 +37,18 @@ impl ContainerStream {
     /// # Errors
     /// If the container does not exist, or its node cannot be reached or refuses the request.
     pub async fn open_in_cluster(daemon: &Daemon, container: &str, what: What) -> Result<Self, Status> {
-        let mut attempts = 0;
+        let mut attempts = Attempts::new(false)?;
         loop {
             let (sender, messages) = begin(container, what.clone());
             let status = match daemon.control().enter(messages).await {
                 Ok(answer) => return Ok(Self { sender, receiver: answer.into_inner() }),
                 Err(status) => status,
             };
-            attempts += 1;
             // After other errors, the command may have started already, and a retry would run it twice.
-            if Reason::of(&status) != Some(Reason::NoLeader) || attempts == ATTEMPTS {
-                return Err(status);
+            match attempts.next(&status) {
+                Next::Retry(pause) if Reason::of(&status) == Some(Reason::NoLeader) => tokio::time::sleep(pause).await,
+                _ => return Err(status),
             }
-            tokio::time::sleep(PAUSE).await;
         }
     }
 

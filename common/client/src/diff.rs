@@ -82,7 +82,7 @@ impl Settings {
         #[rustfmt::skip]
         let ServiceSpec {
             name, labels, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule, is_stateful,
-            starts_in_parallel, as_given: _, shows_uname: _,
+            starts_in_parallel, priority, as_given: _, shows_uname: _, compose: _, one_off: _,
         } = spec;
         let TaskSpec {
             container,
@@ -105,6 +105,7 @@ impl Settings {
         all.one("Replicas", &replicas);
         all.list("Autoscaling", autoscale.iter().map(ToString::to_string).collect());
         all.when("Concurrent tasks", at_once > 0, &at_once);
+        all.when("Priority", !priority.is_empty(), priority);
         all.flag("Stateful", *is_stateful);
         all.flag("Parallel start", *starts_in_parallel);
         all.list(
@@ -121,9 +122,11 @@ impl Settings {
         all.placement(placement);
         all.list("Networks", networks.iter().map(|one| network(one, name, names)).collect());
 
-        let EndpointSpec { mode, balance, ports } = endpoint;
+        let EndpointSpec { mode, balance, ports, access } = endpoint;
         let host = |mode: PublishMode| if mode == PublishMode::Host { " (host)" } else { "" };
         all.list("Ports", ports.iter().map(|port| format!("{port}{}", host(port.mode))).collect());
+        all.list("Allowed clients", access.allow.iter().map(ToString::to_string).collect());
+        all.list("Sites of ports", access.sites.clone());
         all.one("Endpoint mode", mode);
         all.one("Affinity", &balance.affinity());
         all.one("Preferred tasks", &balance.prefer());
@@ -294,13 +297,26 @@ fn network(attachment: &NetworkAttachment, service: &str, names: &NetworkNames) 
 }
 
 fn file(file: &FileRef) -> String {
-    let FileRef { kind: _, source, id: _, version, target: _, uid, gid, mode, on_update, is_archive: _, fills: _ } =
-        file;
+    let FileRef {
+        kind: _,
+        source,
+        id: _,
+        version,
+        target: _,
+        uid,
+        gid,
+        mode,
+        on_update,
+        is_archive: _,
+        fills: _,
+        original,
+    } = file;
     let options = [
         (*version > 1, format!("version {version}")),
         ((*uid, *gid) != (0, 0), format!("owner {uid}:{gid}")),
         (*mode != 0o444, format!("mode {mode:04o}")),
         (*on_update != OnUpdate::Restart, format!("on update: {on_update}")),
+        (original.is_some(), format!("from {}", original.as_ref().map_or("", |own| &own.path))),
     ];
     with_options(format!("{source}:{}", file.path()), &options, Vec::new())
 }

@@ -65,6 +65,7 @@ pub fn command(stack: &str, to: u64) -> String {
 /// Returns the cause of an entry: `deploy`, `rollback to 3` or `other changes`.
 pub fn action(deploy: &Deploy) -> String {
     match deploy.origin {
+        Origin::Deploy if deploy.is_auto_update => "auto-update".into(),
         Origin::Deploy if !deploy.commit.is_empty() => {
             format!("deploy of {}", rswarm_types::follow::short_commit(&deploy.commit))
         }

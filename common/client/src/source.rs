@@ -2,7 +2,8 @@
 
 use rswarm_api::{Wire, pb};
 use rswarm_stack::Home;
-use rswarm_types::follow::{Follow, FollowChange, FollowVerb};
+use rswarm_types::follow::{Follow, FollowChange, FollowVerb, GitOption};
+use rswarm_types::level::{FILES_OF_UP_LEVEL, lacking};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::source::StackSource;
 use rswarm_types::stack::StackRecord;
@@ -11,15 +12,26 @@ use tonic::{Code, Status};
 use crate::daemon::{Daemon, reference, unreadable};
 
 /// The source of a stack at one moment.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Opened {
     pub source: StackSource,
     /// A deploy with this basis is refused if the stack has changed since.
     pub basis: String,
     pub is_from_specs: bool,
+    pub is_from_commit: bool,
     /// The services that other commands have changed since these files were deployed.
     pub drift: Vec<String>,
     pub warnings: Vec<String>,
+}
+
+/// A stack that follows a repository.
+#[derive(Clone, Debug)]
+pub struct Following {
+    pub record: Follow,
+    /// The commit whose files the services have. The record's commit may have failed.
+    pub running: String,
+    /// The services that differ from that commit.
+    pub drift: Vec<String>,
 }
 
 impl Daemon {
@@ -39,13 +51,14 @@ impl Daemon {
             source,
             basis: view.basis,
             is_from_specs: view.is_from_specs,
+            is_from_commit: view.is_from_commit,
             drift: view.drift,
             warnings: warnings.into_iter().flatten().collect(),
         })
     }
 
     /// Like [`Self::stack_source`], for callers that can do without the files.
-    pub(crate) async fn kept_source(&self, name: &str, number: u64) -> Result<Option<Opened>, Status> {
+    pub async fn kept_source(&self, name: &str, number: u64) -> Result<Option<Opened>, Status> {
         match self.stack_source(name, number, false).await {
             // Managers before 0.5.0 keep no files, and a Compose project's files may have been too large.
             Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::FailedPrecondition) => {
@@ -76,6 +89,7 @@ impl Daemon {
         Ok(Home {
             origins: records.into_iter().filter_map(|record| Some((record.name, record.origin?))).collect(),
             is_relocated: false,
+            mounts_originals: known.stays_together && !known.has_deployers,
             is_here: false,
             node: if known.is_removed { Default::default() } else { Wire::from_pb(known.node).map_err(unreadable)? },
             node_name: known.node_name,
@@ -88,13 +102,27 @@ impl Daemon {
         })
     }
 
-    /// Returns the record of a stack that follows a repository, and the services that differ from its last commit.
+    /// Returns `None` if the stack follows no repository.
     ///
     /// # Errors
     /// If the caller may not deploy the stack.
-    pub async fn follow_of(&self, stack: &str) -> Result<(Option<Follow>, Vec<String>), Status> {
-        let view = self.read(reference(stack), |mut c, r| c.get_follow(r)).await?;
-        Ok((Wire::from_pb(view.follow).map_err(unreadable)?, view.drift))
+    pub async fn follow_of(&self, stack: &str) -> Result<Option<Following>, Status> {
+        let pb::FollowView { follow, drift, running } = self.read(reference(stack), |mut c, r| c.get_follow(r)).await?;
+        let record: Option<Follow> = Wire::from_pb(follow).map_err(unreadable)?;
+        Ok(record.map(|record| Following { record, running, drift }))
+    }
+
+    /// Returns whether a new record gets [`GitOption::FilesOfUp`]. A stack that follows one file stays with that file.
+    ///
+    /// # Errors
+    /// If the caller may not deploy the stack.
+    pub async fn follows_files_of_up(&self, stack: &str) -> Result<bool, Status> {
+        let old = self.follow_of(stack).await?.map(|old| old.record.spec);
+        if old.is_some_and(|old| old.files.is_empty() && !old.flags.contains(&GitOption::FilesOfUp)) {
+            return Ok(false);
+        }
+        let nodes = self.nodes(pb::ListNodesRequest { older_than: FILES_OF_UP_LEVEL, ..Default::default() }).await?;
+        Ok(lacking(FILES_OF_UP_LEVEL, nodes.iter().map(|view| &view.node)).is_none())
     }
 
     /// Continues or stops following a repository.

@@ -130,6 +130,7 @@ pub fn replicas(view: &ServiceView) -> String {
     let counts = format!("{}/{}", view.running, view.desired);
     let completed = view.completed;
     match (view.service.spec.mode, view.service.spec.task.placement.max_replicas_per_node) {
+        _ if view.service.is_stopped() => format!("{counts} (stopped)"),
         (ServiceMode::ReplicatedJob { completions, .. }, _) => {
             format!("{counts} ({completed}/{completions} completed)")
         }

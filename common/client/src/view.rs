@@ -30,6 +30,8 @@ pub struct ServiceView {
     pub desired: u64,
     /// Number of tasks that exited with code 0. For a job, only the current run counts.
     pub completed: u64,
+    /// Sentences about who reaches the ports. Lists of services do not have them.
+    pub reach: Vec<String>,
 }
 
 /// A snapshot of a service and its tasks.
@@ -70,6 +72,7 @@ impl ServiceView {
             running: pb.running,
             desired: pb.desired,
             completed: pb.completed,
+            reach: pb.reach,
         })
     }
 }

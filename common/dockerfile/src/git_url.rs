@@ -18,10 +18,20 @@ impl GitUrl {
     ///
     /// The query may also give `ref`, `branch`, `tag` and `subdir`. Other parameters stay in `remote`.
     pub fn parse(text: &str) -> Option<Self> {
+        // In a build, other web addresses are archives or files.
+        Self::read(text, ".git")
+    }
+
+    /// Like [`Self::parse`], for a text that can only be meant as a repository.
+    pub fn of_repository(text: &str) -> Option<Self> {
+        Self::read(text, "")
+    }
+
+    fn read(text: &str, web_suffix: &str) -> Option<Self> {
         let (address, fragment) = text.split_once('#').unwrap_or((text, ""));
         let (address, query) = address.split_once('?').unwrap_or((address, ""));
         let mut remote = match address.split_once("://") {
-            Some(("http" | "https", rest)) if rest.contains('/') && rest.ends_with(".git") => address.to_owned(),
+            Some(("http" | "https", rest)) if rest.contains('/') && rest.ends_with(web_suffix) => address.to_owned(),
             Some(("git" | "ssh", _)) => address.to_owned(),
             None if address.starts_with("github.com/") => format!("https://{address}"),
             None if is_ssh_address(address) => address.to_owned(),

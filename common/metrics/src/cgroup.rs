@@ -24,7 +24,7 @@ impl Folders {
     }
 
     /// Reads a controller's file, which has a different name in each version.
-    fn read(&self, controller: &str, v1: &str, v2: &str) -> Option<String> {
+    pub(crate) fn read(&self, controller: &str, v1: &str, v2: &str) -> Option<String> {
         match self.v1(controller) {
             Some(folder) => text(folder, v1),
             None => text(self.v2.as_deref()?, v2),
@@ -178,7 +178,7 @@ pub fn number(text: &str) -> Option<f64> {
     integer(text).map(|number| number as f64)
 }
 
-fn integer(text: &str) -> Option<u64> {
+pub fn integer(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }
 
@@ -187,7 +187,7 @@ pub fn field(text: &str, key: &str) -> Option<f64> {
     counter(text, key).map(|value| value as f64)
 }
 
-fn counter(text: &str, key: &str) -> Option<u64> {
+pub fn counter(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')).and_then(integer)
 }
 

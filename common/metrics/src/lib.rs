@@ -17,10 +17,12 @@ mod cgroup;
 mod consumption;
 mod container;
 mod network;
+mod room;
 pub use cgroup::{CpuTimes, Folders, Memory, Usage};
 pub use consumption::Consumption;
 pub use container::{Container, write_containers};
 pub use network::{Traffic, container_traffic, host_traffic};
+pub use room::{Room, oom_kills_of_host};
 
 mod cluster;
 mod engine;

@@ -43,6 +43,8 @@ pub struct Home {
     pub origins: BTreeMap<String, rswarm_types::stack::ProjectOrigin>,
     /// The client has found the project's data in another place than the cluster remembers.
     pub is_relocated: bool,
+    /// Tasks on that node mount the files that travel with the stack from the client's folder.
+    pub mounts_originals: bool,
 }
 
 /// The kind of a path on the client's machine.
@@ -84,8 +86,13 @@ pub enum Pull {
 /// left to [`crate::load`].
 #[must_use]
 pub fn variable(input: &Input<'_>, dir: &Path, name: &str) -> Option<String> {
-    let mut all = project::variables(input, &Folder::of(Path::new(""), dir), &mut Report::new(input.read, false));
-    all.remove(name).filter(|value| !value.is_empty())
+    variables(input, dir).remove(name).filter(|value| !value.is_empty())
+}
+
+/// Returns the caller's variables together with those in the project's files of variables.
+#[must_use]
+pub fn variables(input: &Input<'_>, dir: &Path) -> BTreeMap<String, String> {
+    project::variables(input, &Folder::of(Path::new(""), dir), &mut Report::new(input.read, false))
 }
 
 /// Returns `COMPOSE_PROJECT_NAME`, or else the last top-level `name`, or else the name of the project's folder.

@@ -6,7 +6,7 @@
 //! specs (`convert`) or back to text (`config`). Each error has a file, line and column, and all errors are reported
 //! together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,7 @@ mod folder;
 mod interpolate;
 mod keys;
 mod merge;
+mod outline;
 mod project;
 mod report;
 mod scalar;
@@ -33,15 +34,14 @@ mod text;
 mod tree;
 mod yaml;
 
-pub use compose::{Compose, Found, Home, Pull, names_project, project_name, variable};
+pub use compose::{Compose, Found, Home, Pull, names_project, project_name, variable, variables};
 pub use convert::build::{Build, SERVICE_CONTEXT};
+pub use outline::{Outline, OutlinedService, OutlinedVolume, outline};
+pub use rswarm_types::spec::IMAGE_LABEL;
 pub use text::{NotText, decode};
 pub use yaml::FILE_BYTES_MAX;
 
 use report::Report;
-
-/// Service label that contains the image as written in the file.
-pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// A file of `-c FILE`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,7 +103,12 @@ pub struct Stack {
     pub warnings: Vec<String>,
     /// Full names of the services whose profiles are not enabled.
     pub skipped: Vec<String>,
+    /// The variables that the files use, and that have become empty because nothing sets them.
+    pub unset: BTreeSet<String>,
 }
+
+/// The start of the warning that names [`Stack::skipped`].
+pub const SKIPPED_PROFILES: &str = "Skipping services whose profiles are not enabled: ";
 
 /// A network that the stack's services use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,6 +202,28 @@ pub fn config(input: &Input<'_>, is_interpolated: bool) -> Result<Config, Vec<St
     let mut report = Report::new(input.read, input.is_strict);
     let Some((project, _)) = prepare(input, is_interpolated, &mut report) else { return Err(report.into_errors()) };
     let text = config::text(&project, input, is_interpolated, &mut report);
+    report.into_warnings().map(|warnings| Config { text, warnings })
+}
+
+/// The form in which `compose config` prints a project.
+#[derive(Clone, Copy, Debug)]
+pub struct ConfigForm<'a> {
+    pub is_interpolated: bool,
+    pub is_json: bool,
+    /// The keys of the services to print, with their dependencies; empty = all.
+    pub services: &'a [String],
+}
+
+/// Like [`config`], with the project's name.
+///
+/// # Errors
+/// Returns the same errors as [`load`].
+pub fn project_config(input: &Input<'_>, form: ConfigForm<'_>) -> Result<Config, Vec<StackError>> {
+    let mut report = Report::new(input.read, input.is_strict);
+    let Some((project, _)) = prepare(input, form.is_interpolated, &mut report) else {
+        return Err(report.into_errors());
+    };
+    let text = config::project_text(&project, input, form, &mut report);
     report.into_warnings().map(|warnings| Config { text, warnings })
 }
 

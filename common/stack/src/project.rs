@@ -467,7 +467,7 @@ pub fn choose_profiles(project: &mut Project, profiles: &[String], report: &mut 
         is_kept
     });
     if !dropped.is_empty() {
-        report.warn(format!("Skipping services whose profiles are not enabled: {}", dropped.join(", ")));
+        report.warn(format!("{}{}", crate::SKIPPED_PROFILES, dropped.join(", ")));
     }
     keys
 }

@@ -306,6 +306,7 @@ impl<'a> Report<'a> {
 
     /// Adds the warnings to the stack, or returns all errors if there are any.
     pub fn finish(self, mut stack: Stack) -> Result<Stack, Vec<StackError>> {
+        stack.unset = self.unset.values().flatten().cloned().collect();
         stack.warnings = self.into_warnings()?;
         Ok(stack)
     }

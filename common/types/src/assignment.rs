@@ -8,12 +8,14 @@ use std::sync::Arc;
 use crate::edge::table::EdgeTable;
 use crate::host_access::HostAccess;
 use crate::id::{ClusterId, MemberId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
+use crate::image_fetch::NextImage;
 use crate::network::{Addresses, SubnetBlock};
 use crate::parse::network::names_host;
 use crate::payload::Content;
 use crate::service::RegistryAuth;
 use crate::spec::{
-    Balance, Control, EndpointMode, MacvlanParent, NetworkDriver, PortConfig, PublishMode, Role, ServiceSpec,
+    Balance, Clients, Control, EndpointMode, MacvlanParent, NetworkDriver, PortAccess, PortConfig, PublishMode, Role,
+    ServiceSpec,
 };
 use crate::table::{Row, Table};
 use crate::task::{Attachment, EndpointState, Slot};
@@ -47,7 +49,17 @@ pub struct AssignedTask {
     pub ingress: Addresses,
     /// Published ports of the service with their allocated numbers.
     pub ports: Vec<PortConfig>,
+    /// The service's present lists and sites, for the ports in host mode.
+    pub access: PortAccess,
+    /// No other node would run the task's slot, because of its constraints or its data.
+    pub is_pinned: bool,
+    /// The service's present priority.
+    pub priority: crate::pressure::Priority,
     pub registry_auth: RegistryAuth,
+    /// The cluster's login, for a registry that refuses the service's own.
+    pub fallback_auth: RegistryAuth,
+    /// Set while an update waits for this node to get another image.
+    pub next_image: Option<Box<NextImage>>,
     /// Access to the host. For a sidecar, it names the task of its leader.
     pub host: Arc<HostAccess>,
 }
@@ -95,6 +107,7 @@ pub struct AssignedService {
     pub aliases: Vec<(NetworkId, Vec<String>)>,
     /// Ports in mode [`PublishMode::Ingress`] with their allocated numbers. Every node accepts connections on them.
     pub ports: Vec<PortConfig>,
+    pub access: PortAccess,
     /// Clients can also look up each task by its slot number.
     pub is_stateful: bool,
     /// The service's stack; empty = none, or the cluster is below feature level 5.
@@ -139,6 +152,8 @@ pub struct Peer {
     /// MTU of the data path's interface, in bytes; 0 = unknown.
     pub path_mtu: u32,
     pub site: String,
+    /// See [`crate::node::Node::is_apart`].
+    pub is_apart: bool,
     /// See [`crate::node::Node::public`]. Like `control`, it is set only in a cluster with several sites.
     pub public: Option<IpAddr>,
     /// Advertised address of a manager.
@@ -163,8 +178,13 @@ pub struct NodeOrders {
     /// Folders that deployers may mount for writing. Older nodes ignore them.
     pub deployer_folders: Vec<String>,
     pub site: String,
-    /// The cluster has more than one site.
+    /// Some nodes reach each other only through the tunnels: the cluster has several sites, or a node is apart.
     pub has_sites: bool,
+    /// See [`crate::node::Node::is_apart`].
+    pub is_apart: bool,
+    /// The list of published ports without one.
+    pub port_allow: Vec<Clients>,
+    pub cleanup: crate::pressure::CleanupSpec,
 }
 
 /// Complete desired state of a node at one log position.

@@ -220,6 +220,10 @@ pub enum Body {
     Follow(Box<FollowChange>),
     ReportFollow(Box<FollowReport>),
     ReportImage(Box<ImageReport>),
+    /// A user has pulled or pushed a tag.
+    RecordPull(Box<crate::tag::TagRecord>),
+    /// Gives the ingress network this subnet instead of those of the same IP version. Tasks keep running.
+    MoveIngress(ipnet::IpNet),
     /// The leader's verdict on a deploy with `--rollback-on-failure`, which has this number and log index. `failure` is
     /// empty after a success. Ignored if the deploy is no longer watched.
     EndDeploy {
@@ -316,6 +320,25 @@ pub struct StackChange {
     pub backup: String,
     /// The volumes with `backup: none`.
     pub without_backup: Vec<String>,
+    /// The services whose images the registry has just named.
+    pub looked_up: Vec<String>,
+    pub starting: crate::stack::Starting,
+    /// The services in the files that this deploy leaves as they are.
+    pub others: Vec<crate::stack::ListedService>,
+}
+
+impl StackChange {
+    /// Returns whether the change starts a one-off job. Its files may differ from those of the stack's deploys.
+    #[must_use]
+    pub fn is_run(&self) -> bool {
+        self.services.iter().any(|new| new.spec.is_one_off())
+    }
+
+    /// Returns whether the files have this service.
+    #[must_use]
+    pub fn lists(&self, service: &str) -> bool {
+        self.services.iter().any(|new| new.spec.name == service) || self.others.iter().any(|it| it.name == service)
+    }
 }
 
 /// Service in a [`StackChange`].
@@ -397,6 +420,10 @@ pub enum Change {
     },
     /// Deletes a service that is being removed, after its last task.
     ForgetService {
+        service: ServiceId,
+    },
+    /// Removes a one-off job that has ended.
+    RemoveOneOff {
         service: ServiceId,
     },
     /// Deletes a network whose stack was removed, after its last user.
@@ -499,6 +526,7 @@ pub enum Record {
     Follow(Box<Follow>),
     Stack(Box<crate::stack::StackRecord>),
     ServiceData(Box<crate::service_data::ServiceData>),
+    Tag(Box<crate::tag::TagRecord>),
     Audit(Box<AuditEntry>),
     Cursor(Cursor),
 }

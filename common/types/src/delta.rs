@@ -181,6 +181,7 @@ mod tests {
             ingress: Default::default(),
         };
         let peer = |(id, number): &(u128, u16)| Peer {
+            is_apart: false,
             id: NodeId(*id),
             number: *number,
             address: [10, 9, 0, 1].into(),

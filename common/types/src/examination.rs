@@ -21,6 +21,8 @@ pub struct ExamineRequest {
     pub peers: Vec<ExaminePeer>,
     /// Control addresses of managers that must accept a connection from this node.
     pub managers: Vec<SocketAddr>,
+    /// Nodes to ping at their data path addresses, to prove this node's site. Such a request checks nothing else.
+    pub site_peers: Vec<ExaminePeer>,
 }
 
 /// Other end of a path to measure.
@@ -60,6 +62,8 @@ pub struct Examination {
     pub network: HostNetwork,
     /// `None` = the node's version has no fast path.
     pub fast_path: Option<FastPathState>,
+    /// One of [`ExamineRequest::site_peers`] has answered, and has seen this node's own address.
+    pub reaches_site: bool,
 }
 
 /// How a node uses eBPF programs for container networks.

@@ -69,6 +69,10 @@ codes! {
     SiteUnreachable = "site-unreachable":
         "a node has reached a node of another [site](../operations/sites.md) neither directly nor through a relay \
          for 10 s";
+    PathUnencrypted = "path-unencrypted":
+        "nodes of one site send the traffic of containers between public addresses in clear text";
+    SiteUnproved = "site-unproved":
+        "a node does not reach the other nodes of its site at their own addresses, and uses the tunnels instead";
     TunnelBlocked = "tunnel-blocked":
         "port 51820 is blocked between two nodes that share an encrypted network";
     CertificateEnds = "certificate-ends":
@@ -82,7 +86,9 @@ codes! {
     DiskSlow = "disk-slow":
         "a small write takes more than 100 ms to reach the disk";
     DiskLow = "disk-low", DiskFull = "disk-full", DiskError = "disk-error":
-        "less than 5 % and less than 512 MiB are free; less than 32 MiB are free; the disk cannot be written";
+        "the disk is [short of space](../operations/small-nodes.md#shortages); less than 32 MiB are free; it cannot be written";
+    InodesLow = "inodes-low", MemoryLow = "memory-low", ProcessesLow = "processes-low":
+        "a node is [short of](../operations/small-nodes.md#shortages) inodes; of memory; of processes";
     KernelSetting = "kernel-setting", KernelInterface = "kernel-interface", KernelAddress = "kernel-address",
     KernelRoute = "kernel-route", KernelNeighbour = "kernel-neighbour", KernelForwarding = "kernel-forwarding",
     KernelRuleset = "kernel-ruleset":
@@ -97,6 +103,10 @@ codes! {
         "rules of the old iptables drop forwarded packets";
     DnsSilent = "dns-silent", DnsWrong = "dns-wrong":
         "a container gets no answer for the name of a service, or a wrong address";
+    PortPublic = "port-public":
+        "a database's port is published on a public address, and has no [list](../guides/ports.md)";
+    PortSiteUnknown = "port-site-unknown":
+        "no node is at the sites that a service's `--port-site` names";
     PortTaken = "port-taken":
         "another program uses a published port";
     EdgePortTaken = "edge-port-taken", EdgeError = "edge-error":
@@ -136,6 +146,8 @@ codes! {
     RequestsFailing = "requests-failing":
         "at least 5 and a tenth of the latest requests through one edge [failed](../guides/updates.md#canaries). \
          The edge looks back 20 requests and 20 s, but at most 5 minutes";
+    MemoryKill = "memory-kill":
+        "within the last hour, the kernel has killed a process of the service's present version for lack of memory";
     PortClosed = "port-closed":
         "a task has run for 20 s, and has never listened on the TCP port that its service publishes or its domain \
          uses. Ranges are not checked";
@@ -171,7 +183,8 @@ codes! {
     FailoverInactive = "failover-inactive", KeptCopy = "kept-copy":
         "a node has not confirmed its lease; a node has data that only a user may delete";
     GitCommitFailed = "git-commit-failed", GitDrift = "git-drift", GitPaused = "git-paused",
-    GitUnreachable = "git-unreachable", ImageCheckFailed = "image-check-failed", ImageOutdated = "image-outdated":
+    GitFilesUnused = "git-files-unused", GitServiceLeftOut = "git-service-left-out", GitUnreachable = "git-unreachable",
+    ImageCheckFailed = "image-check-failed", ImageOutdated = "image-outdated":
         "see [following Git and images](../guides/following.md)";
     NotifyFailed = "notify-failed":
         "[alerts](../operations/alerts.md) are not delivered";

@@ -4,15 +4,24 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::access::Token;
-use crate::spec::{Platform, Schedule, ServiceSpec};
+use crate::parse::ImageName;
+use crate::spec::{DependencyCondition, Platform, Schedule, ServiceSpec};
 use crate::{ServiceId, TokenId};
 
+/// Maximum number of retries of a commit whose downloads have failed. More would flush the stack's history.
+pub const POSTPONEMENTS_MAX: usize = 3;
+/// Maximum size in bytes of the names and values in [`Follow::variables`] after a `--set`.
+pub const VARIABLES_BYTES_MAX: usize = 256 << 10;
 /// Number of failed commits and of rejected digests that are remembered.
 const FAILURES_KEPT: usize = 50;
+/// Time between two polls of a repository, unless the user chooses another.
+pub const EVERY_DEFAULT: Duration = Duration::from_secs(60);
 /// Shortest time between two polls of a repository.
 pub const EVERY_MIN: Duration = Duration::from_secs(1);
 /// Maximum time for the builds and the deploy of one commit.
 pub const DEPLOY_TIME_MAX: Duration = Duration::from_secs(3_600);
+/// Start of the variables in which the leader passes the values of `--set` to a deploy. Other users can read arguments.
+pub const SET_PREFIX: &str = "RSWARM_SET_";
 /// Service labels with the schedule for asking the registry, its time zone, and `update` or `notify`.
 pub const AUTO_UPDATE_LABEL: &str = "rswarm.auto-update";
 pub const AUTO_UPDATE_ZONE_LABEL: &str = "rswarm.auto-update.time-zone";
@@ -120,6 +129,14 @@ pub struct Follow {
     pub rejection: String,
     /// Ends with the next attempt, so that no later commit uses a consent.
     pub once: Option<OneDeploy>,
+    /// The full name of the branch or tag, such as `refs/heads/main`; empty = unknown. Without it, a new tag with the
+    /// branch's name could take its place.
+    pub reference: String,
+    /// The output of the last `--dry-run`.
+    pub plan: String,
+    /// The variables outside Git: those of `--set`, and those that commits have inherited from a deploy by hand. A
+    /// source keeps only the variables that it uses, so a commit and its revert would lose them there.
+    pub variables: BTreeMap<String, String>,
 }
 
 /// The flags that a user gives for one deploy from a repository.
@@ -128,6 +145,10 @@ pub struct OneDeploy {
     pub accept_data: Vec<String>,
     /// Empty = the stack keeps its backup target.
     pub backup: String,
+    /// The values of `--set`, which join [`Follow::variables`].
+    pub variables: BTreeMap<String, String>,
+    /// The leader only makes a plan, and the record that this one has replaced then returns.
+    pub is_dry_run: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -137,6 +158,29 @@ pub struct Attempt {
 }
 
 impl Follow {
+    /// Returns whether a user waits for the next deploy, and so sees its warnings.
+    #[must_use]
+    pub fn is_asked(&self) -> bool {
+        self.answered < self.version
+    }
+
+    #[must_use]
+    pub fn is_dry_run(&self) -> bool {
+        self.once.as_ref().is_some_and(|once| once.is_dry_run)
+    }
+
+    /// Returns whether this record only holds the dry run of a stack that follows no repository.
+    #[must_use]
+    pub fn is_only_tried(&self) -> bool {
+        self.is_dry_run() && self.replaced.is_empty()
+    }
+
+    /// Returns whether this token belongs to the deploy of a commit.
+    #[must_use]
+    pub fn is_deployed_with(&self, token: Option<TokenId>) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| Some(attempt.token) == token)
+    }
+
     /// Returns whether this commit must be deployed.
     #[must_use]
     pub fn wants(&self, commit: &str) -> bool {
@@ -191,6 +235,9 @@ pub struct FollowReport {
     pub notes: String,
     pub refusal: String,
     pub poll_error: String,
+    /// See the fields of [`Follow`]; empty = unchanged.
+    pub reference: String,
+    pub plan: String,
 }
 
 /// The knowledge about the tag that a service follows.
@@ -231,6 +278,47 @@ impl ServiceSpec {
     pub fn updates_itself(&self) -> bool {
         self.labels.contains_key(AUTO_UPDATE_LABEL)
             && self.labels.get(AUTO_UPDATE_MODE_LABEL).is_none_or(|mode| mode == "update")
+    }
+
+    /// Returns the services among `all` that have this service's tag, and must end before it starts. An automatic
+    /// update brings them the new image too, because it may need their migrations.
+    pub fn migrations<'a>(&self, all: &[&'a Self]) -> Vec<&'a Self> {
+        let tag = |spec: &Self| ImageName::of(&spec.task.container.image).name;
+        let (mut open, mut seen, mut found) = (Vec::from_iter(&self.depends_on), Vec::new(), Vec::new());
+        while let Some(dependency) = open.pop() {
+            let other = all.iter().find(|other| other.name == dependency.service && other.name != self.name);
+            let Some(other) = other.filter(|_| !seen.contains(&dependency)) else { continue };
+            seen.push(dependency);
+            open.extend(&other.depends_on);
+            if dependency.condition == DependencyCondition::Completed && tag(other) == tag(self) {
+                found.push(*other);
+            }
+        }
+        found
+    }
+
+    /// Returns the other services among `all` that an automatic update of this one changes: those that follow the same
+    /// image at the same times, and all their migrations. One release is thus one deploy, with one rollback.
+    pub fn updated_along<'a>(&self, all: &[&'a Self]) -> Vec<&'a Self> {
+        let is_peer = |other: &&Self| {
+            other.name != self.name
+                && other.updates_itself()
+                && other.task.container.image == self.task.container.image
+                && other.auto_update() == self.auto_update()
+        };
+        let peers: Vec<&Self> = all.iter().copied().filter(is_peer).collect();
+        let jobs: Vec<&Self> =
+            peers.iter().copied().chain([self]).map(|own| own.migrations(all)).collect::<Vec<_>>().concat();
+        let is_changed =
+            |other: &&Self| other.name != self.name && jobs.iter().chain(&peers).any(|own| own.name == other.name);
+        all.iter().copied().filter(is_changed).collect()
+    }
+
+    /// Returns the service among `all` whose `--auto-update` decides about this service's image. It may be this one.
+    pub fn updated_by<'a>(&'a self, all: &[&'a Self]) -> Option<&'a Self> {
+        let leads =
+            |other: &&Self| other.name == self.name || other.migrations(all).iter().any(|job| job.name == self.name);
+        [self].into_iter().chain(all.iter().copied()).filter(|other| other.auto_update().is_some()).find(leads)
     }
 }
 

@@ -41,6 +41,8 @@ pub struct Deploy {
     /// The files of the last deploy up to this entry, and their commit if they came from a repository.
     pub source: Option<Arc<crate::source::StackSource>>,
     pub commit: String,
+    /// The cluster has followed a tag. The entry has the files and the commit of the one before it.
+    pub is_auto_update: bool,
 }
 
 /// The cause of an entry.
@@ -88,6 +90,11 @@ pub struct StackRollback {
 }
 
 impl Deploy {
+    /// Returns whether the entry is the deploy of files, and not a later change to their services.
+    pub fn brings_files(&self) -> bool {
+        self.origin == Origin::Deploy && !self.is_auto_update
+    }
+
     /// Returns the spec of the service with this name.
     pub fn spec(&self, name: &str) -> Option<&Arc<ServiceSpec>> {
         self.specs().find(|spec| spec.name == name)

@@ -41,6 +41,25 @@ pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.
 pub const RECORD_LEVEL: u32 = 6;
 
+/// Level from which published ports have lists and sites, and the ingress network can get another subnet.
+pub const PORTS_LEVEL: u32 = 6;
+/// Level from which a node proves its site after each move, and nodes of one site can use the tunnels.
+pub const PROOF_LEVEL: u32 = 6;
+/// Level from which a node restarts its pinned tasks without managers.
+pub const PINNED_LEVEL: u32 = 6;
+/// Level from which nodes report shortages, clean their disks and keep a history, and services have priorities.
+pub const PRESSURE_LEVEL: u32 = 6;
+
+/// Level from which services can be stopped, run one-off jobs, and have Compose's names.
+pub const COMMANDS_LEVEL: u32 = 6;
+
+/// Level from which the cluster records what tags mean, and an automatic update is a deploy of its stack.
+pub const TAGS_LEVEL: u32 = 6;
+/// Level from which nodes get an image before an update stops their tasks, and a site downloads each layer once.
+pub const FETCH_LEVEL: u32 = 6;
+/// Level from which a followed stack records its branch, and the content of its folders in the repository.
+pub const COMMITS_LEVEL: u32 = 6;
+
 /// Level from which a project's folders and data files can belong to a group of volumes.
 pub const IN_PLACE_LEVEL: u32 = 6;
 
@@ -259,10 +278,16 @@ impl Body {
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetAlerts(_) => ALERTS_LEVEL,
             Self::EditStack(_) => RECORD_LEVEL,
+            Self::RecordPull(_) => TAGS_LEVEL,
+            Self::ReportFollow(report) if !report.reference.is_empty() || !report.plan.is_empty() => COMMITS_LEVEL,
             Self::Follow(change) if change.once.is_some() => RECORD_LEVEL,
             Self::Volume(change) if matches!(&**change, VolumeChange::SetTarget(own) if own.is_default) => RECORD_LEVEL,
             Self::UpdateService { accept_data, .. } if !accept_data.is_empty() => RECORD_LEVEL,
             Self::RollBackStack(rollback) if !rollback.accept_data.is_empty() => RECORD_LEVEL,
+            Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::RemoveOneOff { .. })) => {
+                COMMANDS_LEVEL
+            }
+            Self::SetSite(change) if change.doubt.is_some() || change.is_proved => PROOF_LEVEL,
             Self::SetSite(_) => SITES_LEVEL,
             Self::Follow(change) if change.spec.iter().any(|spec| spec.flags.contains(&GitOption::FilesOfUp)) => {
                 FILES_OF_UP_LEVEL
@@ -277,6 +302,9 @@ impl Body {
                 DATA_LEVEL
             }
             Self::Volume(change) => change.needs_level(),
+            Self::MoveIngress(_) => PORTS_LEVEL,
+            Self::Access(change) if change.names_port_clients() => PORTS_LEVEL,
+            Self::Access(change) if change.names_priority() => PRESSURE_LEVEL,
             Self::Access(change) if change.names_host_option() => COMPOSE_LEVEL,
             Self::Access(_) | Self::Note(_) => ACCESS_LEVEL,
             Self::Reconcile(changes)
@@ -334,11 +362,17 @@ impl StackChange {
             accept_data,
             backup,
             without_backup,
+            looked_up,
+            starting,
+            others,
         } = self;
         let of_others = match payloads.is_empty() {
+            _ if *starting != crate::stack::Starting::Keep || !others.is_empty() => COMMANDS_LEVEL,
             _ if project.is_some() || !accept_data.is_empty() => RECORD_LEVEL,
             _ if !backup.is_empty() || !without_backup.is_empty() => RECORD_LEVEL,
             _ if source.as_ref().is_some_and(|source| !source.edited.is_empty()) => RECORD_LEVEL,
+            _ if !looked_up.is_empty() => TAGS_LEVEL,
+            _ if source.as_ref().is_some_and(|source| !source.tracked.is_empty()) => COMMITS_LEVEL,
             _ if source.is_some() => SOURCES_LEVEL,
             _ if volumes.iter().any(|policy| policy.settings.needs_level() == DATA_LEVEL) => DATA_LEVEL,
             _ if !basis.is_empty() => BASIS_LEVEL,
@@ -361,7 +395,7 @@ impl ServiceSpec {
         #[rustfmt::skip]
         let ServiceSpec {
             name: _, labels, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule: _,
-            is_stateful, starts_in_parallel, as_given, shows_uname: _,
+            is_stateful, starts_in_parallel, priority, as_given, shows_uname: _, compose, one_off,
         } = self;
         #[rustfmt::skip]
         let TaskSpec {
@@ -387,7 +421,7 @@ impl ServiceSpec {
         } = privileges;
         #[rustfmt::skip]
         let EndpointSpec {
-            mode: _, balance, ports,
+            mode: _, balance, ports, access,
         } = endpoint;
         let is_node = |entry: &HostEntry| entry.address == HostAddress::Node;
         let is_label =
@@ -443,6 +477,10 @@ impl ServiceSpec {
             mount.source.is_empty() && !(mount.volume.driver.is_empty() && mount.volume.options.is_empty())
         };
         match is_new {
+            _ if !access.is_empty() => PORTS_LEVEL,
+            _ if !priority.is_empty() => PRESSURE_LEVEL,
+            _ if compose.is_some() || one_off.is_some() => COMMANDS_LEVEL,
+            _ if files.iter().any(|file| file.original.is_some()) => COMMANDS_LEVEL,
             _ if mounts.iter().any(|mount| !mount.bind.volume.is_empty()) => RECORD_LEVEL,
             _ if self.is_compose() || !host.is_empty() || files.iter().any(|file| file.is_archive) => COMPOSE_LEVEL,
             _ if mounts.iter().any(|mount| !mount.bind.project_path.is_empty()) => COMPOSE_LEVEL,
@@ -491,8 +529,14 @@ impl ClusterSpec {
         let Self {
             name: _, labels: _, address_pools: _, subnet_bits: _, data_path_port: _, encrypted_port: _, cert_expiry: _,
             task_history_limit: _, snapshot_interval: _, heartbeat, moves_per_hour, autolock, notify, entries_kept,
-            roots_counted, edge, ui,
+            roots_counted, edge, ui, traffic, cleanup,
         } = self;
+        if !cleanup.is_empty() {
+            return PRESSURE_LEVEL;
+        }
+        if *traffic != Default::default() {
+            return PORTS_LEVEL;
+        }
         if edge.constraints.iter().any(|text| names_site(text)) {
             return SITES_LEVEL;
         }

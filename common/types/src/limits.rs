@@ -364,3 +364,10 @@ pub const BOOT_WAIT_MS: u64 = 300_000;
 
 /// Longest grace period at a shutdown of the host, in milliseconds. systemd cuts the power after 30 minutes.
 pub const SHUTDOWN_GRACE_MAX_MS: u64 = 25 * 60_000;
+
+/// Time after the end of a one-off job with `--rm` in which its client can read the result, in milliseconds.
+pub const ONE_OFF_KEPT_MS: u64 = 15_000;
+
+/// At a shutdown, a container waits for dependents whose grace period is at most this long, in milliseconds. Longer
+/// waits could leave a database no time for its own stop.
+pub const SHUTDOWN_ORDER_GRACE_MAX_MS: u64 = 60_000;

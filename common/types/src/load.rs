@@ -40,6 +40,10 @@ pub struct LoadQuestion {
     pub has_tasks: bool,
     /// Asks only for the edge's current counts of the canaries of `services`, instead of samples.
     pub is_of_splits: bool,
+    /// Asks only for the incidents since this time, in milliseconds since 1970. Only `is_of_all` selects the node's own.
+    pub incidents_since: Option<u64>,
+    /// Asks only for the tasks of `services` whose logs the node has.
+    pub is_of_logs: bool,
 }
 
 impl LoadQuestion {

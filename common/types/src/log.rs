@@ -349,6 +349,23 @@ pub fn details_text(details: &BTreeMap<String, String>) -> String {
     pairs.join(",")
 }
 
+/// Returns a test for the lines that contain a match of a regular expression. An empty pattern matches all lines.
+///
+/// # Errors
+/// Returns why the pattern is invalid or too large.
+pub fn filter(pattern: &str) -> Result<impl Fn(&[u8]) -> bool + Send + Sync + use<>, String> {
+    const COMPILED_BYTES_MAX: usize = 1 << 20;
+    const PATTERN_BYTES_MAX: usize = 1_000;
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(format!("longer than {PATTERN_BYTES_MAX} bytes"));
+    }
+    let compiled =
+        (!pattern.is_empty()).then(|| regex::bytes::RegexBuilder::new(pattern).size_limit(COMPILED_BYTES_MAX).build());
+    let last_line = |error: regex::Error| error.to_string().lines().last().unwrap_or_default().replace("error: ", "");
+    let compiled = compiled.transpose().map_err(last_line)?;
+    Ok(move |line: &[u8]| compiled.as_ref().is_none_or(|regex| regex.is_match(line)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -87,6 +87,8 @@ pub struct NodeDescription {
     pub ports_max: u32,
     /// Services that fail their visitors on this node. Empty below feature level 5.
     pub symptoms: Vec<Symptom>,
+    /// Empty below feature level 6.
+    pub pressure: crate::pressure::Pressure,
     /// Paths to the other sites, sorted.
     pub site_paths: Vec<crate::site::SitePath>,
 }
@@ -258,6 +260,7 @@ pub struct Node {
     pub public_address: Option<IpAddr>,
     /// Address under which another site has last seen this node.
     pub seen_address: Option<IpAddr>,
+    pub doubt: Option<crate::site::Doubt>,
 }
 
 impl Node {

@@ -9,7 +9,7 @@ use crate::id::{NetworkId, ServiceId};
 use crate::limits::CANARY_REQUESTS_MIN;
 use crate::message::UpdateResult;
 use crate::network::Addresses;
-use crate::spec::{Canary, CanaryTasks, PortConfig, ServiceSpec};
+use crate::spec::{Canary, CanaryTasks, PortConfig, ServiceSpec, UpdateConfig};
 use crate::task::Slot;
 use crate::units::TimestampMs;
 
@@ -59,6 +59,8 @@ pub struct UpdateStatus {
     pub trial: Option<Trial>,
     /// Spec versions of canaries that were not promoted and still have tasks, oldest first.
     pub rejected: Vec<u64>,
+    /// Number of slots that had a node before the update. `None` below feature level 6.
+    pub placed: Option<u64>,
 }
 
 impl UpdateStatus {
@@ -197,6 +199,17 @@ pub struct VirtualIp {
     pub addresses: Addresses,
 }
 
+/// The result of the commands `stop`, `start` and `restart`. It is outside the spec, so it makes no revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunState {
+    /// The service keeps its replicas and its data, but runs no tasks.
+    pub is_stopped: bool,
+    /// Cluster time of the last start or restart. Each slot whose task is older gets a new one.
+    pub restarted: TimestampMs,
+    /// How the last of these commands stops the tasks.
+    pub order: crate::standalone::StopOrder,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Service {
     pub id: ServiceId,
@@ -239,6 +252,7 @@ pub struct Service {
     /// The registries that may get `registry_auth`. Empty for a login from before feature level 5, which all may get.
     pub login_registries: Vec<String>,
     pub image_watch: Option<Arc<crate::follow::ImageWatch>>,
+    pub run_state: RunState,
 }
 
 impl ServiceSpec {
@@ -253,6 +267,15 @@ impl ServiceSpec {
 }
 
 impl Service {
+    pub fn is_stopped(&self) -> bool {
+        self.run_state.is_stopped
+    }
+
+    /// Returns whether a task is from before the service's last start or restart.
+    pub fn has_restarted_since(&self, task: &crate::task::Task) -> bool {
+        task.created < self.run_state.restarted
+    }
+
     /// Returns the login for the image of one of the service's versions.
     pub fn login_for(&self, spec: &ServiceSpec) -> RegistryAuth {
         let is_hub = |name: &str| matches!(name, "" | "docker.io" | "index.docker.io");
@@ -264,6 +287,19 @@ impl Service {
     /// Returns whether the current version comes from `--auto-update`.
     pub fn is_auto_updated(&self) -> bool {
         self.image_watch.as_ref().is_some_and(|watch| watch.spec_version == self.spec_version)
+    }
+
+    /// Returns whether the service's last change was a rollback.
+    #[must_use]
+    pub fn is_rollback(&self) -> bool {
+        use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
+        matches!(self.update.as_ref().map(|it| it.state), Some(RollbackStarted | RollbackPaused | RollbackCompleted))
+    }
+
+    /// Returns the settings for replacing the tasks of earlier versions.
+    #[must_use]
+    pub fn rollout(&self) -> UpdateConfig {
+        if self.is_rollback() { self.spec.rollback } else { self.spec.update }.unwrap_or_default()
     }
 
     /// Returns whether the service has fallen asleep before. Sleep removes the tasks that would show that it ran.
@@ -325,7 +361,7 @@ impl Service {
     pub fn wake(&self) -> Option<Change> {
         let (service, version) = (self.id, self.meta.version);
         let change = || Change::Scale { service, version, from: 0, to: 1, reason: "a request arrived".into() };
-        (self.spec.is_asleep() && !self.removing).then(change)
+        (self.spec.is_asleep() && !self.removing && !self.is_stopped()).then(change)
     }
 }
 

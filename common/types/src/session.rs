@@ -71,6 +71,8 @@ pub enum Leaving {
 pub struct Open {
     pub node: NodeId,
     pub boot_id: String,
+    /// The manager's address to which the worker has connected.
+    pub dialled: Option<std::net::IpAddr>,
     /// Log position of the last assignments that the worker applied.
     pub applied: LogId,
     /// Digests from the worker's last orders. `None` = the worker cannot read [`Down::Orders`].
@@ -219,6 +221,8 @@ pub struct StreamRequest {
     /// Requests the edge's access log for this domain instead of the logs of tasks; empty = all domains (feature
     /// level 4).
     pub edge_domain: Option<String>,
+    /// See [`crate::log::filter`]; empty = all lines. Nodes before 0.6.0 ignore it.
+    pub grep: String,
 }
 
 impl StreamRequest {

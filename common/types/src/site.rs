@@ -1,9 +1,9 @@
 //! Sites: sets of nodes that reach each other at their own addresses. Traffic between sites uses the tunnels.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 
 use crate::NodeId;
 use crate::assignment::{Assignments, Peer};
@@ -29,16 +29,32 @@ pub fn is_on_link(address: IpAddr) -> bool {
     matches!(address, IpAddr::V4(address) if LINK_SUBNET.contains(&address))
 }
 
+/// Addresses that the internet does not route: those of LANs, of providers' routers (RFC 6598), of links and of loopback.
+pub const PRIVATE_SUBNETS: [IpNet; 9] = {
+    const fn v4(first: u8, second: u8, bits: u8) -> IpNet {
+        IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(first, second, 0, 0)), bits)
+    }
+    const fn v6(first: u16, last: u16, bits: u8) -> IpNet {
+        IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, last)), bits)
+    }
+    let (unique_local, link_local, loopback) = (v6(0xfc00, 0, 7), v6(0xfe80, 0, 10), v6(0, 1, 128));
+    [
+        v4(10, 0, 8),
+        v4(172, 16, 12),
+        v4(192, 168, 16),
+        v4(100, 64, 10),
+        v4(169, 254, 16),
+        v4(127, 0, 8),
+        unique_local,
+        link_local,
+        loopback,
+    ]
+};
+
 /// Returns whether packets to this address may cross the internet.
 #[must_use]
 pub fn is_public(address: IpAddr) -> bool {
-    const OF_PROVIDERS: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
-    match address {
-        IpAddr::V4(own) => {
-            !(own.is_private() || own.is_loopback() || own.is_link_local() || OF_PROVIDERS.contains(&own))
-        }
-        IpAddr::V6(own) => !(own.is_unique_local() || own.is_loopback() || own.is_unicast_link_local()),
-    }
+    !PRIVATE_SUBNETS.iter().any(|subnet| subnet.contains(&address))
 }
 
 /// Returns whether a router has put `source` in the place of one of a host's `own` addresses.
@@ -75,6 +91,18 @@ pub struct SiteChange {
     /// The unspecified address removes the setting.
     pub public_address: Option<IpAddr>,
     pub seen_address: Option<IpAddr>,
+    pub doubt: Option<Doubt>,
+    /// Ends the node's doubt.
+    pub is_proved: bool,
+}
+
+/// Why a node may not reach the other nodes of its site at their own addresses. An answer to its pings ends the doubt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// The node has a new address in the subnet of its site. It keeps its paths, whose packets pass no router.
+    Unchecked,
+    /// The node uses the tunnels.
+    Unproved,
 }
 
 /// State of the path to a node at another site, from the best to the worst.
@@ -134,10 +162,24 @@ impl Node {
         self.description.data_path_address.or(self.status.address)
     }
 
+    /// Returns whether this node uses the tunnels to the nodes of its own site too. `encrypts_public` is the cluster's
+    /// setting.
+    #[must_use]
+    pub fn is_apart(&self, encrypts_public: bool) -> bool {
+        self.doubt == Some(Doubt::Unproved) || encrypts_public && self.data_path().is_some_and(is_public)
+    }
+
+    /// Returns whether two nodes reach each other only through the tunnels.
+    #[must_use]
+    pub fn is_far_from(&self, other: &Self, encrypts_public: bool) -> bool {
+        let is_apart = self.is_apart(encrypts_public) || other.is_apart(encrypts_public);
+        self.site != other.site || is_apart && self.id != other.id
+    }
+
     /// Returns the address at which `sender` reaches this node's gossip port.
     #[must_use]
-    pub fn address_for(&self, sender: &Self) -> Option<IpAddr> {
-        if self.site == sender.site { self.data_path() } else { Some(link_address(self.number)) }
+    pub fn address_for(&self, sender: &Self, encrypts_public: bool) -> Option<IpAddr> {
+        if self.is_far_from(sender, encrypts_public) { Some(link_address(self.number)) } else { self.data_path() }
     }
 
     /// Returns the address that leads to this node from other sites, if the cluster knows one.
@@ -218,19 +260,26 @@ pub fn manager_aliases(site: &str, managers: &[Peer]) -> Vec<(SocketAddr, Manage
 }
 
 impl Assignments {
-    /// Returns whether the peer is at another site.
+    /// Returns whether only the tunnels lead to the peer; see [`Node::is_far_from`].
     #[must_use]
     pub fn is_far(&self, peer: &Peer) -> bool {
-        self.node.has_sites && peer.site != self.node.site
+        let is_apart = (self.node.is_apart || peer.is_apart) && peer.id != self.node.id;
+        self.node.has_sites && (peer.site != self.node.site || is_apart)
     }
 
     /// Returns whether the node with this id is at another site.
+    #[must_use]
+    pub fn is_elsewhere(&self, node: NodeId) -> bool {
+        self.node.has_sites && self.peers.get(node).is_some_and(|peer| peer.site != self.node.site)
+    }
+
+    /// Like [`Self::is_far`], for the node with this id.
     #[must_use]
     pub fn is_far_node(&self, node: NodeId) -> bool {
         self.node.has_sites && self.peers.get(node).is_some_and(|peer| self.is_far(peer))
     }
 
-    /// Returns the nodes of all other sites.
+    /// Returns the nodes to which only the tunnels lead.
     pub fn far_peers(&self) -> impl Iterator<Item = &Peer> {
         self.peers.iter().take_while(|_| self.node.has_sites).filter(|peer| self.is_far(peer))
     }
@@ -246,7 +295,7 @@ impl Assignments {
     pub fn rank(&self, balance: crate::spec::Balance, node: NodeId) -> u8 {
         // A client keeps its task only if all sites choose among the same tasks.
         let prefers_site = !balance.ignores_sites && !balance.by_client;
-        u8::from(balance.prefers_local && node != self.node.id) + u8::from(prefers_site && self.is_far_node(node))
+        u8::from(balance.prefers_local && node != self.node.id) + u8::from(prefers_site && self.is_elsewhere(node))
     }
 }
 
@@ -267,6 +316,7 @@ mod tests {
             tunnel_keys: Vec::new(),
             path_mtu: 0,
             site: site.into(),
+            is_apart: false,
             public: public.parse().ok(),
             control: control.parse().ok(),
         }

@@ -28,6 +28,20 @@ pub struct StackSource {
     pub is_at_home: bool,
     /// The settings that edits have changed since these files came from their folder. Since feature level 6.
     pub edited: Vec<String>,
+    /// The repository's paths in which services keep data. Only commits have them. Since feature level 6.
+    pub tracked: Vec<TrackedPath>,
+}
+
+/// A folder or file that services write, so that later commits do not reach it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TrackedPath {
+    /// The path in the project, such as `./html`.
+    pub path: String,
+    /// The mount's path in the container. Users give this path to `--accept-data`.
+    pub target: String,
+    /// Hashes of its content in the commit that the user has accepted, and in the latest one.
+    pub accepted: String,
+    pub latest: String,
 }
 
 impl fmt::Debug for StackSource {

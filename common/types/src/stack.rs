@@ -32,6 +32,13 @@ pub struct StackRecord {
     pub save_points: Vec<SavePoint>,
     /// The volumes that a restore has not replaced yet. Until then, no task of the stack starts.
     pub restoring: Vec<String>,
+    /// Services with one task prefer the home, and mount the project's own files there. Projects from before feature
+    /// level 6 stay spread.
+    pub stays_together: bool,
+    /// The sites at which the ports of new services open, unless their files name others; empty = all.
+    pub port_sites: Vec<String>,
+    /// The ports of removed services that had lists or sites. The next service with such a port gets them.
+    pub left_ports: Vec<crate::spec::port_access::LeftAccess>,
 }
 
 /// The rules by which a stack's files are read.
@@ -117,6 +124,8 @@ pub struct ProjectFacts {
     pub relocates: bool,
     /// The paths in the project that are single files.
     pub files: Vec<String>,
+    /// The user's choice for [`StackRecord::port_sites`]; empty = keep it.
+    pub port_sites: Vec<String>,
 }
 
 /// A change of a stack's record without a deploy.
@@ -124,10 +133,12 @@ pub struct ProjectFacts {
 pub struct StackEdit {
     pub stack: String,
     pub verb: StackVerb,
-    /// Paths in the project for `ManageFolders`, and volumes for `AwaitRestores`.
+    /// Paths in the project for `ManageFolders`, volumes for `AwaitRestores`, and otherwise services.
     pub names: Vec<String>,
     /// The node for `SetHome`.
     pub node: Option<NodeId>,
+    /// The signal and the grace period with which `Stop` and `Restart` end the tasks.
+    pub order: crate::standalone::StopOrder,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -142,6 +153,32 @@ pub enum StackVerb {
     SkipSavePoint,
     /// Removes the record of a stack without services. Its data stays.
     Forget,
+    /// Stops these services until a user starts them.
+    Stop,
+    /// Starts those of these services that are stopped or have ended.
+    Start,
+    /// Gives these services new containers that keep their files.
+    Restart,
+}
+
+impl StackVerb {
+    /// Returns whether the verb stops or starts services. Deployers may use only these verbs.
+    #[must_use]
+    pub fn switches_services(self) -> bool {
+        matches!(self, Self::Stop | Self::Start | Self::Restart)
+    }
+}
+
+/// The effect of a deploy on whether its services run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Starting {
+    /// Stopped services stay stopped, and new ones run.
+    #[default]
+    Keep,
+    /// Stopped services start too.
+    All,
+    /// New and changed services are stopped, as after `compose create`.
+    None,
 }
 
 impl StackRecord {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::cluster::Meta;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::image_fetch::ImageFetch;
 use crate::message::{StopReason, TaskFailure};
 use crate::network::Addresses;
 use crate::node::Node;
@@ -68,6 +69,8 @@ pub struct TaskStatus {
     pub image_port: u16,
     /// The paths of the image's `VOLUME`s, from the state Ready on.
     pub image_volumes: Vec<String>,
+    /// The node's last report about a download: of the image for an update, or of this task's own image.
+    pub fetch: Option<Box<ImageFetch>>,
 }
 
 /// Whether a task gets new connections.
@@ -149,6 +152,17 @@ impl Task {
     /// Returns whether the task has ever run.
     pub fn has_run(&self) -> bool {
         self.running_since > TimestampMs(0)
+    }
+
+    /// Returns whether the task's container has been started. It may not be healthy yet, or may have exited.
+    pub fn has_started(&self) -> bool {
+        let has_exited = self.status.exit_code.is_some() && TaskFailure::is_exit(&self.status.error);
+        self.has_run() || self.status.pid != 0 || self.status.state == TaskState::Complete || has_exited
+    }
+
+    /// Returns whether the task's container exists or is about to, so that a stop must wait for its end.
+    pub fn is_active(&self) -> bool {
+        self.status.state >= TaskState::Starting && !self.status.state.is_terminal()
     }
 
     /// Returns whether the task ended without being told to. If the cluster stops a task, it always sets a reason.

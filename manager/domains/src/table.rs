@@ -7,9 +7,9 @@ use ring::digest::{Context, SHA256};
 use rswarm_store::State;
 use rswarm_types::ServiceId;
 use rswarm_types::edge::certificate::{ManagedCertificate, Method};
-use rswarm_types::edge::domain::Tls;
+use rswarm_types::edge::domain::{self, Tls};
 use rswarm_types::edge::table::{
-    Certificate, Challenge, ChallengeKind, DEFAULT_CERTIFICATE, EdgeTable, Middleware, PortState,
+    Certificate, Challenge, ChallengeKind, DEFAULT_CERTIFICATE, EdgeTable, Middleware, PortState, Route,
 };
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Split;
@@ -17,7 +17,7 @@ use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Role;
 
 use crate::probe;
-use crate::routes::{Routing, Source, dashboard, redirects};
+use crate::routes::{Entry, Routing, Source, dashboard, redirects};
 
 /// Everything about the edge that follows from the services, secrets, certificates and settings of a cluster.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +40,10 @@ impl Edge {
         let of_services = routing.entries.iter().filter(|entry| !entry.is_dashboard());
         let mut table = EdgeTable {
             version: 0,
-            routes: of_services.filter_map(|entry| entry.route.clone()).chain(redirects(&routing.entries)).collect(),
+            routes: of_services
+                .filter_map(|entry| with_sites(state, entry))
+                .chain(redirects(&routing.entries))
+                .collect(),
             certificates: certificates(state, &routing),
             challenges: proofs.filter_map(|record| challenge(record)).chain(probes).collect(),
             trusted: cluster.spec.edge.trusted.clone(),
@@ -82,6 +85,17 @@ impl Edge {
         };
         edge_nodes(state).filter(lags).collect()
     }
+}
+
+/// Returns an entry's route. A private name is served only at the sites of its service's ports.
+fn with_sites(state: &State, entry: &Entry) -> Option<Route> {
+    let mut route = entry.route.clone()?;
+    if let Some((backend, service)) = route.backend.as_mut().zip(state.service(entry.service))
+        && entry.hosts.iter().any(|host| domain::is_private(host))
+    {
+        backend.sites.clone_from(&service.spec.endpoint.access.sites);
+    }
+    Some(route)
 }
 
 /// Returns the ready nodes that run an edge.

@@ -99,7 +99,14 @@ fn leave_out_records(body: &mut Body) {
         Body::RollBackStack(rollback) => rollback.accept_data.clear(),
         Body::DeployStack(change) => {
             (change.project, change.accept_data, change.without_backup) = Default::default();
-            change.source.iter_mut().for_each(|source| std::sync::Arc::make_mut(source).edited.clear());
+            change.looked_up.clear();
+            // No service can be stopped yet. The log refuses a deploy that needs more.
+            if change.starting == rswarm_types::stack::Starting::All {
+                change.starting = Default::default();
+            }
+            if let Some(source) = change.source.as_mut().map(std::sync::Arc::make_mut) {
+                (source.edited, source.tracked) = Default::default();
+            }
         }
         _ => {}
     }
@@ -230,10 +237,7 @@ impl Admission<'_> {
             && self.old().is_none()
             && twins.is_empty()
         {
-            let is_orphan = |other: &ServiceSpec| {
-                other.stack() == Some(&change.name)
-                    && change.services.iter().all(|listed| listed.spec.name != other.name)
-            };
+            let is_orphan = |other: &ServiceSpec| other.stack() == Some(&change.name) && !change.lists(&other.name);
             twins.extend(state.twins(service).into_iter().filter(|twin| is_orphan(&twin.service.spec)));
         }
         all.extend(twins.into_iter().map(|twin| twin.obstacle));
@@ -244,14 +248,15 @@ impl Admission<'_> {
     /// whether the file lists both, and more of their settings must be equal.
     fn check_single_rename(&self, now: TimestampMs) -> Result<(), Refusal> {
         let (state, new, first) = (self.before, &self.service.spec, Slot::Number(1));
-        let (Body::CreateService { id, .. }, Some(stack)) = (self.body, new.stack()) else { return Ok(()) };
+        let stack = new.stack().filter(|_| !new.is_one_off());
+        let (Body::CreateService { id, .. }, Some(stack)) = (self.body, stack) else { return Ok(()) };
         let names = new.volume_names(*id, first);
         let Some(volume) = names.iter().find(|name| state.writers(name) != Some(Writers::Many)) else { return Ok(()) };
         let runs = |task: &Task| task.is_live() && task.has_run() && now.since(task.running_since) >= SAME_DEPLOY;
         let is_same = |old: &Service| {
             let (was, is) = (&old.spec.task, &new.task);
-            (&was.placement.constraints, &was.container.mounts, &was.container.env, &old.spec.endpoint)
-                == (&is.placement.constraints, &is.container.mounts, &is.container.env, &new.endpoint)
+            (&was.placement.constraints, &was.container.mounts, &was.container.env, &old.spec.endpoint.ports)
+                == (&is.placement.constraints, &is.container.mounts, &is.container.env, &new.endpoint.ports)
                 && old.spec.program() == new.program()
                 && new.writes_with((*id, first), &old.spec, (old.id, first))
                 && (old.spec.is_asleep() || state.tasks_of_service(old.id).any(|task| runs(task)))

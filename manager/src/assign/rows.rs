@@ -7,16 +7,18 @@ use std::sync::Arc;
 use rswarm_store::State;
 use rswarm_types::access::allowance::Allowed;
 use rswarm_types::assignment::*;
+use rswarm_types::constraint::Constraint;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::host_access::OF_LEADER;
 use rswarm_types::limits::OVERLAY_MTU;
+use rswarm_types::message::StopReason;
 use rswarm_types::network::Network;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::NetworkAttachment;
-use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, PublishMode, Role};
+use rswarm_types::spec::{EndpointMode, FOREVER, FileRef, NetworkDriver, PublishMode, Role, ServiceSpec};
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::template::{self, Subject};
@@ -39,7 +41,10 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
         level: if state.level() >= level::FAST_PATH_LEVEL { state.level() } else { 0 },
         deployer_folders: deployer_folders(state),
         site: node.site.clone(),
-        has_sites: state.has_sites(),
+        has_sites: state.has_far_nodes(),
+        is_apart: node.is_apart(state.encrypts_public()),
+        port_allow: state.port_allow().to_vec(),
+        cleanup: state.cluster().map(|cluster| cluster.spec.cleanup).unwrap_or_default(),
     }
 }
 
@@ -71,6 +76,13 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
             Arc::make_mut(&mut spec).task.container.mounts[at].bind.create_source = false;
         }
     }
+    if let Some(service) = service.filter(|_| task.stop_reason() == StopReason::ByUser) {
+        let (order, container) = (&service.run_state.order, &mut Arc::make_mut(&mut spec).task.container);
+        container.stop_grace = order.grace.or(container.stop_grace);
+        if !order.signal.is_empty() {
+            container.stop_signal.clone_from(&order.signal);
+        }
+    }
     if let Some(leader) = task.leader {
         let (target, host) = (format!("{CONTAINER_PREFIX}{leader}"), Arc::make_mut(&mut host));
         [&mut host.ipc, &mut host.pid]
@@ -93,9 +105,27 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         attachments: task.attachments.clone(),
         ingress: task.ingress,
         ports: service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
+        access: service.map_or(&task.spec, |s| &s.spec).endpoint.access.clone(),
+        priority: service.map_or(&task.spec, |s| &s.spec).priority,
+        is_pinned: state.level() >= level::PINNED_LEVEL && service.is_some_and(|s| is_pinned(state, &s.spec)),
         registry_auth: service.map_or_else(Default::default, |s| state.login_for(s, &task.spec)),
+        fallback_auth: service.map_or_else(Default::default, |s| state.fallback_login(s, &task.spec)),
+        next_image: state.next_image(task).map(Box::new),
         host,
     })
+}
+
+/// Returns whether a slot waits for its node without a limit, or its constraints match no second node.
+fn is_pinned(state: &State, spec: &ServiceSpec) -> bool {
+    let waits = spec.volume_wait() == FOREVER && spec.data().next().is_some();
+    waits || !spec.task.placement.constraints.is_empty() && matching_nodes(state, spec).nth(1).is_none()
+}
+
+/// Returns the nodes that meet the constraints of a spec, even if they are down or drained.
+pub fn matching_nodes<'a>(state: &'a State, spec: &ServiceSpec) -> impl Iterator<Item = &'a Arc<Node>> + use<'a> {
+    let rules: Vec<Constraint> =
+        spec.task.placement.constraints.iter().flat_map(|text| Constraint::parse(text)).collect();
+    state.nodes().filter(move |node| rules.iter().all(|rule| rule.matches(node)))
 }
 
 /// Returns the contents of all secrets and configs that unfinished tasks on the node use. A node must not receive any
@@ -232,6 +262,7 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
         vips: vips.map(|vip| (vip.network, vip.addresses)).collect(),
         aliases: joined.collect(),
         ports: ports.copied().collect(),
+        access: service.spec.endpoint.access.clone(),
         is_stateful: service.spec.is_stateful,
         stack: service
             .spec
@@ -329,7 +360,8 @@ pub fn peer(state: &State, node: &Node) -> Option<Peer> {
         tunnel_keys: node.description.tunnel_keys.clone(),
         path_mtu: node.description.path_mtu,
         site: node.site.clone(),
-        public: node.public().filter(|_| state.has_sites()),
+        is_apart: node.is_apart(state.encrypts_public()),
+        public: node.public().filter(|_| state.has_far_nodes()),
         control: manager(node).filter(|_| state.level() >= level::SITES_LEVEL),
     })
 }

@@ -56,7 +56,12 @@ pub(crate) fn measured(state: &State) -> Vec<ServiceId> {
         Some((autoscale, tasks)) => tasks > 0 && (autoscale.has_target() || autoscale.idle.is_some()),
         None => false,
     };
-    state.services().filter(|service| !service.removing).filter(is_measured).map(|service| service.id).collect()
+    state
+        .services()
+        .filter(|service| !service.removing && !service.is_stopped())
+        .filter(is_measured)
+        .map(|service| service.id)
+        .collect()
 }
 
 impl Memory {
@@ -64,7 +69,7 @@ impl Memory {
     pub fn round(&mut self, state: &State, loads: &TaskLoads, now: TimestampMs, wall: TimestampMs) -> Round {
         let (mut round, mut room) = (Round::default(), Room::default());
         let mut known = std::mem::take(&mut self.services);
-        for service in state.services().filter(|service| !service.removing) {
+        for service in state.services().filter(|service| !service.removing && !service.is_stopped()) {
             let Some((autoscale, from)) = service.spec.autoscaled() else { continue };
             let mut history = known.remove(&service.id).unwrap_or_else(|| History::new(now));
             let facts = Facts {
@@ -160,6 +165,7 @@ impl Room {
             tasks: (first..self.tried).map(|number| TaskId(u128::MAX - number)).collect(),
             preassigned: Vec::new(),
             homes: BTreeMap::new(),
+            site: None,
             replaced: Vec::new(),
             failures: Vec::new(),
         };

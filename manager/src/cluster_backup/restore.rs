@@ -86,8 +86,12 @@ impl Saved {
         let homeless = self.state.with_records();
         for stack in homeless.stacks().filter(|stack| stack.home.is_some()) {
             self.apply(Body::RaiseLevel { level: RECORD_LEVEL }, wall)?;
-            let edit =
-                StackEdit { stack: stack.name.clone(), verb: StackVerb::SetHome, node: Some(node), names: Vec::new() };
+            let edit = StackEdit {
+                stack: stack.name.clone(),
+                verb: StackVerb::SetHome,
+                node: Some(node),
+                ..StackEdit::default()
+            };
             self.apply(Body::EditStack(edit), wall)?;
         }
         Ok(())

@@ -83,6 +83,7 @@ pub(super) const CALLS: &[Need] = &[
     // The findings name objects of all stacks.
     read("Diagnose", "cluster.doctor", Who::ClusterViewer),
     read("GetLoad", "cluster.load", Who::Viewer),
+    read("ListIncidents", "cluster.incidents", Who::Viewer),
     read("ListNodes", "node.list", Who::Viewer),
     read("GetNode", "node.inspect", Who::Viewer),
     write("UpdateNode", "node.update", Who::Admin),
@@ -91,6 +92,7 @@ pub(super) const CALLS: &[Need] = &[
     write("CreateNetwork", "network.create", Who::Deployer),
     read("ListNetworks", "network.list", Who::Viewer),
     read("GetNetwork", "network.inspect", Who::Viewer),
+    write("UpdateNetwork", "network.update", Who::Admin),
     write("RemoveNetwork", "network.remove", Who::Deployer),
     write("CreatePayload", "secret-or-config.create", Who::Deployer),
     write("UpdatePayload", "secret-or-config.update", Who::Deployer),
@@ -119,7 +121,9 @@ pub(super) const CALLS: &[Need] = &[
     write("DeployStack", "stack.deploy", Who::Deployer),
     read("GetStackHome", "stack.home", Who::Deployer),
     read("GetStackData", "stack.data", Who::Deployer),
-    write("EditStack", "stack.update", Who::Admin),
+    read("GetTags", "stack.tags", Who::Deployer),
+    write("RecordPull", "image.record", Who::Admin),
+    write("EditStack", "stack.update", Who::Deployer),
     // The files and their errors have values that only those may see who can deploy.
     write("GetStackSource", "stack.source", Who::Deployer),
     write("GetFollow", "stack.inspect-follow", Who::Deployer),
@@ -244,7 +248,7 @@ mod tests {
         assert_eq!(
             allowed(rights(&["deployer"])),
             "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService \
-             PromoteService RemoveService Enter DeployStack GetStackSource GetFollow FollowStack SendWebhook \
+             PromoteService RemoveService Enter DeployStack EditStack GetStackSource GetFollow FollowStack SendWebhook \
              RemoveStack RollBackStack SignIn SignOut ChangePassword"
         );
         assert!(CALLS.iter().all(|need| need.who.includes(&Rights::admin())));

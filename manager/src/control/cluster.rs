@@ -49,10 +49,11 @@ impl ControlService {
         let ask = self.ask("UpdateCluster", &request)?;
         let message = request.into_inner();
         let spec = message.spec.ok_or_else(|| Status::invalid_argument("no spec"))?;
-        // Clients before version 0.3.0 do not send the edge's settings, nor those before 0.4.0 the other two.
+        // Clients before version 0.3.0 do not send the edge's settings, nor those before 0.4.0 and 0.6.0 the others.
         let keeps_edge = spec.edge.is_none();
         let keeps_ui = spec.ui.is_none();
         let keeps_notify = spec.notify.is_none();
+        let keeps_traffic = spec.traffic.is_none();
         let mut spec: ClusterSpec = Wire::from_pb(spec).map_err(status::from_wire)?;
         let violations = validate::cluster_spec(&spec);
         if !violations.is_empty() {
@@ -69,6 +70,12 @@ impl ControlService {
                 spec.ui = cluster.spec.ui.clone();
             }
             super::sign_in::check_ui_settings(state, &cluster.spec.ui, &spec.ui).map_err(refuse)?;
+            if spec.cleanup.is_empty() {
+                spec.cleanup = cluster.spec.cleanup;
+            }
+            if keeps_traffic {
+                spec.traffic = cluster.spec.traffic.clone();
+            }
             if keeps_notify {
                 spec.notify = cluster.spec.notify.clone();
             }
@@ -137,7 +144,7 @@ impl ControlService {
     }
 
     /// Returns the latest state. Without a leader, returns this manager's own state, which may be behind.
-    async fn read_or_local(&self) -> Result<Snapshot, Status> {
+    pub(super) async fn read_or_local(&self) -> Result<Snapshot, Status> {
         let local = self.core.consensus.local();
         self.read().await.or_else(|why| local.state.cluster().map(|_| local.clone()).ok_or(why))
     }

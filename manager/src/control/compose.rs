@@ -9,8 +9,8 @@ use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Body, StackChange};
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service_data::DataKind;
-use rswarm_types::spec::{DependencyCondition, Role, STACK_LABEL, ServiceSpec, is_project_volume};
-use rswarm_types::stack::{FolderState, Meaning, StackRecord};
+use rswarm_types::spec::{DependencyCondition, FileRef, Role, STACK_LABEL, ServiceSpec, is_project_volume};
+use rswarm_types::stack::{FolderState, Meaning, StackRecord, Starting};
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, TimestampMs};
@@ -26,7 +26,8 @@ impl ControlService {
     pub(super) async fn stack_home(&self, request: Request<pb::Ref>) -> Result<pb::StackHome, Status> {
         let (permit, stack) = (self.permit(&request, "GetStackHome")?, request.into_inner().name);
         permit.require("stack.deploy", AccessRole::Deployer, Some(&stack))?;
-        let state = self.read().await?.state.with_records();
+        let state = self.read().await?.state;
+        let (has_records, state) = (state.level() >= rswarm_types::level::COMMANDS_LEVEL, state.with_records());
         let needs_worker = !permit.rights.is_admin() && rules::needs_workers(&state, &stack);
         let nodes = state.nodes().filter(|node| !needs_worker || node.membership.role == Role::Worker);
         let first = nodes.max_by_key(|node| (node.is_schedulable(), node.id == permit.node));
@@ -37,7 +38,12 @@ impl ControlService {
             StackRecord { name: other.name.clone(), origin: other.origin.clone(), ..StackRecord::default() }.to_pb()
         };
         let others = state.stacks().filter(is_other).map(brief).collect();
-        Ok(pb::StackHome { others, ..home(&state, &stack, first.map(|node| node.id).unwrap_or_default()) })
+        let home = home(&state, &stack, first.map(|node| node.id).unwrap_or_default());
+        let own = first.filter(|_| has_records && state.stack(&stack).is_none() && state.port_allow().is_empty());
+        let far = state.nodes().filter(|node| own.is_some_and(|own| own.site != node.site));
+        let far_addresses = far.flat_map(|node| node.public_addresses().take(1)).map(|one| one.to_string()).collect();
+        let site = own.map_or("", |own| rswarm_types::site::shown(&own.site)).to_owned();
+        Ok(pb::StackHome { others, stays_together: home.stays_together && has_records, site, far_addresses, ..home })
     }
 
     /// Refuses an external volume that no node has. A mistyped name would start a service on empty data.
@@ -71,7 +77,10 @@ fn home(state: &State, name: &str, first: NodeId) -> pb::StackHome {
             .filter(|own| own.spec.written_folders().next().is_some())
             .find_map(|own| state.data_home(own.id, Slot::Number(1), &own.spec))
     };
-    let recorded = stack.home.filter(|_| stack.uses_home || !members.is_empty()).or_else(|| Some(of_swarm()?.0));
+    let recorded = stack
+        .home
+        .filter(|_| stack.uses_home || stack.stays_together || !members.is_empty())
+        .or_else(|| Some(of_swarm()?.0));
     let present = recorded.and_then(|id| state.host_of(id));
     let lost = recorded.filter(|_| present.is_none() && stack.uses_home);
     let node = present.unwrap_or(first);
@@ -95,6 +104,9 @@ fn home(state: &State, name: &str, first: NodeId) -> pb::StackHome {
         secrets: secrets.map(|one| one.spec.name.clone()).collect(),
         record: state.stack(name).map(Wire::to_pb),
         others: Vec::new(),
+        site: String::new(),
+        far_addresses: Vec::new(),
+        stays_together: state.stack(name).is_none_or(|stack| stack.stays_together),
     }
 }
 
@@ -122,8 +134,31 @@ fn project_volumes(state: &State, name: &str, stack: &StackRecord) -> Vec<String
     all.into_iter().collect()
 }
 
+/// Keeps the originals of unchanged files through a deploy from a client that cannot see them.
+pub(super) fn keep_originals(state: &State, change: &mut StackChange) {
+    if super::deployers::has_deployers(state, &change.name) {
+        return;
+    }
+    for new in &mut change.services {
+        let Some(old) = state.service_named(new.spec.name_in_files()) else { continue };
+        for file in old.spec.task.container.files.iter().filter(|file| file.original.is_some()) {
+            let content = state.payload(file.id).and_then(|payload| payload.version(file.version));
+            let sent = change.payloads.iter().find(|sent| sent.spec.name == file.source);
+            let is_same = |own: &FileRef| (&own.source, &own.target) == (&file.source, &file.target);
+            let at = new.spec.task.container.files.iter().position(|own| is_same(own) && own.original.is_none());
+            if let Some(at) =
+                at.filter(|_| content.is_some_and(|old| sent.is_none_or(|sent| old.content == sent.content)))
+            {
+                Arc::make_mut(&mut new.spec).task.container.files[at].original.clone_from(&file.original);
+            }
+        }
+    }
+}
+
 /// Lets a deploy start the services that have ended, as `docker compose up` does.
-pub(super) fn restart_ended(state: &State, change: &mut StackChange) {
+///
+/// A commit that nobody has asked for starts only the jobs that a changed service waits for.
+pub(super) fn restart_ended(state: &State, change: &mut StackChange, is_unattended: bool) {
     let after = std::cell::LazyCell::new(|| {
         let mut after = state.clone().without_logs();
         try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0));
@@ -134,6 +169,9 @@ pub(super) fn restart_ended(state: &State, change: &mut StackChange) {
     };
     let starts_again = |spec: &ServiceSpec| {
         let old = state.service_named(&spec.name).filter(|_| spec.is_compose() && spec.schedule.is_none());
+        // A stopped service keeps its containers' files, so it needs no new version. An interrupted job does.
+        let resumes = spec.mode.is_job() && change.starting == Starting::All;
+        let old = old.filter(|old| change.starting != Starting::None && (!old.is_stopped() || resumes));
         let Some(old) = old.filter(|old| !state.tasks_of_service(old.id).any(|task| task.is_live())) else {
             return false;
         };
@@ -144,7 +182,8 @@ pub(super) fn restart_ended(state: &State, change: &mut StackChange) {
         };
         let is_done = spec.mode.is_job() && (last.status.state == TaskState::Complete || old.skips_run);
         !is_changed(&spec.name)
-            && (!is_done || change.services.iter().any(|other| waits(&other.spec) && is_changed(&other.spec.name)))
+            && (!is_done && !is_unattended
+                || change.services.iter().any(|other| waits(&other.spec) && is_changed(&other.spec.name)))
     };
     let again: Vec<usize> = (0..change.services.len()).filter(|at| starts_again(&change.services[*at].spec)).collect();
     drop(after);

@@ -73,13 +73,14 @@ fn scope(examined: &[Examined], ready: usize) -> String {
 }
 
 /// Returns the request for each node of a group.
-fn requests(nodes: &[&Node], managers: &[SocketAddr], run: u128) -> Vec<ExamineRequest> {
+fn requests(nodes: &[&Node], managers: &[SocketAddr], run: u128, encrypts_public: bool) -> Vec<ExamineRequest> {
     let peer = |sender: &Node, node: &Node| {
-        let address = node.address_for(sender)?;
+        let address = node.address_for(sender, encrypts_public)?;
         Some(ExaminePeer { node: node.id, address, ingress: node.ingress })
     };
     let of_node = |(at, node): (usize, &&Node)| ExamineRequest {
         run,
+        site_peers: Vec::new(),
         node: node.id,
         peers: (1..nodes.len()).filter_map(|next| peer(node, nodes[(at + next) % nodes.len()])).collect(),
         managers: managers.to_vec(),
@@ -134,6 +135,7 @@ impl ControlService {
             troubles.extend(volumes::troubles::all(state, now, wall));
             summary = volumes::troubles::summary(state);
             troubles.extend(crate::sites::troubles(state));
+            troubles.extend(troubles::pressure::shortages(state));
             troubles.extend(alerts::trouble(state));
             alerts = alerts::summary(state);
         } else {
@@ -234,7 +236,7 @@ impl ControlService {
         // Both ends of a path must listen at the same time, so a group always starts together.
         for wave in groups.chunks(GROUPS_AT_ONCE) {
             let mut asked = FuturesUnordered::new();
-            for request in wave.iter().flat_map(|group| requests(group, &managers, run)) {
+            for request in wave.iter().flat_map(|group| requests(group, &managers, run, state.encrypts_public())) {
                 asked.push(async move {
                     let (node, asked) = (request.node, environment.wall());
                     let examination = self.examine(request).await;
@@ -265,6 +267,7 @@ impl ControlService {
         troubles.extend(alerts::trouble(state));
         troubles.extend(crate::trust::root_change::trouble(state));
         troubles.extend(crate::sites::troubles(state));
+        troubles.extend(troubles::pressure::shortages(state));
         Observed {
             progress: self.core.standings.all(),
             examined,
@@ -364,7 +367,7 @@ mod tests {
     #[test]
     fn every_pair_of_nodes_is_measured_from_both_ends_and_none_with_itself() {
         let nodes = nodes(10);
-        let requests = requests(&nodes.iter().collect::<Vec<_>>(), &[], 1);
+        let requests = requests(&nodes.iter().collect::<Vec<_>>(), &[], 1, false);
         let pairs: std::collections::BTreeSet<_> =
             requests.iter().flat_map(|r| r.peers.iter().map(|p| (r.node, p.node))).collect();
         assert_eq!(pairs.len(), 90);

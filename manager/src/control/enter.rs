@@ -106,6 +106,11 @@ fn place_of(state: &State, text: &str) -> Result<Option<std::sync::Arc<Task>>, R
     }
 }
 
+/// Returns whether a task's container runs, even if it is not healthy yet.
+fn has_container(task: &Task) -> bool {
+    task.status.state == TaskState::Running || task.is_active() && task.has_started()
+}
+
 fn none_runs(text: &str, service: &Service) -> Refusal {
     let name = &service.spec.name;
     Refusal::Conflict(format!("{text} has no running task\n       list its tasks with: rswarm service ps {name}"))
@@ -145,14 +150,15 @@ fn find(state: &State, text: &str, needs_run: bool) -> Result<std::sync::Arc<Tas
             other => other,
         };
         let task = state.find_task(text).map_err(named)?;
-        let has_ended = needs_run && task.status.state != TaskState::Running;
+        let has_ended = needs_run && !has_container(task);
         let refusal = || Refusal::Conflict(format!("task {} is not running: it is {}", task.name(), task.status.state));
         return if has_ended { Err(refusal()) } else { Ok(task.clone()) };
     };
     let tasks = || state.tasks_of_service(service.id).filter(|task| slot.is_none_or(|slot| task.slot == slot));
-    let running = tasks().filter(|task| task.status.state == TaskState::Running);
+    let running = tasks().filter(|task| has_container(task));
     // During an update, a slot may have two running tasks. Prefer the newer one, which replaces the other.
-    let best = running.min_by_key(|task| (task.slot, std::cmp::Reverse(task.created)));
+    let best = running
+        .min_by_key(|task| (task.status.state != TaskState::Running, task.slot, std::cmp::Reverse(task.created)));
     let last = || tasks().filter(|task| !needs_run && task.node.is_some()).max_by_key(|task| task.created);
     best.or_else(last).cloned().ok_or_else(|| none_runs(text, service))
 }

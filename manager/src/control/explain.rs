@@ -41,7 +41,7 @@ const REMEDIES: [(Cause, &str); 8] = [
     (Cause::FlagAsProgram, "put flags before the image; everything after the image is the container's command"),
     (
         Cause::DiskFull,
-        "free up disk space on the node: df -h shows the full disk, and rswarm system prune removes unused data",
+        "free up disk space on the node: rswarm status names what uses most, df -h shows the full disk, and rswarm system prune removes unused data",
     ),
     (
         Cause::NoBindSource,
@@ -271,6 +271,9 @@ impl About<'_> {
             let advice = "find out why these services are not ready: rswarm service ps --explain NAME".to_owned();
             return Some((waits, Vec::new(), vec![advice]));
         }
+        if let Some(waits) = crate::orchestrate::update::image_remark(self.state, task) {
+            return plain(waits);
+        }
         if let Some((summary, advice)) = volumes::explanation(self.state, task) {
             return Some((summary, Vec::new(), advice));
         }
@@ -393,7 +396,16 @@ impl About<'_> {
             when = format!("{times} times, the last {when}");
         }
         let summary = format!("{verb} {} {when}: {why}", self.node(task.node));
-        let mut advice = remedies(why);
+        let is_node_full = Cause::OutOfMemory.is_in(why) && {
+            let mut kills = task
+                .node
+                .and_then(|id| self.state.node(id))
+                .into_iter()
+                .flat_map(|node| &node.description.pressure.kills);
+            task.spec.task.resources.limit_memory.0 == 0 || kills.any(|kill| kill.task == task.id && !kill.is_at_limit)
+        };
+        let mut advice =
+            if is_node_full { vec![troubles::pressure::FULL_NODE_ADVICE.to_owned()] } else { remedies(why) };
         if task.running_since > TimestampMs(0) {
             advice.push(format!("check its output: rswarm service logs {}", task.id));
         }

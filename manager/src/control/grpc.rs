@@ -65,6 +65,7 @@ forward! {
     create_network(pb::NetworkSpec) -> pb::Ref = make_network, name;
     list_networks(pb::ListNetworksRequest) -> pb::NetworkList = networks;
     get_network(pb::Ref) -> pb::Network = network;
+    update_network(pb::UpdateNetworkRequest) -> pb::Ref = change_network, name;
     remove_network(pb::Ref) -> pb::Empty = drop_network, name;
     create_payload(pb::NewPayload) -> pb::Payload = make_payload;
     update_payload(pb::UpdatePayloadRequest) -> pb::Payload = change_payload;
@@ -106,6 +107,8 @@ forward! {
     get_stack_home(pb::Ref) -> pb::StackHome = stack_home, name;
     get_stack_data(pb::Ref) -> pb::StackDataView = stack_data, name;
     edit_stack(pb::StackEdit) -> pb::Empty = change_record, stack;
+    get_tags(pb::TagsRequest) -> pb::TagList = tags, stack;
+    record_pull(pb::TagRecord) -> pb::Empty = note_pull, name;
     get_stack_source(pb::StackSourceRequest) -> pb::StackSourceView = stack_source, name;
     follow_stack(pb::FollowChange) -> pb::Empty = change_follow, stack;
     get_follow(pb::Ref) -> pb::FollowView = follow_view, name;
@@ -117,6 +120,7 @@ forward! {
     plan_stack_rollback(pb::StackRollback) -> pb::StackPlan = plan_rollback, name;
     watch_cluster(pb::Empty) -> Stream<pb::ClusterRows> = watch_cluster;
     get_load(pb::LoadRequest) -> pb::Load = load;
+    list_incidents(pb::IncidentsRequest) -> pb::IncidentList = incidents;
     plan_service(pb::UpdateServiceRequest) -> pb::PlannedService = plan_service, name;
     get_caller(pb::Empty) -> pb::CallerView = caller;
     list_access(pb::Empty) -> pb::AccessList = access_list;

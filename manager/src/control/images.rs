@@ -1,9 +1,12 @@
-//! API call that finds images on the cluster's nodes.
+//! API calls that find images on the cluster's nodes, and say what tags have meant.
 
-use rswarm_api::{Wire, pb};
+use rswarm_api::{Wire, pb, status};
 use rswarm_store::rules;
-use rswarm_types::Refusal;
+use rswarm_types::access::AccessRole;
+use rswarm_types::command::Body;
 use rswarm_types::parse::ImageName;
+use rswarm_types::tag::{TagRecord, TagSource};
+use rswarm_types::{Refusal, validate};
 use tonic::{Request, Status};
 
 use super::{ControlService, refuse};
@@ -30,8 +33,48 @@ impl ControlService {
             reference: format!("{}@{}", wanted.name, image.digest),
             platforms,
             is_local: newest.naming.is_local,
+            named_at: newest.naming.at.0,
             warnings: holdings.warnings(&newest),
             nodes: nodes.iter().map(|node| node.display_name()).collect(),
         })
+    }
+
+    pub(super) async fn tags(&self, request: Request<pb::TagsRequest>) -> Result<pb::TagList, Status> {
+        let (permit, pb::TagsRequest { stack, names }) = (self.permit(&request, "GetTags")?, request.into_inner());
+        permit.require("stack.tags", AccessRole::Deployer, Some(&stack))?;
+        let state = self.read().await?.state;
+        let own = state.tags_of_stack(&stack);
+        // Pulls also name the private images of other stacks.
+        let is_used = |name: &str| {
+            let mut members = state.members(&stack).into_iter();
+            own.iter().any(|record| record.name == name)
+                || members.any(|service| ImageName::of(&service.spec.task.container.image).name == name)
+        };
+        let pulls = names.iter().filter_map(|name| state.pulled_tag(name));
+        let pulls = pulls.filter(|pull| permit.rights.is_admin() || is_used(&pull.name));
+        // A new project must not start with a pull that `--pull always` has outdated. A deployer could name any digest.
+        let latest = |pull: &TagRecord| {
+            let is_later = |other: &&TagRecord| {
+                (&other.name, other.source) == (&pull.name, TagSource::Registry) && other.index > pull.index
+            };
+            let later = state
+                .tag_records()
+                .filter(is_later)
+                .filter(|other| !super::deployers::has_deployers(&state, &other.stack));
+            let newest =
+                (!is_used(&pull.name)).then(|| later.max_by_key(|other| other.index)).flatten().unwrap_or(pull);
+            TagRecord { stack: String::new(), service: String::new(), ..newest.clone() }.to_pb()
+        };
+        Ok(pb::TagList { records: pulls.map(latest).chain(own.iter().map(|record| record.to_pb())).collect() })
+    }
+
+    pub(super) async fn note_pull(&self, request: Request<pb::TagRecord>) -> Result<pb::Empty, Status> {
+        let ask = self.ask("RecordPull", &request)?;
+        let pull = TagRecord::from_pb(request.into_inner()).map_err(status::from_wire)?;
+        if let Some(violation) = validate::image_reference(&pull.reference()) {
+            return Err(refuse(Refusal::Invalid(vec![violation])));
+        }
+        let pull = TagRecord { name: ImageName::of(&pull.name).name, ..pull };
+        self.change(ask, |_| Ok(Body::RecordPull(Box::new(pull)))).await.map(|_| pb::Empty {})
     }
 }

@@ -1,8 +1,9 @@
-//! API call for the recent load of nodes and services.
+//! API calls for the recent load and the incidents of nodes and services.
 
 use rswarm_api::pb;
 use rswarm_store::State;
 use rswarm_types::load::{LONG_STEP_MS, LONG_STEPS, LoadQuestion, STEP_MS, STEPS};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::{NodeId, Refusal};
 use tonic::{Request, Status};
@@ -13,6 +14,8 @@ use super::{ControlService, node_named, refuse};
 /// Longest spans with short and with long steps, in milliseconds.
 const SHORT_SPAN_MS: u64 = STEPS as u64 * STEP_MS;
 const SPAN_MS_MAX: u64 = LONG_STEPS as u64 * LONG_STEP_MS;
+/// Maximum number of incidents in one answer.
+const INCIDENTS_MAX: usize = 1_000;
 
 impl ControlService {
     pub(super) async fn load(&self, request: Request<pb::LoadRequest>) -> Result<pb::Load, Status> {
@@ -26,6 +29,20 @@ impl ControlService {
         }
         let (question, node) = select(&permit, &state, &wanted)?;
         crate::load::recent(&self.core, &self.peers, &state, &question, node).await
+    }
+
+    /// Callers without rights for the whole cluster select services by id, so a new owner of a name sees nothing old.
+    pub(super) async fn incidents(&self, request: Request<pb::IncidentsRequest>) -> Result<pb::IncidentList, Status> {
+        let permit = self.permit(&request, "ListIncidents")?;
+        let pb::IncidentsRequest { since, service } = request.into_inner();
+        let state = self.read_or_local().await?.state;
+        let (question, _) = select(&permit, &state, &pb::LoadRequest { service, ..Default::default() })?;
+        let question = LoadQuestion { incidents_since: Some(since), ..question };
+        let (answers, missing) = crate::load::histories(&self.core, &self.peers, &state, &question).await;
+        let mut incidents: Vec<pb::Incident> = answers.into_iter().flat_map(|(_, own)| own.incidents).collect();
+        incidents.order_by_key(|incident| incident.at);
+        let left_out = incidents.drain(..incidents.len().saturating_sub(INCIDENTS_MAX)).count() as u64;
+        Ok(pb::IncidentList { incidents, missing, left_out })
     }
 }
 

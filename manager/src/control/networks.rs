@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use ipnet::IpNet;
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::rules;
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body};
+use rswarm_types::ipam::Family;
 use rswarm_types::network::overlap;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NetworkSpec, SubnetSpec};
@@ -69,6 +71,35 @@ impl ControlService {
         let permit = self.permit(&request, "GetNetwork")?;
         let snapshot = self.read().await?;
         Ok(permit.network(&snapshot.state, &request.into_inner().name)?.to_pb())
+    }
+
+    /// Gives the ingress network another subnet, and returns that subnet.
+    pub(super) async fn change_network(&self, request: Request<pb::UpdateNetworkRequest>) -> Result<pb::Ref, Status> {
+        let ask = self.ask("UpdateNetwork", &request)?;
+        let pb::UpdateNetworkRequest { name, subnet } = request.into_inner();
+        let given: Option<IpNet> = Wire::from_pb(subnet).map_err(status::from_wire)?;
+        let state = self.read().await?.state;
+        let network = ask.permit.network(&state, &name)?;
+        if !network.spec.ingress {
+            return Err(refuse(Refusal::Conflict(format!(
+                "containers have addresses in network {name}, so its subnet cannot change\n       remove it, and create it again"
+            ))));
+        }
+        let subnet =
+            given.map_or_else(|| state.free_subnet(Family::V4, &[]), |given| Ok(given.trunc())).map_err(refuse)?;
+        let mut spec = network.spec.clone();
+        spec.ipam.subnets = vec![subnet.into()];
+        let violations = validate::network_spec(&spec);
+        if !violations.is_empty() {
+            return Err(refuse(Refusal::Invalid(violations)));
+        }
+        for node in state.nodes() {
+            if let Some(part) = node.description.network.used_in(subnet).next() {
+                let text = format!("\"{subnet}\" contains the {part} of node {}", node.display_name());
+                return Err(refuse(Refusal::invalid("subnet", text)));
+            }
+        }
+        self.change(ask, |_| Ok(Body::MoveIngress(subnet))).await.map(|_| pb::Ref { name: subnet.to_string() })
     }
 
     pub(super) async fn drop_network(&self, request: Request<pb::Ref>) -> Result<pb::Empty, Status> {

@@ -45,6 +45,7 @@ impl ControlService {
             description.images.clear();
             description.port_problems.clear();
             description.symptoms.clear();
+            description.pressure = None;
             description.edge.iter_mut().for_each(|edge| edge.errors.clear());
         }
         pb::NodeView {
@@ -92,13 +93,9 @@ impl ControlService {
             let change = SiteChange::from_pb(change).map_err(status::from_wire)?;
             let decide = |state: &State| {
                 let node = node_named(state, &message.name, this)?;
-                let site = change.site.map(|name| crate::sites::check_move(state, node, &name));
-                Ok(Body::SetSite(SiteChange {
-                    node: node.id,
-                    site: site.transpose().map_err(refuse)?,
-                    public_address: change.public_address,
-                    seen_address: None,
-                }))
+                let moved = change.site.map(|name| crate::sites::change_of_site(state, node, &name));
+                let moved = moved.transpose().map_err(refuse)?.unwrap_or_default();
+                Ok(Body::SetSite(SiteChange { node: node.id, public_address: change.public_address, ..moved }))
             };
             return self.change(ask, decide).await.map(|_| pb::Empty {});
         }
@@ -139,7 +136,7 @@ impl ControlService {
             let Some(public) = public.filter(|_| !manager.is_lost()) else { continue };
             // A worker does not listen on the control port yet. It gets no vote until the leader reaches that port too.
             let (run, managers) = (self.core.consensus.environment().random(), vec![(public, GOSSIP_PORT).into()]);
-            let found = self.examine(ExamineRequest { run, node: manager.id, peers: Vec::new(), managers }).await;
+            let found = self.examine(ExamineRequest { run, node: manager.id, managers, ..Default::default() }).await;
             let found = found.map_err(|why| refusal(format!("{other} cannot check the way to it: {why}")))?;
             if let Some(failed) = found.managers.iter().find(|reach| !reach.error.is_empty()) {
                 return Err(refusal(format!(

@@ -54,7 +54,7 @@ fn plan(state: &State, names: &[String], now: TimestampMs) -> Result<pb::Rebalan
     let stays = services.iter().filter(|id| !moved.contains(id)).filter_map(|id| state.service(*id));
     let stays = stays.map(|service| pb::RebalanceStay {
         service: service.spec.name.clone(),
-        reason: rebalance::objection(service).unwrap_or("its tasks are already evenly distributed").into(),
+        reason: rebalance::objection(state, service).unwrap_or("its tasks are already evenly distributed").into(),
     });
     let node = |id: NodeId| state.node(id).map_or_else(|| id.short(), |node| node.display_name());
     let told = |Move { task, from, to }: &Move| pb::RebalanceMove {

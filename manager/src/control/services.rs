@@ -40,10 +40,14 @@ pub(super) fn prepare(
     if state.level() < level::AS_GIVEN_LEVEL {
         spec.as_given.clear();
     }
+    if state.level() < level::COMMANDS_LEVEL && !spec.is_one_off() {
+        spec.compose = None;
+    }
     // Files for version 0.4.0 may say `prefer: any`, which makes no difference at one site.
     spec.endpoint.balance.ignores_sites &= state.level() >= level::SITES_LEVEL;
     let mut violations = validate::service_spec(&spec);
     violations.extend(domain_violations(state, &spec, made));
+    violations.extend(super::port_access::violation(&spec, state.unfiltered_network(&spec)));
     let is_made = |file: &FileRef| made.iter().any(|new| (new.spec.kind, &new.spec.name) == (file.kind, &file.source));
     for file in spec.task.container.files.iter().filter(|file| file.id == PayloadId::default() && !is_made(file)) {
         if let Err(refusal) = state.find_payload(file.kind, &file.source) {
@@ -111,7 +115,13 @@ pub(super) fn update_body(permit: &Permit, state: &State, message: pb::UpdateSer
     let spec = if message.rollback {
         Arc::clone(&service.spec)
     } else {
-        Arc::new(prepare(state, spec_from(message.spec)?, &|_| None, &[])?)
+        // Clients before version 0.6.0 do not know the lists of ports, and must not remove them.
+        let keeps_access = message.spec.iter().flat_map(|spec| &spec.endpoint).all(|own| own.access.is_none());
+        let mut spec = spec_from(message.spec)?;
+        if keeps_access {
+            spec.endpoint.access.clone_from(&service.spec.endpoint.access);
+        }
+        Arc::new(prepare(state, spec, &|_| None, &[])?)
     };
 
     super::port_capacity::check(state, [&*spec], &|other| other.id == service.id).map_err(refuse)?;
@@ -126,12 +136,18 @@ pub(super) fn update_body(permit: &Permit, state: &State, message: pb::UpdateSer
     })
 }
 
+/// Returns the warning for a change that does not take effect yet.
+pub(super) fn stays_stopped(service: &Service) -> Option<String> {
+    let (spec, stack) = (&service.spec, service.spec.stack().filter(|_| service.is_stopped())?);
+    Some(format!("service {} stays stopped; to start it: rswarm stack start {stack} {}", spec.name, spec.key()))
+}
+
 /// Returns the service with its task counts, and without its registry password.
 pub(super) fn view(state: &State, service: &Service) -> pb::ServiceView {
     let Counts { running, desired, completed } = counts(state, service);
     let mut shown = service.to_pb();
     shown.registry_auth.clear();
-    pb::ServiceView { service: Some(shown), running, desired, completed }
+    pb::ServiceView { service: Some(shown), running, desired, completed, reach: Vec::new() }
 }
 
 /// Like [`view`], without the service's earlier specs, for lists and for frequent messages.
@@ -170,6 +186,7 @@ pub(super) fn counts(state: &State, service: &Service) -> Counts {
         }
     }
     let desired = match mode {
+        _ if service.is_stopped() => 0,
         ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::ReplicatedJob { completions, max_concurrent: 0 } => completions,
         ServiceMode::ReplicatedJob { completions, max_concurrent } => completions.min(max_concurrent),
@@ -208,6 +225,9 @@ impl ControlService {
         let pb::CreateServiceRequest { spec, registry_auth } = request.into_inner();
         let (mut spec, auth) = (spec_from(spec)?, RegistryAuth(registry_auth));
         self.confine_new(&ask.permit, &mut spec, &auth).await?;
+        if spec.stack().is_some() && !spec.endpoint.ports.is_empty() {
+            super::port_access::inherit_alone(&self.read().await?.state, &mut spec);
+        }
         let before = self.core.consensus.local().state.without_logs();
         let id = ServiceId(self.core.consensus.environment().random());
         let answer = self.change(ask, |state| {
@@ -252,9 +272,12 @@ impl ControlService {
         let after = self.state_at(version).await;
         let stack = after.service(id).and_then(|service| rules::stack_of_service(service));
         let mut warnings = lock_warnings(before, &after, stack);
-        let follow = stack.and_then(|stack| after.follow(stack)).filter(|follow| follow.pause.is_empty());
+        warnings.extend(after.service(id).and_then(|service| stays_stopped(service)));
+        let is_member = after.service(id).is_some_and(|service| !service.spec.is_one_off());
+        let follow = stack.and_then(|stack| after.follow(stack)).filter(|follow| follow.pause.is_empty() && is_member);
         warnings.extend(follow.map(|follow| format!("the next commit to {} undoes changes by hand", follow.spec.url)));
         warnings.extend(crate::troubles::data::warnings(before, &after, [id].into_iter()));
+        warnings.extend(after.service(id).iter().flat_map(|own| super::port_access::warnings(before, &after, own)));
         Ok(pb::ServiceAnswer { id: id.to_pb(), version, warnings })
     }
 
@@ -280,7 +303,9 @@ impl ControlService {
         let permit = self.permit(&request, "GetService")?;
         let snapshot = self.read().await?;
         let service = permit.service(&snapshot.state, &request.into_inner().name)?;
-        Ok(view(&snapshot.state, &permit.shown(service)))
+        let reach = snapshot.state.port_reach(service).into_iter().filter(|ports| !ports.is_plain());
+        let reach = reach.map(|ports| ports.to_string()).collect();
+        Ok(pb::ServiceView { reach, ..view(&snapshot.state, &permit.shown(service)) })
     }
 }
 

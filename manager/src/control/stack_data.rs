@@ -23,6 +23,10 @@ impl ControlService {
     pub(super) async fn change_record(&self, request: Request<pb::StackEdit>) -> Result<pb::Empty, Status> {
         let ask = self.ask("EditStack", &request)?;
         let edit = StackEdit::from_pb(request.into_inner()).map_err(status::from_wire)?;
+        match edit.verb.switches_services() {
+            true => ask.permit.require("stack.update", AccessRole::Deployer, Some(&edit.stack))?,
+            false => ask.permit.require("stack.update", AccessRole::Admin, None)?,
+        }
         self.change(ask, |_| Ok(Body::EditStack(edit))).await.map(|_| pb::Empty {})
     }
 }

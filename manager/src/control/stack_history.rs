@@ -55,6 +55,7 @@ impl ControlService {
         let restores = restores.map_or(to, |deploy| deploy.restores);
         let mut warnings = lock_warnings(&before, &after, Some(&name));
         warnings.extend(crate::troubles::data::of_stack(&before, &after, &name));
+        warnings.extend(super::port_access::of_stack(&before, &after, &name));
         Ok(pb::StackAnswer { warnings, version, restores, ..stack_answer(answer)? })
     }
 }

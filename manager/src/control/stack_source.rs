@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use ring::hmac;
 use rswarm_api::{Wire, pb, status};
 use rswarm_dockerfile::GitUrl;
 use rswarm_store::{State, rules};
@@ -13,14 +12,15 @@ use rswarm_types::follow::{EVERY_MIN, Follow, FollowChange, FollowVerb, GitSpec}
 use rswarm_types::history::Deploy;
 use rswarm_types::spec::{NetworkSpec, ServiceSpec};
 use rswarm_types::{Refusal, validate};
-use subtle::ConstantTimeEq as _;
 use tonic::{Request, Status};
 
 use super::visible::has_prefix;
-use super::{ControlService, not_proposed, refuse};
+use super::{ControlService, not_proposed, refuse, webhook};
 
 /// Maximum size of the flags of `stack deploy --git`, in bytes.
 const SPEC_BYTES_MAX: usize = 8 << 10;
+/// Maximum size of the flags for a single deploy, such as `--set`, in bytes.
+const ONCE_BYTES_MAX: usize = 64 << 10;
 
 impl ControlService {
     pub(super) async fn stack_source(
@@ -31,7 +31,7 @@ impl ControlService {
         let pb::StackSourceRequest { name, number, from_specs } = request.into_inner();
         permit.require("stack.source", AccessRole::Deployer, Some(&name))?;
         let state = self.read().await?.state;
-        let services = state.services_labelled_with_stack(&name).filter(|service| !service.removing);
+        let services = state.members(&name).into_iter();
         let mut specs: Vec<&ServiceSpec> = services.map(|service| &*service.spec).collect();
         if specs.is_empty() {
             return Err(refuse(Refusal::not_found("stack", &name)));
@@ -62,6 +62,7 @@ impl ControlService {
             is_from_specs,
             drift: drift.unwrap_or_default(),
             follows,
+            is_from_commit: entry.is_some_and(|entry| !entry.commit.is_empty()),
         })
     }
 
@@ -75,6 +76,9 @@ impl ControlService {
         if change.verb == FollowVerb::Start {
             check(&change.spec.clone().unwrap_or_default()).map_err(Status::invalid_argument)?;
         }
+        if change.once.as_ref().is_some_and(|once| once.to_pb().encoded_len() > ONCE_BYTES_MAX) {
+            return Err(Status::invalid_argument("the variables of this deploy have more than 64 KiB"));
+        }
         self.change(ask, |_| Ok(Body::Follow(Box::new(change)))).await.map(|_| pb::Empty {})
     }
 
@@ -82,10 +86,21 @@ impl ControlService {
         let (permit, name) = (self.permit(&request, "GetFollow")?, request.into_inner().name);
         permit.require("stack.follow", AccessRole::Deployer, Some(&name))?;
         let state = self.read().await?.state;
-        let follow = state
-            .follow(&name)
-            .map(|follow| Follow { owner: None, replaced: Vec::new(), ..Follow::clone(follow) }.to_pb());
-        Ok(pb::FollowView { follow, drift: crate::follow::drift(&state, &name) })
+        let follow = state.follow(&name).map(|follow| {
+            let once = follow
+                .is_only_tried()
+                .then(|| rswarm_types::follow::OneDeploy { is_dry_run: true, ..Default::default() });
+            Follow {
+                owner: None,
+                once,
+                replaced: Vec::new(),
+                variables: follow.variables.keys().map(|name| (name.clone(), String::new())).collect(),
+                ..Follow::clone(follow)
+            }
+            .to_pb()
+        });
+        let running = state.deploys_of(&name).pop().map(|entry| entry.commit.clone()).unwrap_or_default();
+        Ok(pb::FollowView { follow, drift: crate::follow::drift(&state, &name), running })
     }
 
     /// Starts a poll after a signed webhook. All failures get the same answer, which reveals no stack.
@@ -95,7 +110,7 @@ impl ControlService {
         let secret = state
             .follow(&hook.stack)
             .and_then(|follow| state.secret_of_follow(follow, &follow.spec.webhook, self.core.consensus.wall()).ok());
-        if !is_signed(&hook, secret.unwrap_or_default().trim_ascii()) {
+        if !webhook::is_signed(&hook, secret.unwrap_or_default().trim_ascii(), self.core.consensus.wall()) {
             return Err(Status::not_found("no stack has a webhook with this name and secret"));
         }
         let change = FollowChange { stack: hook.stack, verb: FollowVerb::Poll, spec: None, once: None };
@@ -128,16 +143,9 @@ fn written(
     Ok(rswarm_stack::source::of_specs(name, specs, &network, &policies).to_pb())
 }
 
-fn is_signed(hook: &pb::Webhook, secret: &[u8]) -> bool {
-    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), &hook.body);
-    let expected: String = tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    let given = hook.signature.trim_start_matches("sha256=");
-    !secret.is_empty() && bool::from(expected.as_bytes().ct_eq(given.as_bytes()) | secret.ct_eq(hook.token.as_bytes()))
-}
-
 fn check(spec: &GitSpec) -> Result<(), &'static str> {
-    let url = GitUrl::parse(&spec.url)
-        .ok_or("invalid --git: expected https://HOST/PATH.git or USER@HOST:PATH, and then optionally #BRANCH:FOLDER")?;
+    let url = GitUrl::of_repository(&spec.url)
+        .ok_or("invalid --git: expected https://HOST/PATH or USER@HOST:PATH, and then optionally #BRANCH:FOLDER")?;
     let authority = url.remote.split_once("://").and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default();
     let has_login =
         authority.rsplit_once('@').is_some_and(|(user, _)| url.remote.starts_with("http") || user.contains(':'));
@@ -158,20 +166,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_webhook_needs_the_signature_or_the_token() {
-        // Test case 2 of RFC 4231.
-        let signature = "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843".to_owned();
-        let hook = pb::Webhook { body: "what do ya want for nothing?".into(), signature, ..Default::default() };
-        assert_eq!([&b"Jefe"[..], b"other", b""].map(|secret| is_signed(&hook, secret)), [true, false, false]);
-        assert!(is_signed(&pb::Webhook { token: "other".into(), ..hook }, b"other"));
-    }
-
-    #[test]
     fn an_address_has_no_password_and_names_no_local_file() {
         let is_valid = |url: &str| check(&GitSpec { url: url.into(), ..GitSpec::default() }).is_ok();
         assert!(
             is_valid("https://a.test/ops.git#main:shop")
                 && is_valid("ssh://git@a.test:22/ops")
+                && is_valid("https://a.test/team/_git/ops#main")
                 && is_valid("git@a.test:ops")
         );
         assert!(

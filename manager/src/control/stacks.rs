@@ -11,13 +11,14 @@ use rswarm_types::command::{Answer, Body, StackChange};
 use rswarm_types::limits::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX};
 use rswarm_types::source::SOURCE_BYTES_MAX;
 use rswarm_types::spec::{NetworkSpec, PortConfig, PublishMode, STACK_LABEL, SubnetSpec};
-use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, validate};
+use rswarm_types::stack::Starting;
+use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, validate};
 use tonic::{Request, Status};
 
 use super::authorize::Permit;
 use super::deployers::lock_warnings;
-use super::services::prepare;
-use super::{ControlService, refuse, stack_volumes, unexpected};
+use super::services::{prepare, stays_stopped};
+use super::{ControlService, port_access, refuse, stack_volumes, unexpected};
 use crate::environment::Environment;
 use crate::troubles::data;
 use crate::volumes::requests::try_out;
@@ -29,22 +30,30 @@ impl ControlService {
         let (before, name) = (self.core.consensus.local().state, change.name.clone());
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
-        if let Some(follow) = before
-            .follow(&name)
-            .filter(|follow| follow.attempt.as_ref().is_none_or(|own| Some(own.token) != ask.permit.author.token))
-        {
+        let token = ask.permit.author.token;
+        let is_only_run = change.services.iter().all(|new| new.spec.is_one_off());
+        let keeps_stopped = change.starting == Starting::Keep;
+        if let Some(follow) = before.follow(&name).filter(|follow| !follow.is_deployed_with(token) && !is_only_run) {
             warnings.push(format!("stack {name} follows {}, whose next commit replaces this deploy; to end that: rswarm stack unfollow {name}", follow.spec.url));
         }
         let unprotected = stack_volumes::unprotected(&before, &change);
         let environment = self.core.consensus.environment();
         let answer = self.change_at(ask, move |state| {
-            resolve(state, &mut change, environment)?;
+            let is_unattended =
+                state.follow(&change.name).is_some_and(|own| own.is_deployed_with(token) && !own.is_asked());
+            resolve(state, &mut change, environment, is_unattended)?;
+            if is_unattended || only_sets_variables(state, &change.name, token) {
+                check_harmless(state, &change).map_err(refuse)?;
+            }
             Ok(Body::DeployStack(Box::new(change)))
         });
         let (version, answer) = answer.await?;
         let after = self.state_at(version).await;
         warnings.extend(lock_warnings(&before, &after, Some(&name)));
         warnings.extend(data::of_stack(&before, &after, &name));
+        warnings.extend(port_access::of_stack(&before, &after, &name));
+        warnings
+            .extend(after.members(&name).into_iter().filter(|_| keeps_stopped).filter_map(|own| stays_stopped(own)));
         Ok(pb::StackAnswer { warnings, version, unprotected, ..stack_answer(answer)? })
     }
 
@@ -67,7 +76,7 @@ impl ControlService {
         let before = self.read().await?.state;
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
-        resolve(&before, &mut change, self.core.consensus.environment())?;
+        resolve(&before, &mut change, self.core.consensus.environment(), false)?;
         let name = change.name.clone();
         self.plan_of(&permit, &before, &name, Body::DeployStack(Box::new(change)), warnings).await
     }
@@ -91,6 +100,7 @@ impl ControlService {
         permit.check_plan(before, &after, wall, &body)?;
         warnings.extend(lock_warnings(before, &after, Some(name)));
         warnings.extend(data::of_stack(before, &after, name));
+        warnings.extend(port_access::of_stack(before, &after, name));
         // A new version of a secret or config also changes the services of other stacks that may use it.
         let service_of = |id: ServiceId| after.service(id).or(before.service(id));
         let stack_of = |id: ServiceId| service_of(id).and_then(|service| rules::stack_of_service(service));
@@ -121,6 +131,31 @@ impl ControlService {
     }
 }
 
+/// Returns whether this deploy comes from `stack sync --set`. Its user wants a variable, and has agreed to no harm.
+fn only_sets_variables(state: &State, stack: &str, token: Option<rswarm_types::TokenId>) -> bool {
+    let once = state.follow(stack).filter(|own| own.is_deployed_with(token)).and_then(|own| own.once.as_ref());
+    once.is_some_and(|once| !once.variables.is_empty() && once.accept_data.is_empty())
+        && state.deploys_of(stack).iter().any(|deploy| !deploy.commit.is_empty())
+}
+
+/// Refuses a deploy whose warnings about data nobody would read.
+fn check_harmless(before: &State, change: &StackChange) -> Result<(), Refusal> {
+    let (mut after, name) = (before.clone().without_logs(), &change.name);
+    // The log refuses an invalid deploy for its own reason.
+    if try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result.is_err() {
+        return Ok(());
+    }
+    let mut warnings = stack_volumes::turned_off(before, change);
+    // Warnings that already apply to the running services are no reason to refuse a commit.
+    let known = data::of_stack(&State::empty(), before, name);
+    warnings.extend(data::of_stack(before, &after, name).into_iter().filter(|warning| !known.contains(warning)));
+    if warnings.is_empty() {
+        return Ok(());
+    }
+    let all = warnings.join("\n       ");
+    Err(Refusal::Conflict(format!("{all}\n       to deploy this commit anyway: rswarm stack sync {name}")))
+}
+
 /// Returns the subnets that the stack's networks request.
 fn subnets(change: &StackChange) -> Vec<SubnetSpec> {
     change.networks.iter().flat_map(|network| network.spec.ipam.subnets.clone()).collect()
@@ -135,7 +170,7 @@ fn unchanged(state: &State, change: &StackChange) -> Vec<String> {
              to use the file again: rswarm {kind} update {name} FILE"
         )
     });
-    unchanged_networks(state, change).into_iter().chain(kept).collect()
+    unchanged_networks(state, change).into_iter().chain(kept).chain(port_access::kept(state, change)).collect()
 }
 
 /// Returns warnings for existing networks whose settings differ from the stack's. A deployment does not change them.
@@ -189,7 +224,7 @@ fn check_ports(state: &State, change: &StackChange) -> Result<(), Refusal> {
     let of_mesh = |port: &&PortConfig| port.mode == PublishMode::Ingress && port.published != 0;
     let place = |port: &PortConfig| (port.published, port.protocol, port.address);
     let mut owners = BTreeMap::new();
-    for service in state.services().filter(|service| !service.removing && !change.prune) {
+    for service in state.services().filter(|own| !own.removing && !change.prune && !change.lists(&own.spec.name)) {
         let is_left = service.spec.labels.get(STACK_LABEL) == Some(&change.name)
             && !change.services.iter().any(|listed| listed.spec.name == service.spec.name);
         let ports = service.ports.iter().filter(|_| is_left).filter(of_mesh);
@@ -220,7 +255,12 @@ fn check_ports(state: &State, change: &StackChange) -> Result<(), Refusal> {
 }
 
 /// Gives every object an id, and replaces the names of networks with their ids.
-fn resolve(state: &State, change: &mut StackChange, environment: &Environment) -> Result<(), Status> {
+fn resolve(
+    state: &State,
+    change: &mut StackChange,
+    environment: &Environment,
+    is_unattended: bool,
+) -> Result<(), Status> {
     check_ports(state, change).map_err(refuse)?;
     change.source.take_if(|_| state.level() < rswarm_types::level::SOURCES_LEVEL);
     let is_replaced = |service: &rswarm_types::service::Service| {
@@ -228,6 +268,11 @@ fn resolve(state: &State, change: &mut StackChange, environment: &Environment) -
             && (change.prune || change.services.iter().any(|listed| listed.spec.name == service.spec.name))
     };
     super::port_capacity::check(state, change.services.iter().map(|s| &*s.spec), &is_replaced).map_err(refuse)?;
+    port_access::inherit(state, change);
+    let unfiltered = |spec| port_access::violation(spec, port_access::unfiltered_network(state, change, spec));
+    if let Some(violation) = change.services.iter().find_map(|new| unfiltered(&new.spec)) {
+        return Err(refuse(Refusal::Invalid(vec![violation])));
+    }
     let mut own = BTreeMap::new();
     for network in &mut change.networks {
         // An existing network keeps its id, and the deployment does not change it.
@@ -247,7 +292,8 @@ fn resolve(state: &State, change: &mut StackChange, environment: &Environment) -
         service.spec = Arc::new(spec);
     }
     let state = &state.with_records();
-    super::compose::restart_ended(state, change);
+    super::compose::keep_originals(state, change);
+    super::compose::restart_ended(state, change, is_unattended);
     stack_volumes::check(state, change).map_err(refuse)
 }
 

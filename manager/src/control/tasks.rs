@@ -240,7 +240,8 @@ fn with_remark(state: &State, task: &Task, now: TimestampMs) -> pb::Task {
     let mut told = without_spec(task);
     let remark = crate::orchestrate::gate::remark(state, task)
         .or_else(|| depend::remark(state, task))
-        .or_else(|| home::remark(state, task, now));
+        .or_else(|| home::remark(state, task, now))
+        .or_else(|| crate::orchestrate::update::image_remark(state, task));
     if let Some(remark) = remark.or_else(|| restart::remark(state, task)) {
         told.desired_reason = remark;
     }

@@ -21,17 +21,23 @@ impl ControlService {
         let (ask, order) = (self.ask("KeepUpNode", &request)?, request.into_inner());
         let state = self.read().await?.state;
         let node = node_named(&state, &order.node, ask.permit.node)?;
-        if let Some(refusal) = level::lacking(level::SOURCES_LEVEL, [&**node]) {
+        let needed = match order.verb() {
+            Verb::RemoveVolume => level::COMMANDS_LEVEL,
+            Verb::Clean | Verb::ListLeftovers => level::PRESSURE_LEVEL,
+            _ => level::SOURCES_LEVEL,
+        };
+        if let Some(refusal) = level::lacking(needed, [&**node]) {
             return Err(refuse(refusal));
         }
         let (name, action) = (
             node.display_name(),
             match order.verb() {
-                Verb::List => "",
-                Verb::Prune | Verb::PruneAll => "image.prune",
+                Verb::List | Verb::ListLeftovers => "",
+                Verb::Prune | Verb::PruneAll | Verb::Clean => "image.prune",
                 Verb::Start => "container.start",
                 Verb::Stop => "container.stop",
                 Verb::Remove => "container.remove",
+                Verb::RemoveVolume => "volume.remove",
             },
         );
         if !action.is_empty() {

@@ -21,6 +21,7 @@ use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::Phase;
 
 use crate::jobs::runs;
+use crate::orchestrate::update::image_remark;
 use crate::orchestrate::{depend, restart};
 use crate::troubles;
 
@@ -117,8 +118,12 @@ impl Look<'_> {
 
     fn service(&mut self, service: &Service) {
         let (state, spec) = (self.state, &service.spec);
-        // A scheduled job does not run until its time has come, and a restored job does not run at all.
-        if spec.schedule.is_some() || service.skips_run {
+        if service.is_stopped() && service.spec_version == self.deploy.index && service.meta.version > self.deploy.index
+        {
+            return self.note(Kind::Failed, service, "it was stopped before the deploy had succeeded");
+        }
+        // A scheduled job does not run until its time has come, and a restored job or a stopped service does not run at all.
+        if spec.schedule.is_some() || service.skips_run || service.is_stopped() {
             return;
         }
         let config = spec.update.unwrap_or_default();
@@ -238,7 +243,13 @@ impl Look<'_> {
                     false => self.note(Kind::Starts, service, &format!("{name} is still {}", task.status.state)),
                 }
             }
-            None => self.note(Kind::Waits, service, &format!("slot {slot} has no task of the new version")),
+            None => {
+                let remark = |old: &Arc<Task>| Some(format!("{} {}", old.short_name(), image_remark(state, old)?));
+                match state.tasks_of_slot(service.id, slot).find_map(remark) {
+                    Some(waits) => self.note(Kind::Starts, service, &waits),
+                    None => self.note(Kind::Waits, service, &format!("slot {slot} has no task of the new version")),
+                }
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ mod fast_path;
 mod images;
 mod node;
 mod paths;
+mod public_ports;
 mod sites;
 mod sockets;
 mod subnets;
@@ -145,6 +146,9 @@ pub struct Observed {
     pub data_path_port: u16,
     /// UDP port for encrypted networks.
     pub encrypted_port: u16,
+    pub encrypts_public: bool,
+    /// The findings about databases that everyone reaches.
+    pub open_databases: Vec<Finding>,
     /// Standings of all managers except the leader.
     pub progress: BTreeMap<MemberId, Standing>,
     pub examined: Vec<Examined>,
@@ -177,6 +181,7 @@ impl Observed {
             services: state.services().cloned().collect(),
             tasks: state.tasks().cloned().collect(),
             images: shortages(state),
+            open_databases: public_ports::open_databases(state),
             volumes: crate::volumes::troubles::summary(state),
             ..Self::of_nodes(snapshot)
         }
@@ -193,6 +198,7 @@ impl Observed {
             has_autolock: state.cluster().is_some_and(|cluster| cluster.spec.autolock),
             data_path_port: state.cluster().map_or(0, |cluster| cluster.spec.data_path_port),
             encrypted_port: state.cluster().map_or(0, |cluster| cluster.spec.encrypted_port),
+            encrypts_public: state.encrypts_public(),
             ..Self::default()
         }
     }
@@ -222,6 +228,7 @@ pub fn diagnose(observed: &Observed) -> Diagnosis {
     images::judge(observed, &mut diagnosis);
     sockets::judge(observed, &mut diagnosis);
     domains::judge(observed, &mut diagnosis);
+    diagnosis.findings.extend(observed.open_databases.iter().cloned());
     let volumes = if observed.volumes.is_empty() { "none is managed" } else { observed.volumes.as_str() };
     diagnosis.summaries.insert(Check::Volumes, volumes.to_owned());
     diagnosis.findings.order_by_key(|f| (f.check, !f.is_fault));

@@ -41,7 +41,12 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             first_end = Some(first_end.map_or(validity.to, |end| end.min(validity.to)));
             diagnosis.findings.extend(certificate(validity, observed.now, &name));
         }
-        diagnosis.findings.extend(disk(&found.disk, &name));
+        // The node's own report also names the largest consumer.
+        let is_reported = |new: &Finding| {
+            let is_of_space = |own: &Finding| matches!(own.code, Code::DiskLow | Code::DiskFull);
+            is_of_space(new) && observed.troubles.iter().any(|own| is_of_space(own) && own.nodes == new.nodes)
+        };
+        diagnosis.findings.extend(disk(&found.disk, &name).filter(|new| !is_reported(new)));
         diagnosis.findings.extend(kernel(&found.kernel, &name));
         diagnosis.findings.extend(names(found, &name));
         diagnosis.findings.extend(found.unseen.iter().map(|what| unseen(what, &name)));

@@ -44,7 +44,10 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             underlay_bytes: found.sizes.underlay.max(there.sizes.underlay),
             port: observed.data_path_port,
             encrypted_port: observed.encrypted_port,
-            is_far: observed.node(*one).map(|node| &node.site) != observed.node(*other).map(|node| &node.site),
+            is_far: observed
+                .node(*one)
+                .zip(observed.node(*other))
+                .is_some_and(|(one, other)| one.is_far_from(other, observed.encrypts_public)),
         };
         let mut findings = pair.judge();
         let routed = [one, other]

@@ -19,6 +19,7 @@ mod streams;
 mod supervise;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -53,6 +54,8 @@ const PASS_TIMEOUT: Duration = Duration::from_secs(3);
 struct Kept {
     epoch: u64,
     boot_id: String,
+    /// See [`rswarm_types::session::Open::dialled`].
+    dialled: Option<IpAddr>,
     heard: Instant,
     dismissal: watch::Sender<Option<Dismissal>>,
     applied: u64,
@@ -86,7 +89,16 @@ impl Sessions {
 
     fn insert(&self, node: NodeId, epoch: u64, boot_id: String, applied: u64, down: mpsc::Sender<Down>) {
         let dismissal = watch::Sender::default();
-        let entry = Kept { epoch, boot_id, heard: Instant::now(), dismissal, applied, leaving: None, down: Some(down) };
+        let entry = Kept {
+            epoch,
+            boot_id,
+            dialled: None,
+            heard: Instant::now(),
+            dismissal,
+            applied,
+            leaving: None,
+            down: Some(down),
+        };
         let mut table = self.lock();
         // The answers to two attempts of a node may arrive in any order.
         if table.get(&node).is_none_or(|kept| kept.epoch <= epoch) {
@@ -100,6 +112,11 @@ impl Sessions {
         if let Some(entry) = self.lock().get_mut(&node).filter(|e| e.epoch == epoch) {
             change(entry);
         }
+    }
+
+    /// Returns the address of this manager that each open session has dialled.
+    pub fn dialled(&self) -> Vec<(NodeId, Option<IpAddr>)> {
+        self.lock().iter().filter(|(_, kept)| kept.down.is_some()).map(|(node, kept)| (*node, kept.dialled)).collect()
     }
 
     fn heard(&self, node: NodeId, epoch: u64) {

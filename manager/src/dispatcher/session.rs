@@ -205,7 +205,7 @@ async fn admit(
     // time.
     let address = open.description.control_address.map(|address| address.ip()).or(arrival.address);
     let described = below_top_level(&snapshot, &open.description);
-    let moved = crate::sites::after_move(&snapshot.state, known, open.description.data_path_address);
+    let moved = crate::sites::after_move(&snapshot.state, known, &open.description);
     let seen = crate::sites::sighting(consensus, known, &open.description.addresses, arrival.address);
     for change in moved.into_iter().chain(seen) {
         consensus.propose_own(Body::SetSite(change)).await.map_err(|error| stale(error.to_string()))?;
@@ -231,6 +231,7 @@ async fn admit(
         Err(error) => return Err(stale(error.to_string())),
     };
     sessions.insert(node, epoch, open.boot_id, applied, arrival.down.clone());
+    sessions.update(node, epoch, |kept| kept.dialled = open.dialled);
     sessions.note_contact();
     SESSIONS_OPENED.fetch_add(1, Ordering::Relaxed);
     tracing::info!(node.id = %node, epoch, "session opened");

@@ -1,6 +1,7 @@
 //! Arranges the transfers of images between nodes, and decides which node may have which image. The data passes through
 //! this manager only if the sender cannot connect to the receiver.
 
+pub(crate) mod claims;
 pub(crate) mod copies;
 pub(crate) mod names;
 
@@ -12,10 +13,12 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use rswarm_api::pb::enter_message::Message;
 use rswarm_api::{Wire, pb, status};
-use rswarm_store::State;
+use rswarm_store::{State, rules};
+use rswarm_types::image_fetch::FetchState;
 use rswarm_types::node::{HeldImage, Node, NodeState};
 use rswarm_types::parse::ImageName;
 use rswarm_types::sort::CollectExt;
+use rswarm_types::spec::Role;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, ServiceId, level};
@@ -26,12 +29,16 @@ use tonic::Status;
 use crate::consensus::grpc_peers::GrpcPeers;
 use crate::core::Core;
 use crate::dispatcher::{Turn, call};
+use crate::images::claims::Claim;
 use crate::images::names::Holdings;
 
 /// Maximum number of chunks that wait for the receiving node. Each has up to 256 KiB.
 const QUEUE_LENGTH: usize = 4;
 /// Maximum time between two chunks. After that, another node is tried.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// Number of nodes for whose downloads of a part another node waits. After their failures, it downloads the part itself.
+const CLAIMS_AWAITED_MAX: usize = 2;
 
 pub type PartStream = BoxStream<'static, Result<pb::BlobPart, Status>>;
 
@@ -49,7 +56,9 @@ fn holders(state: &State, service: ServiceId, image: &str) -> Vec<NodeId> {
     let wanted = ImageName::of(image);
     let told = state.nodes().filter(|node| node.description.images.iter().any(|held| is_named(held, &wanted)));
     let has_it = |task: &&Arc<Task>| {
+        let fetch = task.status.fetch.as_ref();
         (TaskState::Ready..=TaskState::Complete).contains(&task.status.state) && task.spec.task.container.image == image
+            || fetch.is_some_and(|fetch| fetch.state == FetchState::Present && fetch.image == image)
     };
     let run = state.tasks_of_service(service).filter(has_it).filter_map(|task| task.node);
     let nodes: BTreeSet<NodeId> = told.map(|node| node.id).chain(run).collect_tree();
@@ -57,14 +66,33 @@ fn holders(state: &State, service: ServiceId, image: &str) -> Vec<NodeId> {
 }
 
 /// Returns which of a node's images are used by services. Includes images that a rollback would need.
+/// A node with a full disk asks about fewer rollbacks.
 pub fn needed(state: &State, images: &[pb::OwnImage]) -> Vec<u32> {
-    let specs = state.services().flat_map(|service| {
-        let before = service.revisions.iter().map(|revision| &revision.spec);
-        before.chain([&service.spec]).chain(service.previous.as_ref())
+    let earlier =
+        state.services().flat_map(|own| own.revisions.iter().map(|revision| &revision.spec).chain(&own.previous));
+    let earlier = earlier.chain(state.deploys().flat_map(|deploy| deploy.specs()));
+    let for_rollbacks = needs(state, &mut earlier.map(|spec| &spec.task.container.image));
+    let present = state.services().map(|service| &service.spec.task.container.image);
+    let at_present = needs(state, &mut present.chain(state.backup_targets().map(|target| &target.image)));
+    let last = state.services().flat_map(|own| {
+        let good = own.revisions.iter().rfind(|revision| revision.was_up && revision.spec.task != own.spec.task);
+        good.map(|revision| &revision.spec).into_iter().chain(&own.previous)
     });
+    let for_last_rollback = needs(state, &mut last.map(|spec| &spec.task.container.image));
+    let is_needed = |image: &pb::OwnImage| match image.rollbacks() {
+        _ if at_present(image) => true,
+        pb::own_image::Rollbacks::All => for_rollbacks(image),
+        pb::own_image::Rollbacks::Last => for_last_rollback(image),
+        pb::own_image::Rollbacks::None => false,
+    };
+    (0..).zip(images).filter(|(_, image)| is_needed(image)).map(|(place, _)| place).collect()
+}
+
+/// Returns a test for the images with these names.
+fn needs(state: &State, references: &mut dyn Iterator<Item = &String>) -> impl Fn(&pb::OwnImage) -> bool + use<> {
     let (mut names, mut digests) = (BTreeSet::new(), BTreeSet::new());
-    for spec in specs.chain(state.deploys().flat_map(|deploy| deploy.specs())) {
-        let ImageName { name, digest } = ImageName::of(&spec.task.container.image);
+    for reference in references {
+        let ImageName { name, digest } = ImageName::of(reference);
         match digest {
             Some(digest) => digests.insert(digest),
             None => names.insert(name),
@@ -74,10 +102,9 @@ pub fn needed(state: &State, images: &[pb::OwnImage]) -> Vec<u32> {
     let holdings = Holdings::listed(state);
     let newest = |name: &String| holdings.newest(&ImageName { name: name.clone(), digest: None }, NodeId::default());
     digests.extend(names.iter().filter_map(newest).map(|newest| newest.image.digest.clone()));
-    let is_needed = |image: &pb::OwnImage| {
+    move |image| {
         image.names.iter().any(|name| names.contains(name)) || image.digests.iter().any(|d| digests.contains(d))
-    };
-    (0..).zip(images).filter(|(_, image)| is_needed(image)).map(|(place, _)| place).collect()
+    }
 }
 
 /// Sends a part of an image to a node. If a registry has the image, one of the node's tasks must use it, because
@@ -93,6 +120,7 @@ pub async fn fetch(
     let state = core.consensus.read().await.map_err(Status::from)?.state;
     let names_it = |task: &&Arc<Task>| {
         matches!(task.desired, DesiredState::Ready | DesiredState::Running) && task.spec.task.container.image == image
+            || state.next_image(task).is_some_and(|next| next.image == image)
     };
     let service = state.tasks_on_node(asker).find(names_it).map(|task| task.service).filter(|_| !is_local);
     if service.is_none() && !is_local {
@@ -104,6 +132,17 @@ pub async fn fetch(
     {
         let holdings = Holdings::survey(core, peers, &state, &wanted).await;
         known.extend(holdings.with(manifest, is_local).into_iter().filter(|node| may_give(node)).map(|node| node.id));
+    }
+    let of_site = service.and_then(|id| state.service(id)).zip(state.node(asker));
+    let claim = of_site.filter(|_| !digest.is_empty() && state.level() >= level::FETCH_LEVEL).map(|(service, node)| {
+        let owner = rules::stack_of_service(service).map_or_else(|| format!("/{}", service.id), str::to_owned);
+        Claim { site: node.site.clone(), digest: digest.clone(), image: image.clone(), owner, node: asker }
+    });
+    // The manager that has looked the image up still has its index.
+    if claim.is_some() && wanted.digest.as_ref() == Some(&digest) {
+        known.extend(
+            state.nodes().filter(|node| node.membership.role == Role::Manager && may_give(node)).map(|node| node.id),
+        );
     }
     let address = state.node(asker).and_then(|node| node.data_path());
     // No digest proves a manifest that is requested by name, so it always passes through this manager.
@@ -118,6 +157,8 @@ pub async fn fetch(
         peers: peers.clone(),
         service,
         known,
+        claim,
+        trouble: None,
         image,
         digest,
         offset,
@@ -144,6 +185,10 @@ struct Errand {
     service: Option<ServiceId>,
     /// Nodes that had the image when the transfer began.
     known: Vec<NodeId>,
+    /// The receiver's claim, for the case that no node of its site has the part. `None`: sites do not matter.
+    claim: Option<Claim>,
+    /// The last failure of a transfer.
+    trouble: Option<Status>,
     image: String,
     digest: String,
     /// Number of bytes that the receiver had, plus those that this manager has forwarded.
@@ -159,58 +204,106 @@ struct Errand {
 enum Failure {
     /// The node does not have this part.
     NotThere,
+    /// The node is still downloading this part.
+    Coming,
     /// The node is unreachable, or the connection was lost.
     Broken(String),
 }
 
 impl Errand {
     async fn run(mut self, asker: NodeId) {
-        let mut trouble = None;
         // Nodes that got the part for a task may have needed a password, so they do not provide it to all nodes.
         let part = if self.service.is_some() { self.digest.clone() } else { format!("local {}", self.digest) };
+        match self.transfer(&part).await {
+            Ok(()) if self.digest.is_empty() => {}
+            Ok(()) => self.core.givers.note(&part, asker),
+            // Sending fails if the receiving node is gone. The error is then not needed.
+            Err(status) => drop(self.parts.send(Err(status)).await),
+        }
+    }
+
+    /// Tries the nodes of the receiver's site, then the one that downloads the part for the site, and then all others.
+    async fn transfer(&mut self, part: &str) -> Result<(), Status> {
+        if let Some(own) = self.claim.clone() {
+            if self.take_from_holders(part, Some(&own.site)).await || self.take_from_claims(part, own).await? {
+                return Ok(());
+            }
+            // The receiver has the claim now, and others wait for it. It must not retry a node that is gone.
+            self.trouble = None;
+        }
+        if self.take_from_holders(part, None).await {
+            return Ok(());
+        }
+        Err(self.trouble.take().unwrap_or_else(|| Status::not_found("no other node has this image")))
+    }
+
+    /// Returns whether one of the nodes that may have the part has sent it. With `site`, tries only the nodes there.
+    async fn take_from_holders(&mut self, part: &str, site: Option<&str>) -> bool {
         loop {
+            let state = self.core.consensus.local().state;
             let holders = || {
                 let now = self.service.map(|service| holders(&self.core.consensus.local().state, service, &self.image));
                 now.into_iter().flatten().chain(self.known.iter().copied()).collect()
             };
-            let turn = self.core.givers.turn(&part, holders, |node| !self.tried.contains(&node)).await;
-            let Some(turn) = turn else {
-                // Sending fails if the receiving node is gone. The error is then not needed.
-                let _ = self
-                    .parts
-                    .send(Err(trouble.unwrap_or_else(|| Status::not_found("no other node has this image"))))
-                    .await;
-                return;
-            };
-            match self.take_from(&turn).await {
-                Ok(()) => {
-                    if !self.digest.is_empty() {
-                        self.core.givers.note(&part, asker);
-                    }
-                    return;
-                }
-                Err(Failure::NotThere) => {}
-                Err(Failure::Broken(why)) => {
-                    tracing::debug!(node.id = %turn.node, why, "requesting image data from another node");
-                    trouble = Some(Status::unavailable(why));
-                }
+            let is_near = |id| site.is_none_or(|site| state.node(id).is_some_and(|node| node.site == site));
+            let may = |node| !self.tried.contains(&node) && is_near(node);
+            let Some(turn) = self.core.givers.turn(part, holders, may).await else { return false };
+            if self.take_from(&turn, None).await.inspect_err(|failure| self.note(turn.node, failure)).is_ok() {
+                return true;
             }
-            self.tried.insert(turn.node);
         }
     }
 
-    /// Forwards data from one node, and continues where the previous node stopped.
-    async fn take_from(&mut self, turn: &Turn) -> Result<(), Failure> {
+    /// Returns whether the node that has claimed the part has sent it. If not, the receiver has the claim.
+    ///
+    /// # Errors
+    /// `ABORTED` while that node is still downloading. The receiver then asks again, with a new ticket.
+    async fn take_from_claims(&mut self, part: &str, own: Claim) -> Result<bool, Status> {
+        let mut failed = Vec::new();
+        loop {
+            let state = self.core.consensus.local().state;
+            let may = |id| {
+                failed.len() < CLAIMS_AWAITED_MAX
+                    && !failed.contains(&id)
+                    && state.node(id).is_some_and(|node| may_give(node))
+            };
+            let Some(other) = self.core.claims.join(own.clone(), may) else { return Ok(false) };
+            // Nodes that get the part during the wait for a turn can provide it too.
+            let is_near = |id| state.node(id).is_some_and(|node| node.site == own.site);
+            let may = |node| node == other.node || !self.tried.contains(&node) && is_near(node);
+            let Some(turn) = self.core.givers.turn(part, || vec![other.node], may).await else { return Ok(false) };
+            let claimed = (turn.node == other.node).then_some(other.image.as_str());
+            match self.take_from(&turn, claimed).await {
+                Ok(()) => return Ok(true),
+                Err(Failure::Coming) => return Err(Status::aborted("another node is downloading it")),
+                Err(failure) => self.note(turn.node, &failure),
+            }
+            failed.extend(claimed.map(|_| other.node));
+        }
+    }
+
+    fn note(&mut self, node: NodeId, failure: &Failure) {
+        if let Failure::Broken(why) = failure {
+            tracing::debug!(node.id = %node, why, "requesting image data from another node");
+            self.trouble = Some(Status::unavailable(why));
+        }
+        self.tried.insert(node);
+    }
+
+    /// Forwards data from one node, and continues where the previous node stopped. `claimed` is the image for which that
+    /// node has claimed the part.
+    async fn take_from(&mut self, turn: &Turn, claimed: Option<&str>) -> Result<(), Failure> {
         let broken = |why: &str| Failure::Broken(format!("node {}: {why}", turn.node.short()));
         let mut entry = call(&self.core, &self.peers, turn.node).await.map_err(broken)?;
-        let (image, digest) = (self.image.clone(), self.digest.clone());
+        let (image, digest) = (claimed.unwrap_or(&self.image).to_owned(), self.digest.clone());
         let receiver = self.direct.clone().and_then(|receiver| {
             let state = self.core.consensus.local().state;
-            let address =
-                state.node(Wire::from_pb(receiver.node.clone()).ok()?)?.address_for(state.node(turn.node)?)?;
+            let address = state
+                .node(Wire::from_pb(receiver.node.clone()).ok()?)?
+                .address_for(state.node(turn.node)?, state.encrypts_public())?;
             Some(pb::BlobReceiver { address: address.to_string(), ..receiver })
         });
-        let wanted = pb::ReadBlobOrder { image, digest, offset: self.offset, receiver };
+        let wanted = pb::ReadBlobOrder { image, digest, offset: self.offset, receiver, is_claimed: claimed.is_some() };
         let order = pb::EnterOrder { container: String::new(), what: Some(pb::enter_order::What::ReadBlob(wanted)) };
         let order = pb::EnterMessage { message: Some(Message::Order(order)) };
         entry.hears.send(Ok(order)).await.map_err(|_| broken("the connection was lost"))?;
@@ -227,6 +320,9 @@ impl Errand {
                     let _ = self.parts.send(Ok(part)).await;
                 }
                 Some(Message::End(end)) if end.error.is_empty() => return Ok(()),
+                Some(Message::End(end)) if end.failure() == pb::EnterFailure::StillDownloading => {
+                    return Err(Failure::Coming);
+                }
                 Some(Message::End(_)) => return Err(Failure::NotThere),
                 _ => return Err(broken("it ended the transfer early")),
             }

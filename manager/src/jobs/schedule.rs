@@ -91,7 +91,7 @@ impl Timetable {
     /// Returns the jobs that are due at this wall-clock time.
     pub fn due(&mut self, state: &State, wall: TimestampMs) -> Vec<Change> {
         let (known, mut changes) = (std::mem::take(&mut self.next_runs), Vec::new());
-        for service in state.services().filter(|service| !service.removing) {
+        for service in state.services().filter(|service| !service.removing && !service.is_stopped()) {
             let Some(schedule) = &service.spec.schedule else { continue };
             let (version, since) = (service.meta.version, service.last_run.max(service.meta.updated_at));
             let basis = (service.id, version, since);

@@ -103,6 +103,24 @@ pub(crate) async fn recent(
     core.loads.cache.get((question.clone(), only), fresh.boxed()).await
 }
 
+/// Asks all nodes for incidents or logs. Also returns the names of the nodes without such an answer.
+pub(crate) async fn histories(
+    core: &Core,
+    peers: &dyn Peers,
+    state: &State,
+    question: &LoadQuestion,
+) -> (Vec<(NodeId, pb::NodeHistory)>, Vec<String>) {
+    let nodes: Vec<&Node> = state.nodes().map(AsRef::as_ref).collect();
+    let (mut answers, mut all, mut missing) = (collect(core, peers, question, &nodes).await, Vec::new(), Vec::new());
+    for node in nodes {
+        match answers.remove(&node.id).and_then(|answer| answer.history) {
+            Some(history) => all.push((node.id, history)),
+            None => missing.push(node.display_name()),
+        }
+    }
+    (all, missing)
+}
+
 /// Older nodes would end their session after the question.
 fn keeps_samples(node: &Node) -> bool {
     node.description.feature_range.1 >= LOAD_LEVEL

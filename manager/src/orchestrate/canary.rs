@@ -12,14 +12,14 @@ use rswarm_types::task_state::DesiredState;
 
 use super::proposal::{Birth, Proposal};
 use super::slots::SlotView;
-use super::{heal, replicated, update};
+use super::{heal, replicated};
 
 /// Stops the tasks of a slot if it belongs to rejected canaries. Returns whether it does.
 pub(super) fn withdraw(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) -> bool {
     let Some(rejected) = service.update.as_ref().map(|status| &status.rejected) else { return false };
     let Some(version) = slot.version().filter(|version| rejected.contains(version)) else { return false };
     // The tasks that have caused a rollback stay in the history until the next update, with their logs.
-    let is_cause = update::is_rollback(service) && rejected.last() == Some(&version);
+    let is_cause = service.is_rollback() && rejected.last() == Some(&version);
     let desired = if is_cause { DesiredState::Shutdown } else { DesiredState::Remove };
     slot.views.iter_mut().for_each(|view| p.stop(view, desired, NOT_PROMOTED));
     true

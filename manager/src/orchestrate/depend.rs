@@ -24,7 +24,8 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<String> {
         .collect();
     // The history may have lost the tasks that started.
     let has_started = || {
-        (service.update.is_some() || service.has_slept()) && !service.has_open_update()
+        let is_updated = service.update.as_ref().is_some_and(|status| status.started >= service.run_state.restarted);
+        (is_updated || service.has_slept()) && !service.has_open_update()
             || present_tasks(state, service).any(was_started)
     };
     (!unmet.is_empty() && !has_started()).then(|| format!("{WAITS_FOR_SERVICES}{}", unmet.join(", ")))
@@ -39,21 +40,27 @@ pub(crate) fn remark(state: &State, task: &Task) -> Option<String> {
 
 fn present_tasks<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Task> {
     let tasks = state.tasks_of_service(service.id).map(AsRef::as_ref);
-    tasks.filter(|task: &&Task| task.spec_version == service.spec_version)
+    tasks.filter(|task: &&Task| task.spec_version == service.spec_version && !service.has_restarted_since(task))
 }
 
 fn was_started(task: &Task) -> bool {
-    task.running_since > TimestampMs(0) || task.status.state == TaskState::Starting
+    task.running_since > TimestampMs(0)
+        || task.status.state == TaskState::Starting
+        || task.spec.is_compose() && task.has_started()
 }
 
-/// Returns whether a dependency is met. A service that does not exist is not waited for. Neither is a sleeping one,
-/// because only a request would start it.
+/// Returns whether a dependency is met. A service that does not exist is not waited for. Neither is a sleeping or
+/// stopped one, because only a request or a user would start it.
 fn is_met(state: &State, dependency: &Dependency) -> bool {
     let found = state.find_service(&dependency.service).ok();
     let Some(service) = found.filter(|service| service.spec.name == dependency.service) else { return true };
     match dependency.condition {
         _ if service.skips_run => true,
-        DependencyCondition::Started | DependencyCondition::Healthy if service.spec.is_asleep() => true,
+        DependencyCondition::Started | DependencyCondition::Healthy
+            if service.spec.is_asleep() || service.is_stopped() =>
+        {
+            true
+        }
         DependencyCondition::Started => present_tasks(state, service).any(was_started),
         // If a task has a health check, its worker reports it as running only after the check has succeeded.
         DependencyCondition::Healthy => {

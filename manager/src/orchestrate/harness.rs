@@ -8,6 +8,7 @@ use std::time::Duration;
 use rswarm_store::{Changed, State};
 use rswarm_types::cluster::{Cluster, GossipKeys, JoinTokens, RootCa};
 use rswarm_types::command::{Answer, Body, Caller, Command, NetworkSpecWithId};
+use rswarm_types::image_fetch::{FetchState, ImageFetch, NextImage};
 use rswarm_types::limits::BATCH_CHANGES_MAX;
 use rswarm_types::node::{Membership, Node, NodeDescription, NodeState};
 use rswarm_types::parse::parse_mount;
@@ -56,6 +57,8 @@ pub(crate) struct Lab {
     pub cut: BTreeSet<NodeId>,
     /// Nodes that do not stop their containers.
     pub stubborn: BTreeSet<NodeId>,
+    /// The results for the next images of updates; `None` = the download does not end. Other images arrive at once.
+    pub fetches: std::collections::BTreeMap<String, Option<FetchState>>,
     /// Maximum number of changes in one log entry.
     pub batch: usize,
     /// Number of changes proposed so far.
@@ -81,6 +84,7 @@ impl Lab {
             dirty: Changed::default(),
             cut: BTreeSet::new(),
             stubborn: BTreeSet::new(),
+            fetches: Default::default(),
             batch: BATCH_CHANGES_MAX,
             proposed: 0,
             work: 0,
@@ -318,10 +322,18 @@ impl Lab {
             TaskState::Ready if task.desired == DesiredState::Running => status(TaskState::Running, false),
             TaskState::Running => match fate {
                 Fate::Ends(after, end) if self.now >= task.running_since.0 + after => status(end, false),
-                _ => None,
+                _ => self.fetch_step(task),
             },
             _ => None,
         }
+    }
+
+    fn fetch_step(&self, task: &Task) -> Option<TaskStatus> {
+        let NextImage { image, since, .. } = self.state.next_image(task)?;
+        let state = self.fetches.get(&image).copied().unwrap_or(Some(FetchState::Present))?;
+        let error = if state == FetchState::Present { String::new() } else { "the registry says no".into() };
+        let fetch = Some(Box::new(ImageFetch { image, since, state, error }));
+        (fetch != task.status.fetch).then(|| TaskStatus { fetch, ..task.status.clone() })
     }
 
     fn has_running_mate(&self, task: &Task) -> bool {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_store::{State, makes_same_tasks};
-use rswarm_types::level::HEALING_LEVEL;
+use rswarm_types::image_fetch::{FetchState, ImageFetch};
+use rswarm_types::level::{FETCH_LEVEL, HEALING_LEVEL};
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::message::StopReason;
 use rswarm_types::network::DEFAULT_BRIDGE;
@@ -43,8 +44,45 @@ pub(super) fn is_halted(p: &mut Proposal<'_>, service: &Service) -> bool {
         p.wake(late_at);
         is_stuck |= task.is_unplaced() || late_at <= p.now;
     }
-    let is_unproven = current().next().is_some() && !current().any(|task| task.has_run());
-    is_unproven || is_stuck
+    let has_begun =
+        current().next().is_some() || state.tasks_of_service(service.id).any(|task| state.image_wait(task).is_some());
+    let is_unproven = has_begun && !current().any(|task| task.has_run());
+    is_unproven || is_stuck || awaits_former(p, service)
+}
+
+/// Returns whether a task has just crashed or lost its node while it waited for the new image. Its slot then returns
+/// sooner with the old image. A slot gets one such attempt, because the update may be the cure for its crashes.
+pub(super) fn awaits_former(p: &mut Proposal<'_>, service: &Service) -> bool {
+    let Some(started) = service.update.as_ref().map(|status| status.started) else { return false };
+    let (state, image) = (p.state, &service.spec.task.container.image);
+    let ended = |task: &Task| task.status.state.is_terminal().then_some(task.status.applied);
+    let was_waiting = |task: &&Arc<Task>| {
+        let has_image = |fetch: &ImageFetch| fetch.state == FetchState::Present && fetch.image == *image;
+        let ran_then = task.has_run() && task.running_since <= started && ended(task).is_none_or(|at| at > started);
+        let is_gone = !task.is_live() || ended(task).is_some();
+        ran_then
+            && is_gone
+            && task.spec.task.container.image != *image
+            && !task.status.fetch.as_deref().is_some_and(has_image)
+    };
+    let mut is_awaited = false;
+    for old in state.tasks_of_service(service.id).filter(was_waiting).filter(|_| state.level() >= FETCH_LEVEL) {
+        let mut later = state.tasks_of_slot(service.id, old.slot).filter(|task| task.created > started);
+        let since = match (later.next(), later.next()) {
+            (None, _) => ended(old),
+            (Some(next), None) if next.spec_version != service.spec_version && next.is_live() && !next.has_run() => {
+                Some(next.created)
+            }
+            _ => None,
+        };
+        if let Some(until) =
+            since.map(|at| at.after(Duration::from_millis(UPDATE_STALL_MS))).filter(|until| *until > p.now)
+        {
+            p.wake(until);
+            is_awaited = true;
+        }
+    }
+    is_awaited
 }
 
 /// Returns whether a task has an earlier version of the service, and that version has run.
@@ -63,8 +101,11 @@ pub(super) fn former(p: &Proposal<'_>, service: &Service, slot: &SlotView<'_>) -
     if !p.is_halted || slot.views.iter().any(is_updated) {
         return None;
     }
-    let is_candidate =
-        |view: &TaskView<'_>| view.desired < DesiredState::Remove && is_proven(p.state, service, view.task);
+    // A service that was changed while it was stopped has no update, and its earlier version must not run again.
+    let is_over = |task: &Task| service.update.is_none() && service.has_restarted_since(task);
+    let is_candidate = |view: &TaskView<'_>| {
+        view.desired < DesiredState::Remove && is_proven(p.state, service, view.task) && !is_over(view.task)
+    };
     let at = slot.views.iter().rposition(is_candidate)?;
     let task = slot.views[at].task;
     // If the update has stopped the task, the slot belongs to the new version, unless that may not start at all.

@@ -23,6 +23,7 @@ pub(crate) use budget::SWEEP_PAUSE;
 pub use memory::Memory;
 
 mod proposal;
+mod scarce;
 mod service;
 mod slots;
 
@@ -45,9 +46,10 @@ mod canary;
 mod heal;
 pub(crate) mod rebalance;
 pub(crate) mod restart;
-mod update;
+pub(crate) mod update;
 
 mod reap;
+mod stop;
 
 mod allocate;
 mod place;

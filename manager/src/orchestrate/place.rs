@@ -8,8 +8,9 @@ use std::time::Duration;
 use rswarm_scheduler::{Cluster, Decision, Group, Outcome};
 use rswarm_store::State;
 use rswarm_types::command::RestartHistory;
+use rswarm_types::image_fetch::FetchState;
 use rswarm_types::level::DATA_LEVEL;
-use rswarm_types::limits::FAULT_THRESHOLD;
+use rswarm_types::limits::{FAULT_THRESHOLD, OLD_TASK_WAIT_MS};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::{Slot, Task};
@@ -20,6 +21,7 @@ use super::budget::{self, CHEAP_WORK};
 use super::home::{self, Bond};
 use super::memory::Memory;
 use super::proposal::{Born, Proposal};
+use super::scarce::{self, Turn};
 use super::sharing::{self, Sharing};
 use super::volumes::Tie;
 use super::waitlist::Batch;
@@ -82,11 +84,10 @@ pub(super) fn place(p: &mut Proposal<'_>, memory: &mut Memory) -> Vec<Decision> 
         let candidate = Candidate { id: task.id, batch, slot: task.slot, node: task.node, spec, created: p.now };
         round.add(p, &mut memory.cluster, candidate);
     }
-    // The batch with the oldest task is placed first. A younger batch is only tried if that one leaves room.
-    order.order();
-    let (mut unparked, mut extra) = (BTreeSet::<TaskId>::new(), 0);
-    for (_, batch) in order {
-        let may_unpark = unparked.len() < budget.changes && extra < budget.work && memory.agenda.get(batch.0).is_none();
+    let (mut unparked, mut extra, mut begun) = (BTreeSet::<TaskId>::new(), 0, BTreeSet::new());
+    for Turn { batch, is_for_one, .. } in scarce::turns(state, &memory.cluster, order) {
+        let has_budget = unparked.len() < budget.changes && extra < budget.work;
+        let may_unpark = begun.insert(batch) && has_budget && memory.agenda.get(batch.0).is_none();
         if may_unpark && memory.unplaced.has_room(batch, &memory.cluster) {
             let parked = memory.unplaced.parked(batch).filter(|id| !tried.contains(id)).filter_map(|id| state.task(id));
             let tasks: Vec<&Arc<Task>> =
@@ -99,6 +100,10 @@ pub(super) fn place(p: &mut Proposal<'_>, memory: &mut Memory) -> Vec<Decision> 
             tasks.into_iter().for_each(|task| round.add(p, &mut memory.cluster, Candidate::of(task)));
         }
         let Some(mut group) = round.groups.remove(&batch) else { continue };
+        if is_for_one && group.tasks.len() > 1 {
+            let tasks = group.tasks.split_off(1);
+            round.groups.insert(batch, Group { tasks, preassigned: Vec::new(), ..group.clone() });
+        }
         if !group.tasks.is_empty() {
             (group.replaced, group.failures) = (replaced(p, memory, batch.0), failures(state, batch.0));
         }
@@ -191,7 +196,13 @@ impl<'a> Round<'a> {
         {
             bond = self.bond_of_sharers(p, cluster, (id, service), slot).unwrap_or(bond);
         }
-        let group = self.groups.entry(batch).or_insert_with(|| empty_group(service, Arc::clone(spec)));
+        if matches!(bond, Bond::Free) {
+            bond = bond_of_image(p, cluster, &candidate);
+        }
+        if let (Bond::Free, Some(home)) = (&bond, p.state.preferred_home(spec)) {
+            bond = Bond::Prefers(home);
+        }
+        let group = self.groups.entry(batch).or_insert_with(|| empty_group(p.state, service, Arc::clone(spec)));
         match (node, &bond) {
             (Some(node), _) => group.preassigned.push((id, node)),
             (None, Bond::Waits { home, .. }) => group.preassigned.push((id, *home)),
@@ -233,7 +244,11 @@ impl<'a> Round<'a> {
                     others().next()?;
                 }
                 let all = Arc::new(sharing::together(spec, others().map(|other| &*other.spec)));
-                let trial = Group { tasks: vec![task], failures: failures(state, id), ..empty_group(id, all) };
+                let mut trial =
+                    Group { tasks: vec![task], failures: failures(state, id), ..empty_group(state, id, all) };
+                trial
+                    .homes
+                    .extend(circle.values().find_map(|own| state.preferred_home(&own.spec)).map(|home| (task, home)));
                 let outcome = cluster.schedule(&[trial], p.now).pop()?.outcome;
                 cluster.remove_task(task);
                 if let Outcome::Node(node) = outcome { Some(node) } else { None }
@@ -251,9 +266,32 @@ impl<'a> Round<'a> {
     }
 }
 
-fn empty_group(service: ServiceId, spec: Arc<ServiceSpec>) -> Group {
+/// Sends the first task with a new image to the node that has got this image while the update waited.
+fn bond_of_image(p: &Proposal<'_>, cluster: &mut Cluster, new: &Candidate<'_>) -> Bond {
+    let (service, image) = (new.batch.0, &new.spec.task.container.image);
+    let others = || p.state.tasks_of_slot(service, new.slot).filter(|task| task.id != new.id);
+    let has_it = |task: &&Arc<Task>| {
+        let is_present =
+            task.status.fetch.as_ref().is_some_and(|it| it.state == FetchState::Present && it.image == *image);
+        is_present && others().all(|other| other.spec_version <= task.spec_version)
+    };
+    let Some((old, home)) = others().find(has_it).and_then(|old| Some((old, old.node?))) else { return Bond::Free };
+    let until = new.created.after(Duration::from_millis(OLD_TASK_WAIT_MS));
+    // The old task may hold a host port or a reservation until it has stopped.
+    let is_in_the_way = (p.stopped.contains(&old.id) || !old.is_live())
+        && p.now < until
+        && cluster.with_room(service, new.spec, &[home]).next().is_none()
+        && cluster.takes_instead(old.id, new.spec);
+    if is_in_the_way {
+        return Bond::Waits { home, until, why: format!("waits until {} has stopped", old.short_name()) };
+    }
+    Bond::Prefers(home)
+}
+
+fn empty_group(state: &State, service: ServiceId, spec: Arc<ServiceSpec>) -> Group {
     Group {
         service,
+        site: state.preferred_site(&spec),
         spec,
         tasks: Vec::new(),
         preassigned: Vec::new(),

@@ -42,7 +42,7 @@ pub(crate) struct Move {
 }
 
 /// Returns the reason why a service's tasks cannot be moved at all. `None`: they can.
-pub(crate) fn objection(service: &Service) -> Option<&'static str> {
+pub(crate) fn objection(state: &State, service: &Service) -> Option<&'static str> {
     let is_updated = |state| matches!(state, UpdateState::Updating | UpdateState::RollbackStarted);
     match service.spec.mode {
         ServiceMode::Global | ServiceMode::GlobalJob => Some("it has a task on each node"),
@@ -53,6 +53,8 @@ pub(crate) fn objection(service: &Service) -> Option<&'static str> {
         {
             Some("its tasks must stay with their data")
         }
+        _ if service.is_stopped() => Some("it is stopped"),
+        _ if state.preferred_home(&service.spec).is_some() => Some("it stays with its project; see: rswarm stack move"),
         _ if service.update.as_ref().is_some_and(|status| is_updated(status.state)) => {
             Some("it is being updated, which also redistributes its tasks")
         }
@@ -68,7 +70,9 @@ pub(crate) fn plan(state: &State, services: &[ServiceId], now: TimestampMs) -> V
 fn plan_up_to(state: &State, services: &[ServiceId], now: TimestampMs, limit: usize) -> Vec<Move> {
     let mut cluster = Cluster::from_scratch(state.nodes(), state.tasks());
     let mut moves: Vec<Move> = Vec::new();
-    for service in services.iter().filter_map(|id| state.service(*id)).filter(|service| objection(service).is_none()) {
+    for service in
+        services.iter().filter_map(|id| state.service(*id)).filter(|service| objection(state, service).is_none())
+    {
         let group = group(state, service);
         // Each task moves at most once.
         let mut left: Vec<&Arc<Task>> =
@@ -110,6 +114,7 @@ fn group(state: &State, service: &Service) -> Group {
         tasks: Vec::new(),
         preassigned: Vec::new(),
         homes: Default::default(),
+        site: state.preferred_site(&service.spec),
         replaced: Vec::new(),
         failures: failures(state, service.id),
     }
@@ -139,7 +144,7 @@ pub(super) fn reason<'a>(service: &Service, old: &Task, new: &'a Task) -> &'a st
 pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>], cluster: &mut Cluster) {
     let Some(rebalance) = service.rebalance.as_ref().filter(|rebalance| !rebalance.is_over) else { return };
     let over = |message: &str| Rebalance { is_over: true, message: message.into(), ..rebalance.clone() };
-    if let Some(why) = objection(service) {
+    if let Some(why) = objection(p.state, service) {
         return set(p, service, over(why));
     }
     let wanted = || slots.iter().filter(|slot| slot.is_wanted);

@@ -48,6 +48,9 @@ pub(super) fn verdict(
         // The slot was closed and has been opened again, so its history does not matter.
         return at_once;
     }
+    if service.has_restarted_since(task) {
+        return Verdict::Replace { start_after: TimestampMs(0), is_restart: false };
+    }
     if !last.ended_by_itself() {
         let never_ran = task.status.state < TaskState::Assigned;
         let is_global = matches!(slot.slot, Slot::Node(_));
@@ -102,7 +105,7 @@ fn objection(state: &State, service: &Service, task: &Task) -> Option<Objection>
 
 /// Returns the text that explains to users why the last task of a slot is not restarted.
 pub(crate) fn remark(state: &State, task: &Task) -> Option<String> {
-    let service = state.service(task.service).filter(|service| !service.removing)?;
+    let service = state.service(task.service).filter(|service| !service.removing && !service.spec.is_one_off())?;
     let is_done = service.spec.mode.is_job() && task.status.state == TaskState::Complete;
     let is_own_end = task.status.state.is_terminal() && task.desired_reason.is_empty() && !is_done;
     let age = |task: &Task| (task.spec_version, task.created, task.id);

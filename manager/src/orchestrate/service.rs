@@ -17,7 +17,7 @@ use super::restart::{self, Verdict};
 use super::slots::{SlotView, TaskView};
 use super::update::Rollout;
 use super::volumes::Tie;
-use super::{drain, global, heal, health, home, job, leaving, reap, rebalance, replicated, stateful, update};
+use super::{drain, global, heal, health, home, job, leaving, reap, rebalance, replicated, stateful, stop, update};
 
 /// Time within which a node that came back reports which of its containers have ended.
 const RETURN_CHECK: Duration = Duration::from_secs(1);
@@ -34,7 +34,14 @@ pub(super) fn reconcile(
         reap::remove_service(p, service, slots);
         return false;
     }
+    stop::remove_one_off(p, service, slots);
+    if service.is_stopped() {
+        stop::stop_all(p, service, slots);
+        reap::reap_history(p, service, slots);
+        return false;
+    }
     let state = p.state;
+    stop::restart(p, service, slots);
     stop_misplaced(p, service, overload, slots);
     match service.spec.mode {
         ServiceMode::Replicated { replicas } if service.spec.is_stateful => {
@@ -169,9 +176,10 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
             let Some(node) = node.and_then(|(_, node)| node) else { continue };
             if let Some(reason) = leaving::reason(node) {
                 let reason = home::with_data(reason, view.task, node);
-                if can_move && tie.is_none() && !home::is_held(service, view.task) {
+                // A task that does not serve yet is no spare. It would start after the boot, beside its replacement.
+                if can_move && view.is_running() && tie.is_none() && !home::is_held(service, view.task) {
                     view.is_given_up = Some(reason);
-                } else {
+                } else if !view.task.is_active() || !stop::is_needed_on(p, service, node.id) {
                     p.stop(view, DesiredState::Shutdown, &reason);
                 }
                 continue;
@@ -185,6 +193,9 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
             } else if let Some(until) = held_until {
                 slot.is_held = true;
                 p.wake(until);
+            } else if view.desired < DesiredState::Running {
+                // This task cannot have started, so it must not take the slot back from a replacement that has.
+                p.stop(view, DesiredState::Shutdown, &reason);
             } else {
                 view.is_given_up = Some(home::with_data(reason, view.task, node));
             }

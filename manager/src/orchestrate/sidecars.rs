@@ -17,12 +17,22 @@ pub(super) fn node(
     bond: &Bond,
 ) -> Option<Result<NodeId, String>> {
     let leader = Some(&spec.task.container.host.leader).filter(|name| !name.is_empty())?;
-    Some(match (state.leading_task(service, slot, spec).and_then(|task| task.node), bond) {
+    let leading = state.leading_task(service, slot, spec).filter(|task| !lacks_shared_data(state, task, spec));
+    Some(match (leading.and_then(|task| task.node), bond) {
         (None, _) => Err(format!("waits for a task of {leader}, beside which it runs")),
         (Some(node), Bond::Waits { home, why, .. }) if node != *home => {
             Err(format!("{why}, but must run beside {leader} on node {}", state.node_name(node)))
         }
         (Some(node), _) => Ok(node),
+    })
+}
+
+/// Returns whether a leader's task is older than data that its service shares with a sidecar. Its successor may get
+/// another node, and a sidecar that had started here would leave its part of the data behind.
+fn lacks_shared_data(state: &State, leading: &Task, sidecar: &ServiceSpec) -> bool {
+    let has = |spec: &ServiceSpec, source: &str| spec.data().any(|mount| mount.source == source);
+    state.service(leading.service).is_some_and(|leader| {
+        sidecar.data().any(|mount| has(&leader.spec, &mount.source) && !has(&leading.spec, &mount.source))
     })
 }
 

@@ -3,12 +3,14 @@
 //! The progress is derived from the service's tasks. The state only stores the result and the failed slots, because the
 //! tasks of these slots may be removed before the update ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use rswarm_store::{ImageWait, State};
 use rswarm_types::TimestampMs;
 use rswarm_types::command::Change;
-use rswarm_types::message::{BY_ROLLBACK, BY_UPDATE, due_to_task};
+use rswarm_types::limits::DEPLOY_DEADLINE_MS;
+use rswarm_types::message::{BY_ROLLBACK, BY_UPDATE, WAITS_FOR_IMAGE, due_to_task};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, SlotFailure, UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
@@ -22,12 +24,21 @@ use super::slots::{SlotView, TaskView};
 
 /// Returns the reason for stopping the old task of an updated slot.
 pub(super) fn reason(service: &Service) -> &'static str {
-    if is_rollback(service) { BY_ROLLBACK } else { BY_UPDATE }
+    if service.is_rollback() { BY_ROLLBACK } else { BY_UPDATE }
 }
 
-pub(super) fn is_rollback(service: &Service) -> bool {
-    let state = service.update.as_ref().map(|status| status.state);
-    matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused | UpdateState::RollbackCompleted))
+/// Returns the reason why a running task is not replaced yet, if that is its successor's image.
+pub(crate) fn image_remark(state: &State, task: &Task) -> Option<String> {
+    Some(match state.image_wait(task)? {
+        ImageWait::Downloads(error) if error.is_empty() => WAITS_FOR_IMAGE.to_owned(),
+        ImageWait::Downloads(error) => format!("{WAITS_FOR_IMAGE}; retrying after: {error}"),
+        ImageWait::Failed(why) => format!("{WAITS_FOR_IMAGE}; {why}"),
+    })
+}
+
+/// Returns why the running task of a slot must stay.
+fn image_wait(p: &Proposal<'_>, slot: &SlotView<'_>) -> Option<ImageWait> {
+    slot.live().find_map(|view| p.state.image_wait(view.task))
 }
 
 /// Continues the update of a service.
@@ -38,9 +49,13 @@ pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotVie
     }
     let in_progress = status.filter(|s| matches!(s.state, UpdateState::Updating | UpdateState::RollbackStarted));
     let mut rollout = Rollout::of(service);
+    rollout.excuse_unplaced(slots);
     // Nobody watches an automatic update.
     if service.is_auto_updated() {
         rollout.config.failure_action = FailureAction::Rollback;
+        if rollout.config.progress_deadline.is_zero() {
+            rollout.config.progress_deadline = Duration::from_millis(DEPLOY_DEADLINE_MS);
+        }
     }
     if let Some(status) = in_progress.filter(|_| service.canary().is_some()) {
         // Any failure of a canary ends the update, and no old task is replaced before the promotion.
@@ -80,12 +95,13 @@ pub(super) struct Rollout<'a> {
     started: TimestampMs,
     /// Slots that have failed since then, with the cluster time of the failure.
     failed: BTreeMap<Slot, TimestampMs>,
+    /// Slots whose new task finds no node, although the update is not to blame. They hold up nothing.
+    excused: BTreeSet<Slot>,
 }
 
 impl<'a> Rollout<'a> {
     pub fn of(service: &'a Service) -> Self {
-        let is_rollback = is_rollback(service);
-        let config = if is_rollback { service.spec.rollback } else { service.spec.update }.unwrap_or_default();
+        let (is_rollback, config) = (service.is_rollback(), service.rollout());
         let status = service.update.as_ref();
         let failures = status.into_iter().flat_map(|status| &status.failures);
         Self {
@@ -94,6 +110,7 @@ impl<'a> Rollout<'a> {
             is_rollback,
             started: status.map(|status| status.started).unwrap_or_default(),
             failed: failures.map(|failure| (failure.slot, failure.at)).collect(),
+            excused: BTreeSet::new(),
         }
     }
 
@@ -124,11 +141,29 @@ impl<'a> Rollout<'a> {
         view.task.spec_version == self.service.spec_version
     }
 
+    /// Excuses as many waiting slots as had no node before the update. They need not be the same ones, because a
+    /// waiting slot may take the room that an old task leaves.
+    fn excuse_unplaced(&mut self, slots: &[SlotView<'_>]) {
+        let Some(placed) = self.service.update.as_ref().and_then(|status| status.placed) else { return };
+        let wanted = || slots.iter().filter(|slot| slot.is_wanted && slot.can_fill);
+        let count = wanted().count().saturating_sub(usize::try_from(placed).unwrap_or(usize::MAX));
+        // A slot whose old task has not ended yet may get that task's room.
+        let waits = |slot: &&SlotView<'_>| {
+            let is_waiting = |view: &TaskView<'_>| self.is_current(view) && view.task.is_unplaced();
+            slot.live().any(is_waiting) && slot.views.iter().all(|view| is_waiting(view) || view.is_finished())
+        };
+        // If nothing runs, the update itself may be the reason.
+        if count > 0 && wanted().any(|slot| slot.live().any(TaskView::is_running)) {
+            self.excused = wanted().filter(waits).take(count).map(|slot| slot.slot).collect();
+        }
+    }
+
     /// Adds the slots that have failed since the last pass. Returns the reason for the earliest of these failures.
     fn note_failures(&mut self, p: &mut Proposal<'_>, slots: &[SlotView<'_>]) -> Option<String> {
         let mut news: Vec<(TimestampMs, Slot, String)> = Vec::new();
         for slot in slots.iter().filter(|slot| !self.failed.contains_key(&slot.slot)) {
             let failure = self.early_end(p, slot).or_else(|| self.missed_deadline(p, slot));
+            let failure = failure.or_else(|| self.missing_image(p, slot));
             news.extend(failure.map(|(at, reason)| (at, slot.slot, reason)));
         }
         self.failed.extend(news.iter().map(|(at, slot, _)| (*slot, *at)));
@@ -157,7 +192,8 @@ impl<'a> Rollout<'a> {
     fn missed_deadline(&self, p: &mut Proposal<'_>, slot: &SlotView<'_>) -> Option<(TimestampMs, String)> {
         let deadline = self.config.progress_deadline;
         let is_on_its_way = |view: &&TaskView<'_>| self.is_current(view) && view.task.running_since == TimestampMs(0);
-        let task = slot.live().find(is_on_its_way).filter(|_| !deadline.is_zero())?.task;
+        let task =
+            slot.live().find(is_on_its_way).filter(|_| !deadline.is_zero() && !self.excused.contains(&slot.slot))?.task;
         let due = task.created.max(task.start_after).max(self.started).after(deadline);
         if due > p.now {
             p.wake(due);
@@ -165,6 +201,26 @@ impl<'a> Rollout<'a> {
         }
         let limit = format_duration(deadline);
         Some((due, format!("due to its progress deadline of {limit}, missed by task {}", task.id)))
+    }
+
+    /// Returns the failure of a slot whose node cannot get the new image, or not in time. Its old task still runs.
+    fn missing_image(&self, p: &mut Proposal<'_>, slot: &SlotView<'_>) -> Option<(TimestampMs, String)> {
+        // The canaries' own tasks decide about a trial.
+        let wait = image_wait(p, slot).filter(|_| self.must_replace(slot) && self.service.canary().is_none())?;
+        let (deadline, image) = (self.config.progress_deadline, &self.service.spec.task.container.image);
+        let due = self.started.after(deadline);
+        match wait {
+            ImageWait::Failed(why) => Some((p.now, format!("because {why}"))),
+            ImageWait::Downloads(_) if deadline.is_zero() => None,
+            ImageWait::Downloads(_) if due > p.now => {
+                p.wake(due);
+                None
+            }
+            ImageWait::Downloads(_) => {
+                let limit = format_duration(deadline);
+                Some((due, format!("due to its progress deadline of {limit}, missed by the download of {image}")))
+            }
+        }
     }
 
     fn is_over_the_limit(&self, slots: &[SlotView<'_>]) -> bool {
@@ -200,6 +256,9 @@ impl<'a> Rollout<'a> {
             }
             let has_failed = self.failed.contains_key(&slot.slot);
             is_left |= !has_failed;
+            if has_failed && image_wait(p, slot).is_some() {
+                continue;
+            }
             match self.next_try(p, slot) {
                 // The slot already counts as being updated, so it must not wait for its own turn to end.
                 Some(due) if due <= p.now && slot.last().is_some_and(|last| self.moves_on(p, slot, last)) => {
@@ -227,8 +286,14 @@ impl<'a> Rollout<'a> {
             is_awaited && !slot.live().any(TaskView::is_running)
         };
         let is_one_down = is_stateful && slots.iter().any(is_down);
+        // While the first downloads last, a task that has crashed returns sooner with its old image.
+        let is_early = p.is_halted
+            && (slots.iter().any(|slot| matches!(image_wait(p, slot), Some(ImageWait::Downloads(_))))
+                || super::heal::awaits_former(p, self.service));
         for (has_failed, is_running, _, at) in candidates.into_iter().take(self.parallelism().saturating_sub(busy)) {
-            if !is_running || !is_one_down {
+            // A slot that waits for its image keeps its turn, so that the order stays as documented.
+            let is_free = if is_running { !is_one_down && image_wait(p, &slots[at]).is_none() } else { !is_early };
+            if is_free {
                 self.replace(p, &mut slots[at], has_failed, reason(self.service));
             }
         }
@@ -289,6 +354,7 @@ impl<'a> Rollout<'a> {
         let current = slot.live().find(|view| self.is_current(view));
         let done_at = match (self.failed.get(&slot.slot), current) {
             (Some(failed), _) => *failed,
+            _ if self.excused.contains(&slot.slot) => return false,
             (None, Some(view)) if view.is_running() => view.task.running_since,
             // A paused node does not take the task of a global service, which must not hold up the other nodes.
             (None, Some(view)) if !slot.can_fill && view.task.is_unplaced() => return false,
@@ -323,7 +389,7 @@ impl<'a> Rollout<'a> {
     /// monitoring period of the last one is over.
     fn completed(&self, p: &mut Proposal<'_>, status: &UpdateStatus, slots: &[SlotView<'_>]) -> Option<UpdateStatus> {
         let mut last_slot = TimestampMs(0);
-        for slot in slots.iter().filter(|slot| slot.is_wanted && slot.can_fill) {
+        for slot in slots.iter().filter(|slot| slot.is_wanted && slot.can_fill && !self.excused.contains(&slot.slot)) {
             let at = self.updated_at(p, slot).or_else(|| self.failed.get(&slot.slot).copied())?;
             last_slot = last_slot.max(at);
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_types::command::Body;
+use rswarm_types::image_fetch::ImageFetch;
 use rswarm_types::task::{Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::{
@@ -22,6 +23,11 @@ pub(super) fn report_tasks(trial: &mut Trial, tasks: &BTreeSet<TaskId>) {
             let status =
                 TaskStatus { state, sandbox_gone: state.is_terminal(), at: trial.now, ..TaskStatus::default() };
             reports.entry(node).or_default().push((task.id, status));
+        } else if let (Some(node), Some(next)) = (task.node, trial.state.next_image(task)) {
+            let fetch = Some(Box::new(ImageFetch { image: next.image, since: next.since, ..ImageFetch::default() }));
+            if fetch != task.status.fetch {
+                reports.entry(node).or_default().push((task.id, TaskStatus { fetch, ..task.status.clone() }));
+            }
         }
     }
     for (node, statuses) in reports {

@@ -102,11 +102,12 @@ fn check_update(lab: &mut Lab, id: ServiceId, change: impl FnOnce(&mut ServiceSp
 #[test]
 fn scaling_and_updates_do_what_their_previews_say() {
     type Edit = fn(&mut ServiceSpec);
-    let cases: [(Edit, [u64; 5]); 8] = [
+    let cases: [(Edit, [u64; 5]); 9] = [
         (|s| s.labels = [("a".into(), "b".into())].into(), [0, 0, 0, 4, 0]),
         (|s| s.mode = ServiceMode::Replicated { replicas: 1 }, [0, 0, 3, 1, 0]),
         (|s| s.mode = ServiceMode::Replicated { replicas: 10 }, [6, 0, 0, 4, 2]),
         (|s| s.task.force_update += 1, [0, 4, 0, 0, 0]),
+        (|s| s.task.container.image = "nginx:2".into(), [0, 4, 0, 0, 0]),
         (|s| s.task.resources.reserve_memory = Bytes(4 << 30), [0, 4, 0, 0, 0]),
         (|s| s.task.resources.reserve_memory = Bytes(9 << 30), [0, 1, 0, 3, 1]),
         (|s| s.task.placement.constraints = vec!["node.hostname==n2".into()], [0, 2, 0, 2, 0]),

@@ -86,6 +86,9 @@ impl Trial {
                 return;
             }
             tasks.extend(&self.dirty.tasks);
+            // The tasks of a changed service may now wait for an image.
+            tasks
+                .extend(self.dirty.services.iter().flat_map(|id| self.state.tasks_of_service(*id)).map(|task| task.id));
             nodes::report_tasks(self, &tasks);
             tasks.clone_from(&self.dirty.tasks);
             nodes::move_volumes(self);

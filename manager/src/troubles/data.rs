@@ -154,17 +154,20 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
     all.into_iter().collect()
 }
 
-/// Returns a warning for each folder of a project that several replicas write.
+/// Returns a warning for each folder that several replicas of a Compose project write.
 fn shared_folders(spec: &ServiceSpec) -> Vec<String> {
     if spec.tasks_at_most() < 2 {
         return Vec::new();
     }
-    let written =
-        spec.task.container.mounts.iter().filter(|mount| !mount.read_only && !mount.bind.project_path.is_empty());
+    let is_of_host = |mount: &Mount| spec.is_compose() && spec.written_folders().any(|path| path == mount.source);
+    let written = spec.task.container.mounts.iter().filter_map(|mount| match mount.bind.project_path.as_str() {
+        "" => is_of_host(mount).then_some(mount.source.as_str()),
+        path => (!mount.read_only).then_some(path),
+    });
     let told = |path: &str| {
         format!("service {}: its replicas write the same files in {path}, which destroys most databases", spec.name)
     };
-    written.map(|mount| told(&mount.bind.project_path)).collect()
+    written.map(told).collect()
 }
 
 /// Returns whether another node may have the data that a service is about to take over from this location.
@@ -180,9 +183,12 @@ fn is_in_doubt(state: &State, chosen: &VolumeLocation, spec: &ServiceSpec) -> bo
 pub(super) fn left_folder(state: &State, service: &Service) -> Option<Finding> {
     let (spec, name) = (&service.spec, &service.spec.name);
     let slots = |path| {
-        (1..=spec.tasks_at_most().min(SLOTS_MAX)).filter_map(move |slot| state.location(path, name, Slot::Number(slot)))
+        (1..=spec.tasks_at_most().clamp(1, SLOTS_MAX))
+            .filter_map(move |slot| state.location(path, name, Slot::Number(slot)))
     };
-    let moved = spec.loose_folders().flat_map(slots).find(|one| one.left.is_some())?;
+    // The finding must last at 0 replicas, and after a deploy has bound the service to its new node.
+    let has_own = !spec.mode.is_global() && (spec.tasks_at_most() <= 1 || spec.is_stateful);
+    let moved = spec.written_folders().filter(|_| has_own).flat_map(slots).find(|one| one.left.is_some())?;
     let (path, here, there) = (&moved.volume, state.node_name(moved.node), state.node_name(moved.left?));
     let problem = format!("it runs on {here}, but wrote the folder {path} on {there}");
     let advice = format!(

@@ -2,6 +2,7 @@
 //! here. Pure.
 
 pub(crate) mod data;
+pub(crate) mod pressure;
 mod record;
 mod visitors;
 
@@ -40,13 +41,14 @@ pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
 /// Returns the problems of the selected services, and of their stacks.
 pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Service) -> bool) -> Vec<Finding> {
     let mut services: Vec<&Arc<Service>> =
-        state.services().filter(|service| !service.removing && selects(service)).collect();
+        state.services().filter(|own| !own.removing && !own.spec.is_one_off() && selects(own)).collect();
     services.order_by(|one, other| one.spec.name.cmp(&other.spec.name));
     let of_service = |service: &Arc<Service>| {
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
-        let ended = ended.or_else(|| not_replaced(state, service));
+        let ended = ended.or_else(|| not_replaced(state, service)).filter(|_| !service.is_stopped());
         let left = left_data(state, service).or_else(|| data::left_folder(state, service));
-        [left, update(state, service, now), old_secret(state, service), ended, crate::follow::of_service(service)]
+        let update = update(state, service, now).filter(|_| !service.is_stopped());
+        [left, update, old_secret(state, service), ended, crate::follow::of_service(service)]
     };
     let stacks: BTreeSet<&String> =
         services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect_tree();
@@ -55,6 +57,7 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
     found.extend(data::findings(state, &services));
     found.extend(services.iter().flat_map(|service| record::findings(state, service)));
     found.extend(visitors::findings(state, selects));
+    found.extend(pressure::kills(state, selects));
     found
 }
 
@@ -179,7 +182,10 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
         let since = format_duration(Duration::from_secs(now.since(status.applied).as_secs()));
         Some(format!("{} has been {} on {} for {since}", task.short_name(), status.state, name_of(state, *node)))
     };
-    let cause = tasks().find_map(held).or_else(failed).or_else(starting);
+    let downloads = |task: &Arc<Task>| {
+        Some(format!("{} {}", task.short_name(), crate::orchestrate::update::image_remark(state, task)?))
+    };
+    let cause = tasks().find_map(held).or_else(failed).or_else(starting).or_else(|| tasks().find_map(downloads));
     Some(cause.unwrap_or_else(|| format!("no slot was updated for {}s", now.since(due).as_secs())))
 }
 

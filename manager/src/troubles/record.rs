@@ -134,7 +134,7 @@ pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<
             all.push(format!("service {name}: the volume at {path} has no name, so its data ends with the old task"));
         }
     }
-    if before.service(service.id).is_none() {
+    if before.service(service.id).is_none() && !service.spec.is_one_off() {
         all.extend(possible_renames(before, after, service));
     }
     all

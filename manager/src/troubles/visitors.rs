@@ -23,7 +23,11 @@ pub(super) fn findings(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec
             };
         }
     }
-    let service = |id| state.service(id).filter(|own| !own.removing && own.spec.tasks_at_most() > 0 && selects(own));
+    let service = |id| {
+        state
+            .service(id)
+            .filter(|own| !own.removing && !own.is_stopped() && own.spec.tasks_at_most() > 0 && selects(own))
+    };
     let mut found = Vec::new();
     for service in failing.into_iter().filter_map(service) {
         let name = &service.spec.name;

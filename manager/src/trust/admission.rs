@@ -203,7 +203,11 @@ fn check_data_path(snapshot: &Snapshot, own: IpAddr) -> Result<(), Refusal> {
 fn check_host_network(snapshot: &Snapshot, host: &HostNetwork) -> Result<Vec<String>, Refusal> {
     let networks = snapshot.state.networks().map(AsRef::as_ref).filter(|network| !network.removing);
     let clashes = SubnetClash::all(networks, host);
-    let text = |clash: &SubnetClash| format!("this host's {clash}\n       {}", clash.advice());
+    let (state, used) = (&snapshot.state, host.subnets().collect::<Vec<_>>());
+    let text = |clash: &SubnetClash| {
+        let free = state.free_subnet(rswarm_types::ipam::Family::of(clash.subnet.addr()), &used).ok();
+        format!("this host's {clash}\n       {}", clash.advice(state.level(), free))
+    };
     match clashes.iter().find(|clash| clash.cuts_off()) {
         Some(clash) => Err(Refusal::Conflict(text(clash))),
         None => Ok(clashes.iter().map(text).collect()),

@@ -1,4 +1,5 @@
-//! Carries copies of managed volumes from their owner to another node, because nodes accept no connections.
+//! Carries copies of managed volumes from their owner to another node. If both are at another site than this manager,
+//! it only introduces them, so that the data stays there.
 
 use std::time::Duration;
 
@@ -37,6 +38,12 @@ pub async fn connect(
         return Err(Status::failed_precondition("the cluster expects no such copy"));
     }
     let name = state.node(to).map_or_else(|| to.short(), |node| node.display_name().to_string());
+    let own_site = crate::sites::own_node(&core.consensus).map(|own| own.site.clone());
+    let ends = state.node(from).zip(state.node(to)).filter(|_| state.level() >= rswarm_types::level::PROOF_LEVEL);
+    let address = ends
+        .filter(|(from, to)| from.site == to.site && own_site.as_ref() != Some(&to.site))
+        .and_then(|(from, to)| to.address_for(from, state.encrypts_public()));
+    order.direct_address = address.map(|address| address.to_string()).unwrap_or_default();
     drop(state);
     let unreachable = |why: &str| Status::failed_precondition(format!("node {name} cannot be reached: {why}"));
     let entry = call(core, peers, to).await.map_err(unreachable)?;

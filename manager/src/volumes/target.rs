@@ -55,8 +55,8 @@ impl<'a> Fit<'a> {
     }
 }
 
-/// Chooses a node for these volumes, other than `except`. Prefers nodes that already have a copy, and then those with
-/// the fewest tasks.
+/// Chooses a node for these volumes, other than `except`. Prefers the nodes of their site, then those that already have
+/// a copy, and then those with the fewest tasks.
 ///
 /// # Errors
 /// Returns the reason why no node fits.
@@ -84,7 +84,9 @@ pub(super) fn choose_in(
         let has_copy = group.and_then(|group| group.replica(*node)).is_some_and(|replica| replica.copy.is_some());
         let tasks = || state.tasks_on_node(*node).filter(|task| task.is_live());
         let own = tasks().filter(|task| demands.iter().any(|demand| demand.service.id == task.service)).count();
-        (!has_copy, own, tasks().count(), *node)
+        let site = |id| state.node(id).map(|node| &node.site);
+        let leaves_site = group.and_then(|group| group.owner).or(except).is_some_and(|from| site(from) != site(*node));
+        (leaves_site, !has_copy, own, tasks().count(), *node)
     };
     if let Some(node) = fitting.into_iter().min_by_key(rank) {
         return is_whole(state, volumes).map(|()| node);

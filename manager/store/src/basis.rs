@@ -22,7 +22,7 @@ impl State {
         let is_own = |labels: &BTreeMap<String, String>| labels.get(STACK_LABEL).is_some_and(|name| name == stack);
         let mut bytes = Vec::new();
         stack.write(&mut bytes);
-        for service in self.services_labelled_with_stack(stack).filter(|service| !service.removing) {
+        for service in self.members(stack) {
             (service.id, service.meta.version).write(&mut bytes);
         }
         for network in self.networks().filter(|network| !network.removing && is_own(&network.spec.labels)) {

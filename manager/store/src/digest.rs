@@ -45,6 +45,7 @@ enum Table {
     Follows = 31,
     Stacks = 32,
     ServiceData = 33,
+    Tags = 34,
 }
 
 /// Wrapping 256-bit sum of row hashes. The order of the rows does not matter.
@@ -110,6 +111,7 @@ impl State {
         sum.add_rows(Table::Follows, self.follows.values());
         sum.add_rows(Table::Stacks, self.stacks.values());
         sum.add_rows(Table::ServiceData, self.service_data.values());
+        sum.add_rows(Table::Tags, self.tag_records.values());
         sum.add_rows(Table::Audit, self.audit_entries.values());
         for (network, last) in &self.address_cursors {
             sum.add(&hash_row(Table::AddressCursors, &(*network, *last)));

@@ -119,8 +119,23 @@ impl State {
         one("node", text, by_prefix(&self.nodes, text, NodeId), print)
     }
 
-    /// Finds a slot by `SERVICE.NUMBER`, or by `SERVICE.NODE` for a global service.
+    /// Finds a slot by `SERVICE.NUMBER`, by `SERVICE.NODE` for a global service, or by Compose's name for its container.
     pub fn find_slot(&self, text: &str) -> Option<(&Arc<Service>, Slot)> {
+        self.numbered_slot(text).or_else(|| self.compose_slot(text))
+    }
+
+    /// Finds nothing if several projects have chosen the name.
+    fn compose_slot(&self, name: &str) -> Option<(&Arc<Service>, Slot)> {
+        let number = name.rsplit_once('-').and_then(|(_, number)| number.parse().ok());
+        let services = self.services().filter(|service| !service.removing && service.spec.is_compose());
+        let mut found = services.filter_map(|service| {
+            let mut slots = [1].into_iter().chain(number).map(Slot::Number);
+            Some((service, slots.find(|slot| service.spec.container_name(*slot) == name)?))
+        });
+        found.next().filter(|_| found.next().is_none())
+    }
+
+    fn numbered_slot(&self, text: &str) -> Option<(&Arc<Service>, Slot)> {
         let (name, slot) = text.rsplit_once('.')?;
         let service = self.find_service(name).ok().filter(|s| s.spec.name == name || s.id.to_string() == name)?;
         let slot = match slot.parse() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::access::{AccessRole, Holder, Rights, Token};
 use rswarm_types::follow::Follow;
-use rswarm_types::history::{Deploy, Origin};
+use rswarm_types::history::Deploy;
 use rswarm_types::parse::ImageName;
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::registry_login::{self, RegistryLogin};
@@ -69,7 +69,7 @@ impl State {
     pub fn deploy_of_source<'a>(&'a self, entry: &'a Deploy) -> &'a Deploy {
         let is_it = |other: &&Arc<Deploy>| {
             other.number <= entry.number
-                && other.origin == Origin::Deploy
+                && other.brings_files()
                 && (&other.source, &other.commit) == (&entry.source, &entry.commit)
         };
         self.deploys_of(&entry.stack).into_iter().rfind(is_it).map_or(entry, |found| found)
@@ -79,11 +79,17 @@ impl State {
     /// versions of secrets do not count, because the same files would bring them too.
     pub fn drift(&self, entry: &Deploy) -> Vec<String> {
         let mut names: BTreeSet<&String> = entry.specs().map(|spec| &spec.name).collect();
-        for spec in self.services_labelled_with_stack(&entry.stack).filter(|own| !own.removing).map(|own| &own.spec) {
+        let all: Vec<&ServiceSpec> = entry.specs().map(|spec| &**spec).collect();
+        for spec in self
+            .services_labelled_with_stack(&entry.stack)
+            .filter(|own| !own.removing && !own.spec.is_one_off())
+            .map(|own| &own.spec)
+        {
             let mut now = Arc::clone(spec);
             if let Some(old) = entry.spec(&spec.name).filter(|old| *old != spec) {
                 let (task, image) = (&mut Arc::make_mut(&mut now).task, &old.task.container.image);
-                if spec.updates_itself() && ImageName::of(image).name == ImageName::of(&task.container.image).name {
+                let follows_tag = spec.updated_by(&all).is_some_and(ServiceSpec::updates_itself);
+                if follows_tag && ImageName::of(image).name == ImageName::of(&task.container.image).name {
                     task.container.image.clone_from(image);
                     task.placement.platforms.clone_from(&old.task.placement.platforms);
                 }
@@ -123,6 +129,15 @@ impl State {
             own if !own.0.is_empty() || self.payloads.is_empty() => own,
             _ => self.registry_login(rules::stack_of_service(service), spec).unwrap_or_default(),
         }
+    }
+
+    /// Returns the cluster's login, if the service has another one. Logins for ECR and from CI jobs expire within hours.
+    pub fn fallback_login(&self, service: &Service, spec: &ServiceSpec) -> RegistryAuth {
+        let own = service.login_for(spec);
+        if own.0.is_empty() || self.level() < rswarm_types::level::FETCH_LEVEL {
+            return RegistryAuth::default();
+        }
+        self.registry_login(rules::stack_of_service(service), spec).filter(|stored| *stored != own).unwrap_or_default()
     }
 }
 

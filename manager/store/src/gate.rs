@@ -59,8 +59,11 @@ impl Replacement<'_> {
             mount.source
         };
         let is_named = |kind| matches!(kind, DataKind::Named | DataKind::Foreign);
+        // A rollback mounts an unnamed volume by the name that the cluster has given to it.
+        let was_unnamed = self.old.mount.source == spec.unnamed_volume_at(&self.old.mount.target);
         self.new.is_some_and(|new| {
             is_named(self.old.kind)
+                && !was_unnamed
                 && DataKind::of(spec, new).is_some_and(is_named)
                 && divided(new) != divided(&self.old.mount)
         })
@@ -120,6 +123,9 @@ impl State {
 
     /// Returns the replacements that nobody has agreed to.
     pub fn other_data(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
+        if let Some(job) = &spec.one_off {
+            return self.other_data_of_job(&ServiceSpec { name: job.service.clone(), ..spec.clone() });
+        }
         let mut found = self.data_of_predecessors(spec);
         found.extend(self.covered_data(spec));
         for replacement in self.replacements(spec) {
@@ -154,6 +160,23 @@ impl State {
             found.push(Obstacle { consent, problem, remedy });
         }
         found
+    }
+
+    /// Returns the named data of a service that its one-off job would lack. `job` has the service's name.
+    fn other_data_of_job(&self, job: &ServiceSpec) -> Vec<Obstacle> {
+        let mut all = self.replacements(job);
+        // With `--volume`, the user has chosen other data for this run.
+        all.retain(|it| {
+            matches!(it.old.kind, DataKind::Named | DataKind::Project)
+                && it.new.is_none_or(|new| !new.bind.project_path.is_empty())
+                && !self.has_consent(job, &it.consent())
+        });
+        let obstacle = |replacement: Replacement<'_>| {
+            let (consent, place) = (replacement.consent(), self.describe(&job.name, replacement.old));
+            let problem = format!("{} would lack its data in {place}", consent.path);
+            Obstacle { consent, problem, remedy: "mount it again, or deploy the change with up first".to_owned() }
+        };
+        all.into_iter().map(obstacle).collect()
     }
 
     /// Finds the new mounts inside a path with data. They would hide the files that the service has written there.

@@ -9,9 +9,13 @@ mod state;
 mod find;
 mod follow;
 mod lookups;
+mod port_reach;
 
 mod basis;
 mod history;
+
+mod images;
+pub use images::ImageWait;
 
 mod heartbeat;
 

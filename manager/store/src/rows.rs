@@ -155,6 +155,14 @@ impl State {
         self.service_data.insert(data.service.clone(), Row::new(data));
     }
 
+    pub(crate) fn put_tag_record(&mut self, record: rswarm_types::tag::TagRecord) {
+        self.tag_records.insert(record.key(), Row::new(record));
+    }
+
+    pub(crate) fn remove_tag_record(&mut self, key: &(String, String)) {
+        self.tag_records.remove(key);
+    }
+
     pub(crate) fn put_follow(&mut self, follow: rswarm_types::follow::Follow) {
         self.follows.insert(follow.stack.clone(), Row::new(follow));
     }

@@ -54,6 +54,7 @@ impl State {
         let allowances = self.allowances().map(|a| Record::Allowance(Box::new(a.as_ref().clone())));
         let stacks = self.stacks().map(|s| Record::Stack(Box::new(s.clone())));
         let data = self.all_service_data().map(|d| Record::ServiceData(Box::new(d.clone())));
+        let tags = self.tag_records().map(|t| Record::Tag(Box::new(t.clone())));
         let audit = self.audit_log().map(|e| Record::Audit(Box::new(e.as_ref().clone())));
         (cluster.into_iter().chain(nodes).chain(networks).chain(payloads).chain(services).chain(tasks))
             .chain(deploys.chain(self.follows().map(|f| Record::Follow(Box::new(f.as_ref().clone())))))
@@ -62,7 +63,7 @@ impl State {
             .chain(retired)
             .chain(certificates)
             .chain(edge_keys.into_iter().chain(alerts))
-            .chain(groups.chain(policies).chain(targets).chain(locations).chain(stacks).chain(data))
+            .chain(groups.chain(policies).chain(targets).chain(locations).chain(stacks).chain(data).chain(tags))
             .chain(subjects.chain(tokens).chain(allowances).chain(audit))
             .chain(std::iter::once(Record::Cursor(cursor)))
     }
@@ -177,6 +178,10 @@ impl State {
                 Record::ServiceData(data) => {
                     once(!state.service_data.contains_key(&data.service), || format!("the data of {}", data.service))?;
                     state.put_service_data(*data);
+                }
+                Record::Tag(record) => {
+                    once(!state.tag_records.contains_key(&record.key()), || format!("the tag {}", record.name))?;
+                    state.put_tag_record(*record);
                 }
                 Record::Follow(follow) => {
                     once(state.follow(&follow.stack).is_none(), || {

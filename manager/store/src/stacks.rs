@@ -31,9 +31,28 @@ impl State {
         self.service(*self.indexes.service_names.get(name)?).filter(|service| !service.removing)
     }
 
-    /// Returns the services of a stack that are not being removed.
+    /// Returns the node on which a project's service runs while that node can take it.
+    pub fn preferred_home(&self, spec: &ServiceSpec) -> Option<rswarm_types::NodeId> {
+        let is_single = !spec.mode.is_global() && spec.tasks_at_most() <= 1;
+        let follows = spec.is_compose() && is_single && spec.task.placement.preferences.is_empty();
+        self.host_of(self.stack_of(spec).filter(|stack| stack.stays_together && follows)?.home?)
+    }
+
+    /// Returns the site at which a project's service runs while a node there can take it.
+    pub fn preferred_site(&self, spec: &ServiceSpec) -> Option<String> {
+        let follows = self.has_sites() && spec.is_compose() && spec.task.placement.preferences.is_empty();
+        let home = self.stack_of(spec).filter(|stack| stack.stays_together && follows)?.home?;
+        Some(self.node(self.host_of(home)?)?.site.clone())
+    }
+
+    /// Returns the services of a stack that are not being removed, without its one-off jobs.
     pub fn members(&self, stack: &str) -> Vec<&Arc<Service>> {
-        self.services_labelled_with_stack(stack).filter(|service| !service.removing).collect()
+        self.services_labelled_with_stack(stack).filter(|own| !own.removing && !own.spec.is_one_off()).collect()
+    }
+
+    /// Returns a stack's members and its one-off jobs.
+    pub fn users_of_data<'a>(&'a self, stack: &str) -> impl Iterator<Item = &'a Arc<Service>> + use<'a> {
+        self.services_labelled_with_stack(stack).filter(|own| !own.removing)
     }
 
     pub fn all_service_data(&self) -> impl Iterator<Item = &ServiceData> {
@@ -166,7 +185,7 @@ impl State {
             let is_on_one_node = nodes.next().is_none_or(|first| first.is_some() && nodes.all(|other| other == first));
             is_on_one_node && self.group_of_volume(name).is_none() && self.protector_of(name).is_some()
         };
-        let members = self.members(&stack.name).into_iter().filter(|service| !service.spec.mode.is_global());
+        let members = self.users_of_data(&stack.name).filter(|service| !service.spec.mode.is_global());
         members.flat_map(|service| service.spec.volume_names(service.id, Slot::Number(1))).filter(is_due).collect()
     }
 
@@ -184,7 +203,7 @@ impl State {
         let used = self.data_of_stack(stack).into_iter().filter(|data| self.service_named(&data.service).is_some());
         let mut volumes: Vec<String> =
             used.flat_map(|data| &data.paths).flat_map(|path| self.volumes_behind(path)).collect();
-        volumes.extend(self.members(stack).iter().flat_map(|own| own.spec.volume_names(own.id, Slot::Number(1))));
+        volumes.extend(self.users_of_data(stack).flat_map(|own| own.spec.volume_names(own.id, Slot::Number(1))));
         let mut groups = self.groups_of_stack(stack);
         groups.retain(|group| {
             self.volume_settings(group).backup.is_some() && group.volumes.iter().any(|name| volumes.contains(name))

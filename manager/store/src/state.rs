@@ -18,6 +18,7 @@ use rswarm_types::node::Node;
 use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Protocol, share_address};
+use rswarm_types::tag::TagRecord;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::volume::{BackupTarget, VolumeGroup, VolumePolicy};
 use rswarm_types::{GroupId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs, TokenId};
@@ -71,6 +72,8 @@ pub struct Tables {
     pub(crate) stacks: OrdMap<String, Row<rswarm_types::stack::StackRecord>>,
     /// The data of each service, by the service's name.
     pub(crate) service_data: OrdMap<String, Row<rswarm_types::service_data::ServiceData>>,
+    /// What the tags of images have last meant, by [`TagRecord::key`].
+    pub(crate) tag_records: OrdMap<(String, String), Row<TagRecord>>,
     /// The audit log, by the log index of each entry.
     pub(crate) audit_entries: OrdMap<u64, Row<AuditEntry>>,
     /// The last address allocated in each network, per address family.

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use rswarm_types::edge::has_labels;
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
+use rswarm_types::site::{self, Doubt};
 use rswarm_types::spec::{PublishMode, STACK_LABEL};
 use rswarm_types::{NetworkId, NodeId, PayloadId, ServiceId};
 
@@ -20,6 +21,10 @@ pub(crate) enum Tag {
     Former(NodeId),
     /// The node has an address for VXLAN in this IP version.
     DataPath { is_ipv4: bool },
+    /// The node's address for VXLAN is public.
+    Public,
+    /// The node's site is in doubt.
+    Doubted,
     /// The service has a label that the edge reads.
     Edge,
     /// The service has the label of this stack.
@@ -83,6 +88,25 @@ impl State {
         self.sites().nth(1).is_some()
     }
 
+    /// Returns whether nodes with public addresses use the tunnels within their site.
+    #[must_use]
+    pub fn encrypts_public(&self) -> bool {
+        self.cluster().is_some_and(|cluster| cluster.spec.traffic.encrypts_public)
+    }
+
+    /// Returns whether two nodes reach each other only through the tunnels.
+    #[must_use]
+    pub fn has_far_nodes(&self) -> bool {
+        let has_public = || self.encrypts_public() && self.nodes_with(Tag::Public).next().is_some();
+        let has_unproved = || self.doubted_nodes().any(|node| node.doubt == Some(Doubt::Unproved));
+        self.has_sites() || self.nodes.len() > 1 && (has_public() || has_unproved())
+    }
+
+    /// Returns the nodes whose site is in doubt, ordered by id.
+    pub fn doubted_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.nodes_with(Tag::Doubted)
+    }
+
     /// Returns the nodes of a site, ordered by id.
     pub fn nodes_at<'a>(&'a self, site: &str) -> impl Iterator<Item = &'a Arc<Node>> + use<'a> {
         self.nodes_with(Tag::Site(site.to_owned()))
@@ -136,6 +160,8 @@ fn of_node(node: &Node) -> Vec<Tag> {
         .iter()
         .map(|id| Tag::Former(*id))
         .chain(path)
+        .chain(node.data_path().is_some_and(site::is_public).then_some(Tag::Public))
+        .chain(node.doubt.map(|_| Tag::Doubted))
         .chain(node.has_site().then(|| Tag::Site(node.site.clone())))
         .collect()
 }

@@ -3,46 +3,12 @@
 //! An application and its worker often share an image and a volume on purpose, so services from one file are twins only
 //! if they are databases.
 
-use std::path::Path;
-
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, Risk};
 use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::volume::Writers;
 
 use crate::{Obstacle, State};
-
-/// The folders in which the usual images of databases keep their files.
-const DATABASE_FOLDERS: [&str; 9] = [
-    "/bitnami/mariadb",
-    "/bitnami/mongodb",
-    "/bitnami/mysql",
-    "/bitnami/postgresql",
-    "/data/db",
-    "/usr/share/elasticsearch/data",
-    "/var/lib/clickhouse",
-    "/var/lib/mysql",
-    "/var/lib/postgresql",
-];
-/// The names of such images, and of their servers.
-const DATABASES: [&str; 16] = [
-    "mariadb",
-    "mariadbd",
-    "mongo",
-    "mongod",
-    "mongodb",
-    "mysql",
-    "mysqld",
-    "pgvector",
-    "postgis",
-    "postgres",
-    "postgresql",
-    "redis",
-    "redis-server",
-    "timescaledb",
-    "valkey",
-    "valkey-server",
-];
 
 /// A service that runs the same program on one of another service's paths. Replicas are their own service's twins.
 pub struct Twin<'a> {
@@ -61,11 +27,22 @@ impl State {
             return Vec::new();
         }
         let is_related =
-            |other: &ServiceSpec| other.image_name() == service.spec.image_name() || is_database_server(other);
+            |other: &ServiceSpec| other.image_name() == service.spec.image_name() || other.is_database_server();
         let others = self
             .services()
             .filter(|other| !other.removing && other.spec.tasks_at_most() > 0 && is_related(&other.spec));
-        others.filter_map(|other| self.twin(&service.spec, other)).collect()
+        // Users stop a database in order to run a second server on its files, for example for a repair.
+        let has_ended = |own: &Service| {
+            let mut tasks = self.tasks_of_service(own.id).peekable();
+            own.spec.is_one_off() && tasks.peek().is_some() && tasks.all(|task| task.status.state.is_terminal())
+        };
+        let has_stopped =
+            |own: &Service| own.is_stopped() && !self.tasks_of_service(own.id).any(|task| task.is_active());
+        let take_turns = |other: &Service| {
+            let pair = [service, other];
+            pair.iter().any(|own| own.spec.is_one_off()) && pair.iter().any(|own| has_stopped(own) || has_ended(own))
+        };
+        others.filter(|other| !take_turns(other)).filter_map(|other| self.twin(&service.spec, other)).collect()
     }
 
     fn twin<'a>(&self, own: &ServiceSpec, service: &'a Service) -> Option<Twin<'a>> {
@@ -104,9 +81,9 @@ impl State {
         (other, theirs): (&ServiceSpec, &Mount),
     ) -> bool {
         let is_same_program = own.program() == other.program();
-        let are_servers = is_database_server(own) && is_database_server(other);
+        let are_servers = own.is_database_server() && other.is_database_server();
         let is_database = |mount: &Mount| {
-            let is_usual = DATABASE_FOLDERS.iter().any(|folder| Path::new(&mount.target).starts_with(folder));
+            let is_usual = mount.is_at_database_folder();
             is_usual && (is_same_program || are_servers) || mount.is_at("/data") && are_servers
         };
         if own.name == other.name {
@@ -152,14 +129,6 @@ fn written(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     spec.task.container.mounts.iter().filter(|mount| !mount.source.is_empty() && DataKind::of(spec, mount).is_some())
 }
 
-/// Returns whether a service starts the server of a database's image, and not one of its tools.
-fn is_database_server(spec: &ServiceSpec) -> bool {
-    let container = &spec.task.container;
-    let starts_server = |word: &String| word.starts_with('-') || DATABASES.contains(&word.as_str());
-    DATABASES.contains(&spec.image_name())
-        && container.command.iter().chain(&container.args).next().is_none_or(starts_server)
-}
-
 /// Returns the problem and its remedy.
 fn words(own: &ServiceSpec, other: &ServiceSpec, data: &str, is_hidden: bool) -> (String, String) {
     if is_hidden {
@@ -173,6 +142,10 @@ fn words(own: &ServiceSpec, other: &ServiceSpec, data: &str, is_hidden: bool) ->
         return (problem, "use one replica, or give each its own volume with stateful".to_owned());
     }
     let remedy = match other.stack() {
+        Some(stack) if own.is_one_off() || other.is_one_off() => match other.is_one_off() {
+            true => format!("wait for its end, or: rswarm service rm {}", other.name),
+            false => format!("first: rswarm stack stop {stack} {}", other.key()),
+        },
         Some(stack) if own.stack() == Some(stack) => "to rename it, deploy with --prune".to_owned(),
         Some(stack) if other.is_compose() => {
             format!("update that project with -p {stack}, or first: rswarm down -p {stack}")

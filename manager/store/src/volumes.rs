@@ -89,7 +89,7 @@ impl State {
             return Vec::new();
         }
         let (mut taken, mut found) = (BTreeMap::new(), Vec::new());
-        for service in self.services().filter(|service| !service.removing && service.spec.writes_data()) {
+        for service in self.services().filter(|own| !own.removing && own.spec.writes_data() && !own.spec.is_one_off()) {
             let spec = &service.spec;
             let slots = if spec.named_volumes().any(|mount| mount.source.contains("{{")) {
                 VOLUME_GROUPS_MAX as u64

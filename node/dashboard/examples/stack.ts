@@ -4,6 +4,8 @@ import type { View } from "../types/stack.ts";
 export default [
   {
     "badge": {"icon":"warning","text":"1 problem","tone":"fault"},
+    "can_start": false,
+    "can_stop": true,
     "deploy": "/deploy?stack=shop",
     "facts": [{"icon":"service","text":["5 services"]},{"icon":"pulse","text":["16 of 16 tasks running"]}],
     "follow": null,

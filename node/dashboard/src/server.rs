@@ -235,6 +235,9 @@ impl Dashboard {
             body: read(body, crate::limits::WEBHOOK_BYTES_MAX).await?,
             signature,
             token,
+            id: header(&["webhook-id"]),
+            timestamp: header(&["webhook-timestamp"]),
+            signatures: header(&["webhook-signature"]),
         };
         match self.daemon.read(hook, |mut c, r| c.send_webhook(r)).await {
             Ok(_) => Ok(respond(StatusCode::ACCEPTED, "text/plain; charset=utf-8", "accepted\n".to_owned())),

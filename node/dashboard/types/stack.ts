@@ -27,6 +27,8 @@ export type View = {
   facts: Fact[];
   logs: string;
   deploy: string | null;
+  can_stop: boolean;
+  can_start: boolean;
   follow: string | null;
   problems: string[];
   services: Rows<Row>;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rswarm_api::{Wire, pb};
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{ServiceSpec, compose_labels};
 use rswarm_types::standalone::Standalone;
 use rswarm_types::{TaskId, TimestampMs};
 
@@ -38,12 +38,9 @@ pub fn project_of(labels: &BTreeMap<String, String>) -> Option<&str> {
 /// Returns the error for a change that Compose wants to make to a stack.
 pub fn refusal(project: &str) -> String {
     format!(
-        "project {project} runs as a stack of rswarm, so docker compose cannot change it; on a manager, use:\n  \
-         up       rswarm up -p {project}\n  \
-         down     rswarm down -p {project}\n  \
-         stop     rswarm service scale {project}_SERVICE=0\n  \
-         restart  rswarm service update --force {project}_SERVICE\n  \
-         run      rswarm exec {project}_SERVICE COMMAND"
+        "project {project} runs as a stack of rswarm, so docker compose cannot change it; on a manager, use: \
+         rswarm compose -p {project} COMMAND\n  \
+         to let docker compose run that command for you: rswarm compose link"
     )
 }
 
@@ -53,15 +50,18 @@ pub(crate) async fn add_tasks(engine: &Engine, filters: &Filters, all: &mut Vec<
     if engine.door == Door::ReadOnly || engine.token.as_ref().is_some_and(|rights| !rights.is_admin()) {
         return Ok(());
     }
-    let is_own = |listed: &Listed| project_of(&listed.container.labels) == Some(project);
+    let is_of_project = |listed: &Listed| project_of(&listed.container.labels) == Some(project);
+    let is_own = |listed: &Listed| is_of_project(listed) && listed.container.service.is_empty();
+    // Compose must not get a task's plain id, with which it could replace the task.
+    let mut tasks: Vec<Listed> = all.extract_if(.., |listed| is_of_project(listed) && !is_own(listed)).collect();
     // Compose must be able to stop the containers that it runs itself, also without a manager.
     if all.iter().any(|listed| is_own(listed) && listed.container.state == "running") {
         return Ok(());
     }
     for task in look_up(engine, pb::LookupRequest { project: project.to_owned(), ..Default::default() }).await? {
         let id: TaskId = Wire::from_pb(task.id.clone())?;
-        let mut listed = match all.iter().position(|listed| listed.container.id == id.to_string()) {
-            Some(at) => all.swap_remove(at),
+        let mut listed = match tasks.iter().position(|listed| listed.container.id == id.to_string()) {
+            Some(at) => tasks.swap_remove(at),
             None => Listed::read(summary(&task))?,
         };
         listed.container.id = marked_id(id);
@@ -121,16 +121,7 @@ async fn look_up(engine: &Engine, request: pb::LookupRequest) -> Result<Vec<pb::
 }
 
 fn labels(task: &pb::ProjectTask) -> BTreeMap<String, String> {
-    let service = task.service.strip_prefix(&format!("{}_", task.project)).unwrap_or(&task.service);
-    let labels = [
-        (PROJECT_LABEL, task.project.as_str()),
-        ("com.docker.compose.service", service),
-        ("com.docker.compose.container-number", &task.number.to_string()),
-        (ONE_OFF_LABEL, "False"),
-        // No file has this hash, so `up` never reports that the project is up to date.
-        (HASH_LABEL, "rswarm"),
-    ];
-    labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+    compose_labels(&task.project, &task.key, task.number, task.is_one_off).into_iter().collect()
 }
 
 fn state(task: &pb::ProjectTask) -> String {

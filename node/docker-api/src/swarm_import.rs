@@ -49,6 +49,7 @@ pub struct Plan {
     pub problems: Vec<String>,
     /// Constraints that refer to node labels and names, which must also exist in the new cluster.
     pub constraints: BTreeSet<String>,
+    pools: Pools,
 }
 
 fn rows(value: &Value) -> impl Iterator<Item = &Value> {
@@ -62,12 +63,11 @@ fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
 impl Plan {
     /// Converts the objects of a swarm.
     pub fn read(objects: &Objects) -> Self {
-        let mut plan = Self::default();
-        let pools = Pools::read(&objects.swarm);
+        let mut plan = Self { pools: Pools::read(&objects.swarm), ..Self::default() };
         for network in rows(&objects.networks).filter(|network| text(network, "/Scope") == "swarm") {
             // Every swarm has its own ingress network.
             if network.get("Ingress") != Some(&Value::Bool(true)) && !OF_NODES.contains(&text(network, "/Name")) {
-                let made = typed::<NetworkCreateRequest>(network_given(network, &pools)).and_then(network_spec);
+                let made = typed::<NetworkCreateRequest>(network_given(network)).and_then(network_spec);
                 plan.take("network", text(network, "/Name"), made, |plan| &mut plan.networks);
             }
         }
@@ -86,7 +86,7 @@ impl Plan {
             rows(&objects.networks).map(|network| (text(network, "/Id"), text(network, "/Name"))).collect_tree();
         for service in rows(&objects.services) {
             let name = text(service, "/Spec/Name");
-            let made = service_spec(service_given(service, &names), None);
+            let made = service_spec(with_volume_options(service_given(service, &names), &objects.volumes), None);
             plan.take("service", name, made, |plan| &mut plan.services);
         }
         for name in objects.volumes.get("Volumes").into_iter().flat_map(rows).map(|volume| text(volume, "/Name")) {
@@ -94,6 +94,21 @@ impl Plan {
         }
         plan.look_at_services();
         plan
+    }
+
+    /// Removes the subnets that overlap one in `taken` and that Docker may have chosen itself. Their networks get new
+    /// ones. Returns each with the name of its network.
+    pub fn give_way(&mut self, taken: &[IpNet]) -> Vec<(String, IpNet)> {
+        let mut removed = Vec::new();
+        for network in &mut self.networks {
+            network.ipam.subnets.retain(|own| {
+                let overlaps = taken.iter().any(|other| other.contains(&own.subnet) || own.subnet.contains(other));
+                let gives_way = overlaps && self.pools.has(own.subnet);
+                removed.extend(gives_way.then(|| (network.name.clone(), own.subnet)));
+                !gives_way
+            });
+        }
+        removed
     }
 
     fn take<T>(
@@ -131,6 +146,7 @@ impl Plan {
 }
 
 /// Address pools from which Docker allocates subnets.
+#[derive(Clone, Debug, Default)]
 struct Pools {
     pools: Vec<IpNet>,
     size: u8,
@@ -147,22 +163,17 @@ impl Pools {
         Self { pools, size: size.filter(|size| *size > 0).unwrap_or(24) }
     }
 
-    /// Returns whether Docker allocated this subnet from a pool. The new network may then get another subnet, because
-    /// the user did not choose this one.
-    fn is_cut(&self, subnet: &str) -> bool {
-        let Ok(subnet) = subnet.parse::<IpNet>() else { return false };
+    /// Returns whether Docker could have allocated this subnet. Its API does not say whether a user chose it.
+    fn has(&self, subnet: IpNet) -> bool {
         subnet.prefix_len() == self.size && self.pools.iter().any(|pool| pool.contains(&subnet))
     }
 }
 
 /// Converts a network to a request for creating it.
-fn network_given(network: &Value, pools: &Pools) -> Value {
+fn network_given(network: &Value) -> Value {
     let mut given = network.clone();
     if let Some(options) = given.get_mut("Options").and_then(Value::as_object_mut) {
         options.remove(OF_DOCKER);
-    }
-    if let Some(subnets) = given.pointer_mut("/IPAM/Config").and_then(Value::as_array_mut) {
-        subnets.retain(|subnet| !pools.is_cut(text(subnet, "/Subnet")));
     }
     // Remove fields that describe the current state and not the user's settings.
     if let Some(given) = given.as_object_mut() {
@@ -189,6 +200,21 @@ fn service_given(service: &Value, networks: &BTreeMap<&str, &str>) -> Value {
         let files = spec.pointer_mut(&format!("/TaskTemplate/ContainerSpec/{pointer}")).and_then(Value::as_array_mut);
         for file in files.into_iter().flatten().filter_map(Value::as_object_mut) {
             file.remove(id);
+        }
+    }
+    spec
+}
+
+/// Gives a service's mounts the driver and the options of the volumes that exist. As in Docker, these win over the
+/// mount's own.
+fn with_volume_options(mut spec: Value, volumes: &Value) -> Value {
+    let mounts = spec.pointer_mut("/TaskTemplate/ContainerSpec/Mounts").and_then(Value::as_array_mut);
+    for mount in mounts.into_iter().flatten().filter(|mount| text(mount, "/Type") == "volume") {
+        let mut all = volumes.get("Volumes").into_iter().flat_map(rows);
+        let Some(volume) = all.find(|volume| text(volume, "/Name") == text(mount, "/Source")) else { continue };
+        let has_options = volume["Options"].as_object().is_some_and(|options| !options.is_empty());
+        if has_options || !matches!(text(volume, "/Driver"), "" | "local") {
+            mount["VolumeOptions"]["DriverConfig"] = json!({ "Name": volume["Driver"], "Options": volume["Options"] });
         }
     }
     spec
@@ -228,10 +254,13 @@ mod tests {
 
     #[test]
     fn importing_a_swarm_reports_the_objects_that_cannot_be_converted() {
-        let plan = Plan::read(&objects());
+        let mut plan = Plan::read(&objects());
+        assert_eq!(plan.give_way(&["10.0.0.0/24".parse().unwrap()]), []);
+        let taken = ["10.0.0.0/16".parse().unwrap(), "192.168.7.0/24".parse().unwrap()];
+        assert_eq!(plan.give_way(&taken), [("back".to_owned(), "10.0.1.0/24".parse().unwrap())]);
         let networks: Vec<_> =
             plan.networks.iter().map(|n| (n.name.as_str(), n.ipam.subnets.len(), n.attachable)).collect();
-        assert_eq!(networks, [("back", 0, true), ("chosen", 1, true)], "a subnet that nobody chose is cut anew");
+        assert_eq!(networks, [("back", 0, true), ("chosen", 1, true)]);
         assert!(plan.networks[0].driver_opts.is_empty());
         assert_eq!(&plan.configs[0].content.bytes[..], b"hello");
         let service = &plan.services[0];
@@ -246,5 +275,13 @@ mod tests {
             "{:?}",
             plan.problems
         );
+    }
+
+    #[test]
+    fn a_mount_gets_the_options_of_its_volume() {
+        let options = json!({ "type": "nfs", "o": "addr=10.1.1.1", "device": ":/export" });
+        let volumes = json!({ "Volumes": [{ "Name": "data", "Driver": "local", "Options": options }] });
+        let plan = Plan::read(&Objects { volumes, ..objects() });
+        assert!(!plan.services[0].task.container.mounts[0].is_plain_volume());
     }
 }

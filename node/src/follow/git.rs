@@ -1,33 +1,68 @@
 //! Polls one repository, and deploys a new commit with `rswarm stack deploy`.
 
+use std::path::Path;
 use std::time::Duration;
 
+use rswarm_build::CheckoutError;
 use rswarm_client::token;
 use rswarm_manager::consensus::Consensus;
 use rswarm_stack::source::FOLDER;
-use rswarm_types::TokenId;
 use rswarm_types::access::audit::printable;
 use rswarm_types::command::Body;
-use rswarm_types::follow::{Attempt, Follow, FollowReport};
-use tokio::time::timeout;
+use rswarm_types::follow::{Attempt, Follow, FollowReport, SET_PREFIX, short_commit};
+use rswarm_types::level::COMMITS_LEVEL;
+use rswarm_types::{TokenId, backoff};
+use tokio::time::{Instant, timeout};
 
+use super::Ended;
 use crate::daemon::Daemon;
 
 /// Maximum times to learn the newest commit, and to fetch it.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(300);
-/// Exit codes of a deploy that reached no leader, or got no answer. The commit is not to blame.
-const INTERRUPTED: [i32; 2] = [5, 6];
+/// Exit codes of a deploy that reached no leader or registry, or got no answer. The commit is not to blame.
+const PASSING: [i32; 2] = [5, 6];
+/// The pause between attempts of one commit doubles from the first value to the second. That suits an image which CI
+/// is still building. After [`QUICK_ATTEMPTS`], the third value applies.
+const PAUSES: [Duration; 3] = [Duration::from_secs(5), Duration::from_secs(60), Duration::from_secs(600)];
+const QUICK_ATTEMPTS: u32 = 30;
+/// Number of fetches of one commit that may exceed [`FETCH_TIMEOUT`]. The commit is then too large for the link.
+const TIMEOUTS_MAX: u32 = 3;
+
+/// The leader's attempts to deploy the newest commit.
+#[derive(Default)]
+pub struct Retries {
+    commit: String,
+    attempts: u32,
+    timeouts: u32,
+    next: Option<Instant>,
+}
+
+impl Retries {
+    /// Counts an attempt, unless it is too early for one. A user or a webhook never waits.
+    fn begin(&mut self, commit: &str, is_asked: bool) -> bool {
+        if is_asked || self.commit != commit {
+            *self = Self { commit: commit.to_owned(), ..Self::default() };
+        }
+        if self.next.is_some_and(|next| Instant::now() < next) {
+            return false;
+        }
+        let [first, quick, slow] = PAUSES;
+        let pause = if self.attempts < QUICK_ATTEMPTS { backoff::nth(first, self.attempts, quick) } else { slow };
+        (self.attempts, self.next) = (self.attempts.saturating_add(1), Some(Instant::now() + pause));
+        true
+    }
+}
 
 /// Writes to the log only if there is a new commit, an open request, or a change between reachable and unreachable.
-pub async fn poll(daemon: &Daemon, consensus: &Consensus, follow: &Follow) {
+pub async fn poll(daemon: &Daemon, consensus: &Consensus, follow: &Follow, retries: &mut Retries) {
     let mut report = FollowReport { stack: follow.stack.clone(), version: follow.version, ..FollowReport::default() };
     let mut news = consensus.watch();
     let is_overtaken = |now: &rswarm_manager::Snapshot| {
         now.state.follow(&follow.stack).is_none_or(|now| now.version != follow.version)
     };
     let result = tokio::select! {
-        result = deploy(daemon, consensus, follow, &mut report) => result,
+        result = deploy(daemon, consensus, follow, retries, &mut report) => result,
         _ = news.wait_for(is_overtaken) => return,
     };
     (report.answered, report.poll_error) =
@@ -35,6 +70,7 @@ pub async fn poll(daemon: &Daemon, consensus: &Consensus, follow: &Follow) {
     let is_news = report.attempt.is_some()
         || follow.attempt.is_some()
         || follow.asked > follow.answered
+        || !report.reference.is_empty()
         || !super::is_same_error(&report.poll_error, &follow.poll_error);
     if is_news && let Err(error) = consensus.propose_own(Body::ReportFollow(Box::new(report))).await {
         tracing::warn!(stack = follow.stack, %error, "cannot record the poll of a repository");
@@ -46,6 +82,7 @@ async fn deploy(
     daemon: &Daemon,
     consensus: &Consensus,
     follow: &Follow,
+    retries: &mut Retries,
     report: &mut FollowReport,
 ) -> Result<(), String> {
     let (spec, wall) = (&follow.spec, consensus.wall());
@@ -55,26 +92,73 @@ async fn deploy(
         .builder
         .repository(&spec.url, &String::from_utf8_lossy(&credentials), &follow.host_keys)
         .map_err(text)?;
-    if !follow.wants(&timeout(POLL_TIMEOUT, repository.head()).await.map_err(|_| "the server does not answer")??) {
+    let head =
+        timeout(POLL_TIMEOUT, repository.head(&follow.reference)).await.map_err(|_| "the server does not answer")??;
+    if head.reference != follow.reference && consensus.peek(|now| now.state.level()) >= COMMITS_LEVEL {
+        report.reference.clone_from(&head.reference);
+    }
+    if !follow.wants(&head.commit) {
         return Ok(());
     }
-    let (commit, folder) =
-        timeout(FETCH_TIMEOUT, repository.check_out(FOLDER)).await.map_err(|_| "fetching it takes too long")??;
+    if !retries.begin(&head.commit, follow.asked > follow.answered || follow.attempt.is_some()) {
+        return Err(follow.poll_error.clone());
+    }
+    let fetched = timeout(FETCH_TIMEOUT, repository.check_out(&head, FOLDER)).await;
+    retries.timeouts += u32::from(fetched.is_err());
+    let (commit, folder) = match fetched {
+        Ok(Ok((commit, folder))) => (commit, Ok(folder)),
+        Ok(Err(lasting @ CheckoutError::TooLarge)) => (head.commit, Err(text(lasting))),
+        Ok(Err(passing)) => return Err(text(passing)),
+        Err(_) if retries.timeouts < TIMEOUTS_MAX => return Err("fetching it takes too long".into()),
+        Err(_) => (head.commit, Err(format!("fetching it has taken too long {TIMEOUTS_MAX} times"))),
+    };
     if !follow.wants(&commit) {
         return Ok(());
     }
+    let shown = short_commit(&commit).to_owned();
     let (secret, attempt) =
         (token::generate().map_err(text)?, Some(Attempt { commit, token: TokenId(consensus.environment().random()) }));
     let (token_hash, host_keys) = (Some(token::hash(&secret)), repository.host_keys().map_err(text)?);
     let begin = FollowReport { attempt: attempt.clone(), token_hash, host_keys, ..report.clone() };
     consensus.propose_own(Body::ReportFollow(Box::new(begin))).await.map_err(text)?;
     report.attempt = attempt;
+    let folder = match folder {
+        Ok(folder) => folder,
+        Err(lasting) => {
+            report.refusal = lasting;
+            return Ok(());
+        }
+    };
+    let variables = follow.variables.iter().map(|(name, value)| (format!("{SET_PREFIX}{name}"), value.clone()));
+    let variables = variables.chain([("RSWARM_TOKEN".to_owned(), secret)]).collect();
+    let arguments = arguments(follow, [repository.root(), &folder]);
+    let Ended { code, said, printed } = super::command_line(daemon, &arguments, variables).await?;
+    match said.replace(&format!("{FOLDER}/"), "") {
+        said if code == 0 && follow.is_dry_run() => {
+            report.plan = format!("Commit {shown}:\n{printed}\n{said}").trim_end().to_owned();
+        }
+        said if code == 0 => report.notes = said,
+        said if PASSING.contains(&code) => {
+            let why = said.rsplit("error: ").next().unwrap_or_default();
+            return Err(format!("commit {shown} will be tried again: {why}"));
+        }
+        said if said.is_empty() => report.refusal = format!("the deploy ended with code {code}"),
+        said => report.refusal = said,
+    }
+    Ok(())
+}
+
+/// Returns the command that deploys a checkout: its root, and the project's folder in it.
+fn arguments(follow: &Follow, checkout: [&Path; 2]) -> Vec<String> {
+    let spec = &follow.spec;
     let mut arguments = ["stack", "deploy", "--detach", "--quiet", "--rollback-on-failure"].map(str::to_owned).to_vec();
-    arguments.extend([repository.root(), &folder].map(|path| format!("--checkout={}", path.display())));
+    arguments.extend(checkout.map(|path| format!("--checkout={}", path.display())));
     for (flag, values) in [("compose-file", &spec.files), ("env-file", &spec.env_files), ("profile", &spec.profiles)] {
         arguments.extend(values.iter().map(|value| format!("--{flag}={value}")));
     }
     arguments.extend(spec.flags.iter().map(|option| option.flag().to_owned()));
+    arguments.extend((!follow.is_asked()).then(|| "--unattended".to_owned()));
+    arguments.extend(follow.is_dry_run().then(|| "--dry-run".to_owned()));
     if let Some(once) = &follow.once {
         // After an interrupted attempt, the branch may have a commit that the user has not seen.
         if follow.attempt.is_none() {
@@ -83,18 +167,25 @@ async fn deploy(
         arguments.extend((!once.backup.is_empty()).then(|| format!("--backup={}", once.backup)));
     }
     arguments.extend(["--".into(), follow.stack.clone()]);
-    let (code, said) = super::command_line(daemon, &arguments, Some(&secret)).await?;
-    match said.replace(&format!("{FOLDER}/"), "") {
-        said if code == 0 => report.notes = said,
-        said if INTERRUPTED.contains(&code) => {
-            return Err(format!("the deploy was interrupted: {}", said.lines().last().unwrap_or_default()));
-        }
-        said if said.is_empty() => report.refusal = format!("the deploy ended with code {code}"),
-        said => report.refusal = said,
-    }
-    Ok(())
+    arguments
 }
 
 fn text(error: impl ToString) -> String {
     error.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_commit_is_tried_less_and_less_often_unless_somebody_asks() {
+        let (mut retries, mut tried) = (Retries::default(), Vec::new());
+        for second in 0..200 {
+            tried.extend(retries.begin("a", false).then_some(second));
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert_eq!(tried, [0, 5, 15, 35, 75, 135, 195]);
+        assert!(retries.begin("a", true) && retries.begin("b", false));
+    }
 }

@@ -1,23 +1,24 @@
 //! Asks registries for the tags that services follow, and updates one service after the other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_client::deploy::BUILT_LABEL;
 use rswarm_image::{ImageError, RegistryAuth, RegistryError};
 use rswarm_manager::consensus::Consensus;
-use rswarm_manager::follow::{backed_up_volumes, is_busy, next};
+use rswarm_manager::follow::{backed_up_volumes, changed_with, is_busy, next, unfit_node};
 use rswarm_types::access::audit::{Author, AuthorKind, printable};
 use rswarm_types::command::Body;
 use rswarm_types::follow::ImageReport;
 use rswarm_types::level::SOURCES_LEVEL;
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
-use rswarm_types::spec::{Platform, Schedule};
-use rswarm_types::{ServiceId, TimestampMs};
+use rswarm_types::spec::{Platform, Schedule, ServiceSpec};
+use rswarm_types::{ServiceId, TimestampMs, backoff};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Ended;
 use crate::daemon::Daemon;
 use crate::errors::chain;
 
@@ -25,6 +26,10 @@ const LOOK: Duration = Duration::from_secs(5);
 /// A check may come this much after its time: under a new leader, or after another update.
 const LATE_MS: u64 = 3_600_000;
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// First pause and number of the retries after a passing error. The pauses double, and end within [`LATE_MS`], because
+/// users schedule updates for quiet hours.
+const RETRY_FIRST: Duration = Duration::from_secs(30);
+const RETRIES_MAX: u32 = 6;
 /// Wait after "too many requests" if the registry names none, and the longest one, in seconds.
 const BUSY_S: u64 = 3_600;
 const BUSY_S_MAX: u64 = 86_400;
@@ -34,13 +39,17 @@ struct Checker<'a> {
     consensus: &'a Consensus,
     /// Times before which registries are not asked.
     busy: BTreeMap<String, Instant>,
-    /// The answers of this round, by image and login.
-    digests: BTreeMap<(String, String), Result<String, String>>,
+    /// The answers of this round, by image and login, each with the value of `has_passing_error`.
+    digests: BTreeMap<(String, String), (Result<String, String>, bool)>,
+    /// Whether the last request has failed for a reason that may pass by itself.
+    has_passing_error: bool,
 }
 
 pub async fn follow(daemon: &Daemon, consensus: &Consensus) {
-    let mut checker = Checker { daemon, consensus, busy: BTreeMap::new(), digests: BTreeMap::new() };
-    let mut due = BTreeMap::<ServiceId, (Schedule, Option<TimestampMs>)>::new();
+    let mut checker =
+        Checker { daemon, consensus, busy: BTreeMap::new(), digests: BTreeMap::new(), has_passing_error: false };
+    // The next check of each service, and the number of checks that have just failed.
+    let mut due = BTreeMap::<ServiceId, (Schedule, Option<TimestampMs>, u32)>::new();
     let mut since = TimestampMs(consensus.wall().0.saturating_sub(LATE_MS));
     loop {
         sleep(rswarm_manager::in_step(LOOK)).await;
@@ -49,16 +58,22 @@ pub async fn follow(daemon: &Daemon, consensus: &Consensus) {
             .peek(|now| now.state.services().filter_map(|own| Some((own.id, own.spec.auto_update()?))).collect());
         checker.digests.clear();
         for (id, schedule) in all {
-            let mut at = known
+            let (mut at, mut failures) = known
                 .remove(&id)
-                .filter(|(old, _)| *old == schedule)
-                .map_or_else(|| next(&schedule, since), |(_, at)| at);
+                .filter(|(old, ..)| *old == schedule)
+                .map_or_else(|| (next(&schedule, since), 0), |(_, at, failures)| (at, failures));
             if let Some(time) = at.filter(|at| *at <= wall)
                 && checker.check(id, time.0 + LATE_MS < wall.0).await
             {
-                at = next(&schedule, consensus.wall());
+                let now = consensus.wall();
+                at = next(&schedule, now);
+                failures = if checker.has_passing_error && failures < RETRIES_MAX { failures + 1 } else { 0 };
+                if failures > 0 {
+                    let retry = now.after(backoff::nth(RETRY_FIRST, failures - 1, Duration::MAX));
+                    at = at.into_iter().chain([retry]).min();
+                }
             }
-            due.insert(id, (schedule, at));
+            due.insert(id, (schedule, at, failures));
         }
         since = wall;
     }
@@ -73,6 +88,7 @@ impl Checker<'_> {
             })?;
             Some((Arc::clone(own), is_busy(&now.state, own)))
         });
+        self.has_passing_error = false;
         let Some((service, is_held)) = found else { return true };
         if is_held && !is_late {
             return false;
@@ -122,17 +138,14 @@ impl Checker<'_> {
         if spec.labels.contains_key(BUILT_LABEL) {
             return Err("its stack builds it, so no registry is asked".into());
         }
-        let (current, login) = (
-            ImageName::of(&spec.task.container.image),
-            self.consensus.peek(|now| now.state.login_for(service, spec)).0,
-        );
-        let auth = RegistryAuth::from_docker_header(&login).map_err(|error| chain(&error))?;
-        let key = (current.name.clone(), login);
-        let answer = match self.digests.remove(&key) {
-            Some(known) => known,
-            None => self.ask(spec.registry(), images.digest_of_tag(&current.name, auth.as_ref())).await,
-        };
-        let digest = self.digests.entry(key).or_insert(answer).clone()?;
+        let current = ImageName::of(&spec.task.container.image);
+        let (own, stored) =
+            self.consensus.peek(|now| (now.state.login_for(service, spec), now.state.fallback_login(service, spec)));
+        let mut answer = self.digest(spec, &own.0).await;
+        if answer.is_err() && !stored.0.is_empty() {
+            answer = self.digest(spec, &stored.0).await;
+        }
+        let (digest, auth) = answer?;
         if current
             .digest
             .iter()
@@ -150,9 +163,16 @@ impl Checker<'_> {
         let resolved = self.ask(spec.registry(), images.resolve(&report.available, auth.as_ref())).await?;
         report.platforms =
             resolved.platforms.into_iter().map(|(os, architecture)| Platform { os, architecture }).collect();
-        for volume in self.consensus.peek(|now| backed_up_volumes(&now.state, service)) {
+        let state = self.consensus.local().state;
+        let changed = changed_with(&state, service);
+        // The builds for several platforms often end one by one.
+        if let Some(node) = changed.iter().find_map(|own| unfit_node(&state, own, &report.platforms)) {
+            return Err(format!("the newest image is not for the platform of node {node}"));
+        }
+        let volumes: BTreeSet<String> = changed.iter().flat_map(|own| backed_up_volumes(&state, own)).collect();
+        for volume in volumes {
             let arguments = ["volume", "backup", "--quiet", "--", &volume].map(str::to_owned);
-            if let (1.., said) = super::command_line(self.daemon, &arguments, None).await? {
+            if let Ended { code: 1.., said, .. } = super::command_line(self.daemon, &arguments, Vec::new()).await? {
                 return Err(format!("the backup of volume {volume} failed: {said}"));
             }
         }
@@ -160,16 +180,32 @@ impl Checker<'_> {
         Ok(())
     }
 
+    /// Returns the digest that a login gets for a service's tag, and that login.
+    async fn digest(&mut self, spec: &ServiceSpec, login: &str) -> Result<(String, Option<RegistryAuth>), String> {
+        let auth = RegistryAuth::from_docker_header(login).map_err(|error| chain(&error))?;
+        let (key, images) = ((ImageName::of(&spec.task.container.image).name, login.to_owned()), &self.daemon.images);
+        let answer = match self.digests.remove(&key) {
+            Some(known) => known,
+            None => {
+                (self.ask(spec.registry(), images.digest_of_tag(&key.0, auth.as_ref())).await, self.has_passing_error)
+            }
+        };
+        self.has_passing_error = answer.1;
+        Ok((self.digests.entry(key).or_insert(answer).0.clone()?, auth))
+    }
+
     async fn ask<T>(
         &mut self,
         registry: String,
         request: impl Future<Output = Result<T, ImageError>>,
     ) -> Result<T, String> {
+        self.has_passing_error = true;
         self.busy.retain(|_, until| *until > Instant::now());
         if self.busy.contains_key(&registry) {
             return Err("its registry has asked for fewer requests".into());
         }
         let answer = timeout(REGISTRY_TIMEOUT, Box::pin(request)).await.map_err(|_| "its registry does not answer")?;
+        self.has_passing_error = answer.as_ref().is_err_and(ImageError::is_passing);
         if let Err(ImageError::Registry(RegistryError::Answer { status: 429, retry_after_s, .. })) = &answer {
             self.busy.insert(
                 registry,

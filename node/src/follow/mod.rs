@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_manager::consensus::Consensus;
 use rswarm_types::follow::DEPLOY_TIME_MAX;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -27,6 +27,8 @@ const RETRY: Duration = Duration::from_secs(60);
 const AT_ONCE: usize = 8;
 /// Size of the end of a program's output that is kept, in bytes.
 const OUTPUT_BYTES_MAX: usize = 4_096;
+/// Size of the end of a plan that is kept, in bytes.
+const PLAN_BYTES_MAX: usize = 64 << 10;
 
 pub async fn run(daemon: Arc<Daemon>, stop: CancellationToken) {
     let leader = || daemon.membership.view().manager().map(|own| own.core().consensus.clone()).filter(Consensus::leads);
@@ -52,10 +54,12 @@ pub async fn run(daemon: Arc<Daemon>, stop: CancellationToken) {
 async fn repositories(daemon: &Daemon, consensus: &Consensus) {
     let (mut polled, mut busy, mut polls) =
         (BTreeMap::<String, Instant>::new(), BTreeSet::new(), FuturesUnordered::new());
+    let mut retries = BTreeMap::<String, git::Retries>::new();
     loop {
         let mut all: Vec<_> =
             consensus.peek(|now| now.state.follows().filter(|follow| follow.pause.is_empty()).cloned().collect());
         polled.retain(|stack, _| all.iter().any(|follow| follow.stack == *stack));
+        retries.retain(|stack, _| polled.contains_key(stack));
         all.sort_by_key(|follow| polled.get(&follow.stack).copied());
         for follow in all {
             let periods = [
@@ -67,15 +71,17 @@ async fn repositories(daemon: &Daemon, consensus: &Consensus) {
                 .get(&follow.stack)
                 .is_none_or(|at| periods.iter().any(|(applies, period)| *applies && at.elapsed() >= *period));
             if is_due && polls.len() < AT_ONCE && busy.insert(follow.stack.clone()) {
+                let mut own = retries.remove(&follow.stack).unwrap_or_default();
                 polls.push(async move {
-                    git::poll(daemon, consensus, &follow).await;
-                    follow.stack.clone()
+                    git::poll(daemon, consensus, &follow, &mut own).await;
+                    (follow.stack.clone(), own)
                 });
             }
         }
         tokio::select! {
             () = sleep(rswarm_manager::in_step(LOOK)) => {}
-            Some(stack) = polls.next() => {
+            Some((stack, own)) = polls.next() => {
+                retries.insert(stack.clone(), own);
                 busy.remove(&stack);
                 polled.insert(stack, Instant::now());
             }
@@ -91,8 +97,30 @@ fn is_same_error(one: &str, other: &str) -> bool {
     words(one) == words(other)
 }
 
-/// Runs rswarm's command line on this node. Returns its exit code, and the end of its messages.
-async fn command_line(daemon: &Daemon, arguments: &[String], token: Option<&str>) -> Result<(i32, String), String> {
+/// The result of a command.
+struct Ended {
+    code: i32,
+    /// The end of its messages, and the end of its output.
+    said: String,
+    printed: String,
+}
+
+/// Reads a pipe to its end, and returns the last `bytes_max` of it.
+async fn end_of(pipe: Option<impl AsyncRead + Unpin>, bytes_max: usize) -> std::io::Result<String> {
+    let (Some(mut pipe), mut bytes) = (pipe, Vec::new()) else { return Ok(String::new()) };
+    let mut is_cut = false;
+    while pipe.read_buf(&mut bytes).await? > 0 {
+        is_cut |= bytes.drain(..bytes.len().saturating_sub(bytes_max)).len() > 0;
+    }
+    Ok(format!("{}{}", if is_cut { "…" } else { "" }, String::from_utf8_lossy(&bytes).trim()))
+}
+
+/// Runs rswarm's command line on this node, with these further variables.
+async fn command_line(
+    daemon: &Daemon,
+    arguments: &[String],
+    variables: Vec<(String, String)>,
+) -> Result<Ended, String> {
     let mut command = Command::new("/proc/self/exe");
     let host = format!("unix://{}", daemon.settings.run_dir.join("rswarm.sock").display());
     command
@@ -100,16 +128,14 @@ async fn command_line(daemon: &Daemon, arguments: &[String], token: Option<&str>
         .args(arguments)
         .env_clear()
         .envs([("RSWARM_HOST", host.as_str()), ("HOME", "/nonexistent")])
-        .envs(token.map(|token| ("RSWARM_TOKEN", token)));
+        .envs(variables);
     let running = async {
         let mut child =
-            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let mut said = Vec::new();
-        while let Some(messages) = &mut child.stderr
-            && messages.read_buf(&mut said).await? > 0
-        {
-            said.drain(..said.len().saturating_sub(OUTPUT_BYTES_MAX));
-        }
+            command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+        let (said, printed) = tokio::try_join!(
+            end_of(child.stderr.take(), OUTPUT_BYTES_MAX),
+            end_of(child.stdout.take(), PLAN_BYTES_MAX)
+        )?;
         let status = child.wait().await?;
         // SIGTERM comes with a shutdown. Other signals, as from a lack of memory, would come again.
         let signal =
@@ -118,10 +144,13 @@ async fn command_line(daemon: &Daemon, arguments: &[String], token: Option<&str>
             .code()
             .or(signal.map(|signal| 128 + signal))
             .ok_or_else(|| std::io::Error::other(status.to_string()))?;
-        Ok((code, String::from_utf8_lossy(&said).trim().to_owned()))
+        Ok(Ended { code, said, printed })
     };
     match timeout(DEPLOY_TIME_MAX, running).await {
         Ok(ended) => ended.map_err(|error: std::io::Error| format!("rswarm did not finish: {error}")),
-        Err(_) => Ok((1, format!("it took more than {} minutes", DEPLOY_TIME_MAX.as_secs() / 60))),
+        Err(_) => {
+            let said = format!("it took more than {} minutes", DEPLOY_TIME_MAX.as_secs() / 60);
+            Ok(Ended { code: 1, said, printed: String::new() })
+        }
     }
 }

@@ -1,10 +1,11 @@
 //! Calls that build images and manage the build cache.
 
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::pb;
 use rswarm_api::pb::build_input::Input;
 use rswarm_api::pb::build_output::Output;
+use rswarm_image::Reference;
 use rswarm_worker::BuildOrder;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +33,39 @@ impl LocalApi {
             Some(Output::Failure(_)) => api.tell("builder", "build", "", &[("result", "failure")]),
             _ => {}
         };
-        Ok(self.daemon.builder.build(worker, request, input.boxed()).inspect(publish).map(Ok).boxed())
+        let pushes = if request.pushes_by_digest { Vec::new() } else { request.pushes.clone() };
+        let (api, platform) = (self.clone(), request.platform.clone());
+        let record = move |message: pb::BuildOutput| match &message.output {
+            Some(Output::Result(pb::BuildResult { pushed: Some(pushed), .. })) => {
+                let warnings = api.clone().record_pushes(pushes.clone(), pushed.digest.clone(), platform.clone());
+                warnings
+                    .map(|warnings| stream::iter(warnings.into_iter().chain([message])))
+                    .flatten_stream()
+                    .boxed()
+                    .left_stream()
+            }
+            _ => stream::iter([message]).right_stream(),
+        };
+        Ok(self.daemon.builder.build(worker, request, input.boxed()).inspect(publish).flat_map(record).map(Ok).boxed())
+    }
+
+    /// Records the tags that a build has pushed, and returns warnings for the client.
+    async fn record_pushes(self, names: Vec<String>, digest: String, platform: String) -> Vec<pb::BuildOutput> {
+        let pair = |one: &str| {
+            let mut parts = one.trim().split('/').map(str::to_owned);
+            parts.next().zip(parts.next())
+        };
+        let mut warnings = Vec::new();
+        for name in names {
+            let (Ok(reference), Ok(digest)) = (Reference::parse(&name), digest.parse()) else { continue };
+            if let Some(message) =
+                self.record_tag(&reference, digest, platform.split(',').filter_map(pair).collect()).await
+            {
+                let output = Some(Output::Warning(pb::BuildWarning { message, ..Default::default() }));
+                warnings.push(pb::BuildOutput { output });
+            }
+        }
+        warnings
     }
 
     pub(super) async fn cache_list(&self, _: pb::Empty) -> Result<pb::BuildCacheList, Status> {
@@ -55,14 +88,18 @@ impl LocalApi {
     pub async fn answer_builds(self, mut orders: mpsc::Receiver<BuildOrder>, stop: CancellationToken) {
         while let Some(Some(BuildOrder { what, caller })) = stop.run_until_cancelled(orders.recv()).await {
             let Some(worker) = self.daemon.running_worker() else { continue };
-            let builder = self.daemon.builder.clone();
+            let (api, builder) = (self.clone(), self.daemon.builder.clone());
             let socket = self.daemon.settings.run_dir.join("rswarm.sock");
             let answering = async move {
                 let pb::enter_order::What::Upkeep(order) = what else {
                     return builder.answer(worker, what, caller).await;
                 };
-                match super::upkeep::perform(&rswarm_client::Daemon::new(rswarm_client::socket_channel(&socket)), order)
-                    .await
+                match super::upkeep::perform(
+                    &api,
+                    &rswarm_client::Daemon::new(rswarm_client::socket_channel(&socket)),
+                    order,
+                )
+                .await
                 {
                     Ok(answer) => caller.send(&prost::Message::encode_to_vec(&answer)[..]).await,
                     Err(status) => caller.refuse(pb::EnterFailure::Other, status.message().to_owned()).await,

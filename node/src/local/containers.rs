@@ -270,6 +270,9 @@ impl LocalApi {
     }
 
     pub(super) async fn start_one(&self, request: pb::StartContainerRequest) -> Result<pb::Empty, Status> {
+        if let Some(service) = self.project_service(&request.name).await? {
+            return service.start().await.map(|()| pb::Empty {});
+        }
         let (worker, id) = self.standalone(&request.name).await?;
         self.check_start(&worker, id).await?;
         // Only a new run can wait for the client before it produces output.
@@ -284,6 +287,9 @@ impl LocalApi {
 
     pub(super) async fn stop_one(&self, request: pb::StopContainerRequest) -> Result<pb::Empty, Status> {
         let stop = stop_order(request.stop)?;
+        if let Some(service) = self.project_service(&request.name).await? {
+            return service.stop(&stop).await.map(|()| pb::Empty {});
+        }
         let (worker, id) = self.running_or_named(&request.name).await?;
         let (mut watch, stop) = (Watch::new(&self.daemon, worker, id), &stop);
         watch.call(|worker| async move { worker.stop_container(id, stop.clone()).await }).await.map(|()| pb::Empty {})
@@ -291,6 +297,11 @@ impl LocalApi {
 
     pub(super) async fn restart_one(&self, request: pb::StopContainerRequest) -> Result<pb::Empty, Status> {
         let stop = stop_order(request.stop)?;
+        if let Some(service) = self.project_service(&request.name).await?
+            && !service.runs_here().await
+        {
+            return service.restart(&stop).await.map(|()| pb::Empty {});
+        }
         let (worker, id) = self.running_or_named(&request.name).await?;
         self.check_start(&worker, id).await?;
         let (mut watch, stop) = (Watch::new(&self.daemon, worker, id), &stop);

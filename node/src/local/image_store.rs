@@ -90,11 +90,15 @@ fn is_meant(request: &pb::PruneImagesRequest, details: &ImageDetails) -> bool {
         && !request.without_labels.iter().any(|label| has_label(labels, label))
 }
 
-fn own_image(details: &ImageDetails) -> pb::OwnImage {
+pub(super) fn own_image(details: &ImageDetails) -> pb::OwnImage {
     let known = details.summary.repo_digests.iter().filter_map(|name| name.split_once('@'));
     let digests = known.map(|(_, digest)| digest.to_owned()).chain([details.manifest.to_string()]);
     let index = details.index.map(|index| index.to_string());
-    pb::OwnImage { names: details.summary.repo_tags.clone(), digests: digests.chain(index).collect() }
+    pb::OwnImage {
+        names: details.summary.repo_tags.clone(),
+        digests: digests.chain(index).collect(),
+        ..Default::default()
+    }
 }
 
 impl LocalApi {
@@ -141,7 +145,9 @@ impl LocalApi {
             Ok(details.filter(|details| is_meant(&request, details)).collect::<Vec<_>>())
         })
         .await?;
-        let needed = self.needed_by_services(&meant).await?;
+        let needed = self.needed_by_services(meant.iter().map(own_image).collect()).await.map_err(|why| {
+            Status::unavailable(format!("nothing was removed: services may need these images, and {why}"))
+        })?;
         let (store, mut reply) = (self.daemon.images.clone(), pb::PruneImagesReply::default());
         let mut gone = Vec::new();
         for (place, details) in meant.into_iter().enumerate() {
@@ -153,7 +159,7 @@ impl LocalApi {
             }
         }
         let removed = blocking(move || {
-            let (before, mut removed) = (store.size(), Vec::new());
+            let (before, mut removed) = (store.stored(), Vec::new());
             for image in gone {
                 match store.remove(&image.id.to_string(), true, &|_| false) {
                     Ok(lines) => removed.extend(lines),
@@ -162,10 +168,17 @@ impl LocalApi {
                     Err(error) => return Err(error),
                 }
             }
-            Ok((removed, before.saturating_sub(store.size())))
+            Ok((removed, before, store.stored()))
         });
-        let (removed, reclaimed) = removed.await?;
-        reply.reclaimed = reclaimed;
+        let (removed, before, after) = removed.await?;
+        reply.reclaimed = before.total.saturating_sub(after.total);
+        reply.still_cached = after.of_builds.saturating_sub(before.of_builds);
+        self.tell_removal(removed, &mut reply).await;
+        Ok(reply)
+    }
+
+    /// Publishes the removal of images, and adds it to a reply.
+    pub(super) async fn tell_removal(&self, removed: Vec<Removed>, reply: &mut pb::PruneImagesReply) {
         for line in removed {
             let (action, name, lines) = match line {
                 Removed::Untagged(name) => ("untag", name, &mut reply.untagged),
@@ -175,15 +188,27 @@ impl LocalApi {
             lines.push(name);
         }
         self.publish_names(&reply.untagged).await;
-        Ok(reply)
     }
 
-    /// Returns the indexes of the images that the cluster's services use.
-    async fn needed_by_services(&self, images: &[ImageDetails]) -> Result<BTreeSet<usize>, Status> {
-        let worker = self.daemon.membership.view().member.as_ref().map(|member| member.worker.clone());
-        let Some(worker) = worker.filter(|_| !images.is_empty()) else { return Ok(BTreeSet::new()) };
-        worker.needed_images(images.iter().map(own_image).collect()).await.map_err(|why| {
-            Status::unavailable(format!("nothing was removed: services may need these images, and {why}"))
+    /// Returns the indexes of the images that the cluster's services use, or why that is unknown.
+    pub(super) async fn needed_by_services(&self, images: Vec<pb::OwnImage>) -> Result<BTreeSet<usize>, String> {
+        let member = self
+            .daemon
+            .membership
+            .view()
+            .member
+            .as_ref()
+            .map(|own| (own.worker.clone(), own.credentials.identity().node));
+        // A locked node has no member's worker either, but its cluster has services.
+        if images.is_empty() || member.is_none() && matches!(self.daemon.data.node(), Ok(None)) {
+            return Ok(BTreeSet::new());
+        }
+        let (worker, node) = member.ok_or("this node cannot ask its managers; rswarm info says why")?;
+        worker.needed_images(images.clone()).await.or_else(|why| {
+            // A full disk stops the only manager, and must be cleaned without it.
+            let last = self.daemon.last_state.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+            let state = last.map(|last| last.state).filter(|state| state.node(node).is_some()).ok_or(why)?;
+            Ok(rswarm_manager::needed_images(&state, &images).into_iter().map(|place| place as usize).collect())
         })
     }
 }

@@ -2,17 +2,23 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt};
 use rswarm_api::{Reason, pb};
+use rswarm_client::socket_channel;
 use rswarm_image::{
     Digest, ImageError, ImageId, ImageStore, ImageSummary, PullProgress, PullStep, Reference, RegistryAuth,
     RegistryError, Removed,
 };
+use rswarm_types::level::TAGS_LEVEL;
+use rswarm_types::spec::Platform;
+use rswarm_types::tag::TagRecord;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::LocalApi;
 use super::service::ProgressStream;
@@ -24,12 +30,21 @@ const PROGRESS_QUEUE: usize = 256;
 /// Size in bytes of the buffer between the socket and the unpacker.
 const LOAD_BUFFER: usize = 1 << 20;
 
+/// Maximum time for the managers to record a pull. It covers an election.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+
 type Report = Result<pb::ImageProgress, Status>;
 
 /// Sends progress reports. The string is the status of a finished layer.
 struct Teller(mpsc::Sender<Report>, &'static str);
 
 impl Teller {
+    async fn warn(&self, warning: Option<String>) {
+        let Some(status) = warning.map(|text| format!("Warning: {text}")) else { return };
+        // Ignore errors: the client may have disconnected.
+        let _ = self.0.send(Ok(pb::ImageProgress { status, ..Default::default() })).await;
+    }
+
     /// Ignore a full queue: only intermediate steps can get lost, never the result.
     fn tell(&self, progress: PullProgress) {
         let _ = self.0.try_send(Ok(shown(progress, self.1)));
@@ -101,9 +116,7 @@ pub(super) fn refused(error: &ImageError) -> Status {
             Status::invalid_argument(text)
         }
         ImageError::Registry(RegistryError::NotFound { .. }) => Reason::NotInRegistry.on(Status::unknown(text)),
-        ImageError::Registry(
-            RegistryError::LoginNeeded { .. } | RegistryError::LoginRefused { .. } | RegistryError::Denied { .. },
-        ) => Reason::LoginNeeded.on(Status::unknown(text)),
+        ImageError::Registry(error) if error.lacks_login() => Reason::LoginNeeded.on(Status::unknown(text)),
         _ => Status::unknown(text),
     }
 }
@@ -167,10 +180,10 @@ impl LocalApi {
         let (tell, reports) = Self::reports("Pull complete");
         let pulled = async move {
             if !request.all_tags {
-                return api.pull_one(&reference, auth.as_ref(), &tell).await;
+                return api.pull_one(&reference, auth.as_ref(), !request.is_implied, &tell).await;
             }
             for name in api.daemon.images.tags(&request.reference, auth.as_ref()).await? {
-                api.pull_one(&Reference::parse(&name)?, auth.as_ref(), &tell).await?;
+                api.pull_one(&Reference::parse(&name)?, auth.as_ref(), true, &tell).await?;
             }
             Ok(reference.name())
         };
@@ -182,6 +195,7 @@ impl LocalApi {
         &self,
         reference: &Reference,
         auth: Option<&RegistryAuth>,
+        is_recorded: bool,
         tell: &Teller,
     ) -> Result<String, ImageError> {
         let (images, name) = (&self.daemon.images, reference.familiar());
@@ -206,6 +220,9 @@ impl LocalApi {
         let manifest = layers.into_inner().unwrap_or_else(PoisonError::into_inner).manifest.or(reference.digest());
         if let Some(digest) = manifest {
             say(String::new(), format!("Digest: {digest}")).await;
+            if is_recorded {
+                tell.warn(self.record_tag(reference, digest, Vec::new()).await).await;
+            }
         }
         let is_news = before != Some(image.id);
         let what = if is_news { "Downloaded newer image for" } else { "Image is up to date for" };
@@ -217,12 +234,53 @@ impl LocalApi {
     pub(super) async fn push(&self, request: pb::PullImageRequest) -> Result<ProgressStream, Status> {
         let auth = auth(&request.registry_auth)?;
         self.follow_name(&request.reference).await?;
-        let images = self.daemon.images.clone();
+        let api = self.clone();
         let (tell, reports) = Self::reports("Pushed");
         Ok(self.run(reports, async move {
-            let pushed = images.push(&request.reference, auth.as_ref(), move |step| tell.tell(step)).await?;
+            let pushed = api.daemon.images.push(&request.reference, auth.as_ref(), |step| tell.tell(step)).await?;
+            if let Ok(digest) = pushed.digest.parse() {
+                tell.warn(api.record_tag(&Reference::parse(&request.reference)?, digest, Vec::new()).await).await;
+            }
             Ok(pb::ImageProgress { done: pushed.digest, total: pushed.manifest_bytes, ..Default::default() })
         }))
+    }
+
+    /// Tells the managers what a tag means after a pull or a push, so that the next `up` runs that image. Without
+    /// `platforms`, the stored image has them. Returns a warning if the managers have not recorded the tag.
+    pub(super) async fn record_tag(
+        &self,
+        reference: &Reference,
+        digest: Digest,
+        mut platforms: Vec<(String, String)>,
+    ) -> Option<String> {
+        let level = self.daemon.membership.view().worker().map(|worker| worker.level());
+        // The level is 0 until the first orders arrive.
+        if reference.digest().is_some() || level.is_none_or(|level| (1..TAGS_LEVEL).contains(&level)) {
+            return None;
+        }
+        let (images, name) = (self.daemon.images.clone(), reference.familiar());
+        let pull = TagRecord { name: name.clone(), digest: digest.to_string(), ..TagRecord::default() };
+        let record = async {
+            if platforms.is_empty() {
+                let stored = rswarm_runtime::blocking(move || images.platforms_of(&name, digest)).await;
+                platforms = stored.map_err(|error| Status::internal(error.to_string()))?;
+            }
+            let platforms = platforms.into_iter().map(|(os, architecture)| Platform { os, architecture }).collect();
+            let daemon = rswarm_client::Daemon::new(socket_channel(&self.daemon.settings.run_dir.join("rswarm.sock")));
+            daemon.record_pull(&TagRecord { platforms, ..pull }).await
+        };
+        let why = match timeout(RECORD_TIMEOUT, Box::pin(record)).await {
+            Ok(Ok(())) => return None,
+            // The names on a worker that may not change the cluster count only there.
+            Ok(Err(error)) if error.code() == Code::PermissionDenied => {
+                return Some(
+                    "this node is a worker, so stacks do not get this version; for that, pull it on a manager".into(),
+                );
+            }
+            Ok(Err(error)) => error.message().to_owned(),
+            Err(_) => "the managers do not answer".to_owned(),
+        };
+        Some(format!("stacks will not get this image before the next pull: {why}"))
     }
 
     fn reports(done: &'static str) -> (Teller, Reports) {

@@ -136,6 +136,9 @@ impl LocalApi {
         let containers = containers.map(|(c, mounted)| pb::Container {
             id: c.task.to_string(),
             name: c.name,
+            compose_name: c.compose_name,
+            failed_checks: worker.checks(c.task).failures,
+            annotations: c.annotations,
             image: c.image,
             image_id: c.image_id,
             command: c.command,

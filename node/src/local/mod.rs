@@ -3,6 +3,7 @@
 mod backup;
 mod builds;
 mod changes;
+mod cleaner;
 mod containers;
 mod enter;
 mod events;
@@ -15,6 +16,8 @@ mod made_images;
 mod mounts;
 mod names;
 mod networks;
+mod project_tasks;
+mod reserve;
 mod roles;
 mod service;
 mod upkeep;
@@ -114,6 +117,7 @@ impl LocalApi {
             }
             return self.enter(Order::Force(init)).await;
         }
+        init.spec.traffic.encrypts_public = self.daemon.settings.feature_level >= rswarm_types::level::PROOF_LEVEL;
         let mut warnings = port_warnings(Some(init.spec.data_path_port)).await;
         warnings.extend(rswarm_runtime::apparmor_warning());
         warnings.extend(crate::membership::choose_encrypted_port(&mut init));

@@ -6,7 +6,7 @@ use rswarm_client::Daemon;
 use tonic::Status;
 
 /// `own` is a client of this node's socket.
-pub async fn perform(own: &Daemon, order: pb::UpkeepOrder) -> Result<pb::NodeContents, Status> {
+pub async fn perform(api: &super::LocalApi, own: &Daemon, order: pb::UpkeepOrder) -> Result<pb::NodeContents, Status> {
     let (mut node, verb, name) = (own.local(), order.verb(), order.container);
     let mut answer = pb::NodeContents::default();
     let bytes = |list: pb::BuildCacheList| {
@@ -28,10 +28,12 @@ pub async fn perform(own: &Daemon, order: pb::UpkeepOrder) -> Result<pb::NodeCon
                 node.prune_build_cache(pb::PruneBuildCacheRequest { all, ..Default::default() }).await?.into_inner(),
             );
         }
+        Verb::Clean | Verb::ListLeftovers => return api.clean_on_request(verb == Verb::ListLeftovers).await,
         Verb::Start => drop(node.start_container(pb::StartContainerRequest { name, is_attached: false }).await?),
         Verb::Stop => {
             drop(node.stop_container(pb::StopContainerRequest { name, stop: Some(Default::default()) }).await?)
         }
+        Verb::RemoveVolume => drop(node.remove_volume(pb::RemoveVolumeRequest { name, force: true }).await?),
         Verb::Remove => drop(node.remove_container(pb::RemoveContainerRequest { name, ..Default::default() }).await?),
     }
     Ok(answer)

@@ -1,20 +1,17 @@
 //! Finds the site of a node that joins.
 
-use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::net::IpAddr;
 
-use futures::FutureExt;
-use futures::future::select_ok;
 use rswarm_api::pb::ca_client::CaClient;
 use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
-use rswarm_netd::ping::{self, Pong};
+use rswarm_netd::ping::{self, PROBE_TIMEOUT};
 use rswarm_types::assignment::Peer;
 use rswarm_types::level::{SITES_LEVEL, version_of};
 use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::site;
-use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::MembershipError;
 use crate::address::{self, Local};
@@ -22,10 +19,6 @@ use crate::admission::{Admitted, within};
 use crate::daemon::Daemon;
 use crate::describe;
 use crate::files::NodeFile;
-
-/// Time in which a node of the same site must answer, and the interval between pings.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const PING_PERIOD: Duration = Duration::from_millis(200);
 
 /// The result of a join, for the user.
 #[derive(Clone, Debug, Default)]
@@ -67,49 +60,12 @@ fn follow_version(file: &mut NodeFile, manager: &Peer, there: &[Local]) {
     }
 }
 
-/// Returns the first of these nodes that answers at its own address, and sees this host at `own`. Sets `seen`
-/// to another address at which one of them sees it.
-async fn answering<'a>(
-    admitted: &Admitted,
-    own: IpAddr,
-    nodes: &[&'a Peer],
-    seen: &mut Option<IpAddr>,
-) -> std::io::Result<Option<&'a Peer>> {
-    let (socket, mut buffer) = (UdpSocket::bind((own, 0)).await?, [0; ping::BYTES]);
-    let (end, mut best) = (Instant::now() + PROBE_TIMEOUT, None);
-    while best.is_none() && !nodes.is_empty() && Instant::now() < end {
-        for node in nodes {
-            // A node without a route does not answer.
-            let _ = socket.send_to(&ping::request(admitted.cluster, 0, 0), (node.address, GOSSIP_PORT)).await;
-        }
-        let next = Instant::now() + PING_PERIOD;
-        while best != Some(0)
-            && Instant::now() < next
-            && let Ok(length) = timeout_at(next, socket.recv(&mut buffer)).await
-        {
-            let pong = Pong::read(&buffer[..length?]);
-            *seen = pong.as_ref().map(|pong| pong.source).filter(|source| *source != own).or(*seen);
-            let pong = pong.filter(|pong| pong.source == own);
-            best =
-                best.into_iter().chain(pong.and_then(|pong| nodes.iter().position(|node| node.id == pong.node))).min();
-        }
-    }
-    Ok(best.map(|at| nodes[at]))
-}
-
-/// Returns whether no router translates the addresses between this host and its manager.
-async fn is_untranslated(credentials: &Credentials, manager: &Peer, dialled: SocketAddr, there: &[Local]) -> bool {
-    let ask = |address: IpAddr| {
-        let mut client = CaClient::new(credentials.channel((address, dialled.port()).into()));
-        async move {
-            let source = client.get_root_ca(pb::GetRootCaRequest {}).await.map_err(drop)?.into_inner().source;
-            there.iter().any(|own| Some(own.address.to_string()) == source).then_some(()).ok_or(())
-        }
-        .boxed()
-    };
-    let own = Some(dialled.ip()).filter(|address| manager.addresses.contains(address));
-    let calls: Vec<_> = own.into_iter().chain([manager.address]).map(ask).collect();
-    matches!(timeout(PROBE_TIMEOUT, select_ok(calls)).await, Ok(Ok(_)))
+/// Returns whether the manager sees the data path address `own` on a connection to its own data path address. Another
+/// path, such as the one that the user has dialled, proves nothing about VXLAN frames.
+async fn is_untranslated(credentials: &Credentials, manager: &Peer, port: u16, own: IpAddr) -> bool {
+    let mut client = CaClient::new(credentials.channel((manager.address, port).into()));
+    let reply = timeout(PROBE_TIMEOUT, client.get_root_ca(pb::GetRootCaRequest {})).await;
+    matches!(reply, Ok(Ok(reply)) if reply.get_ref().source == Some(own.to_string()))
 }
 
 /// Puts an admitted node into the site `wanted`, or else into the one that it reaches, or else into a new one.
@@ -153,10 +109,11 @@ pub async fn enter(
             node.address
         )));
     }
-    let mut seen = None;
-    let answered = answering(admitted, own, &nodes, &mut seen)
+    let addresses: Vec<_> = nodes.iter().map(|node| (node.id, node.address)).collect();
+    let answer = ping::probe_site(admitted.cluster, own, &addresses)
         .await
         .map_err(|error| MembershipError::Refused(format!("cannot probe other nodes: {error}")))?;
+    let (answered, seen) = (answer.neighbour.map(|at| nodes[at]), answer.router);
     if let Some((name, router)) = wanted.zip(seen).filter(|_| answered.is_none()) {
         return Err(MembershipError::Refused(format!(
             "a router ({router}) is between this host and site {name}; choose another site, or leave out --site"
@@ -164,7 +121,9 @@ pub async fn enter(
     }
     let neighbour = match answered {
         // Only a firewall is in the way, which is no reason for another site.
-        None if nodes.contains(&manager) && is_untranslated(credentials, manager, admitted.dialled, &there).await => {
+        None if nodes.contains(&manager)
+            && is_untranslated(credentials, manager, admitted.dialled.port(), own).await =>
+        {
             Some(manager)
         }
         found => found,
@@ -195,20 +154,23 @@ pub async fn enter(
         file.advertise.set_ip(router);
         given.note(router, &there);
     }
-    let mut warnings = Vec::new();
+    let (mut warnings, mut is_apart) = (Vec::new(), false);
     if let Some(other) = neighbour.filter(|node| node.site == reply.site).map(|node| node.address) {
+        let is_public = site::is_public(other) || site::is_public(own);
+        is_apart = is_public && reply.encrypts_public;
         // A node that was upgraded from 0.4.0 answers no pings until its netd restarts.
         if answered.is_none()
             && !matches!(timeout(PROBE_TIMEOUT, TcpStream::connect((other, GOSSIP_PORT))).await, Ok(Ok(_)))
         {
             warnings.push(format!("{other} does not answer on port {GOSSIP_PORT}, so container traffic may not pass\n         open {GOSSIP_PORT}/tcp and {GOSSIP_PORT}/udp between the nodes; rswarm doctor checks the other ports"));
         }
-        if site::is_public(other) {
+        if is_public && !is_apart {
             warnings.push(format!("container traffic to {other} uses public addresses, and is not encrypted\n         to encrypt it, give this node its own site: rswarm node update --site NAME {}", describe::hostname()));
         }
     }
-    let encrypted_port = u16::try_from(reply.encrypted_port).ok().filter(|_| reply.has_others);
-    Ok(Findings { note: note(&reply, router), warnings, encrypted_port })
+    let encrypted_port = u16::try_from(reply.encrypted_port).ok().filter(|_| reply.has_others || is_apart);
+    let encrypted = if is_apart { " Container traffic between public addresses is encrypted." } else { "" };
+    Ok(Findings { note: (note(&reply, router) + encrypted).trim_start().to_owned(), warnings, encrypted_port })
 }
 
 fn note(reply: &pb::EnterSiteReply, router: Option<IpAddr>) -> String {

@@ -217,6 +217,14 @@ impl Client {
         self.order(&Request::Withdraw { task }).await
     }
 
+    /// Undoes [`Self::withdraw`].
+    ///
+    /// # Errors
+    /// If netd cannot be reached, or is too old.
+    pub async fn restore(&self, task: TaskId) -> Result<(), ClientError> {
+        self.order(&Request::Restore { task }).await
+    }
+
     /// Returns which of these members answer with gossip, and which nodes answer through their tunnels.
     ///
     /// Uses a separate connection, because this takes seconds if a node does not answer.

@@ -30,8 +30,8 @@ use rswarm_gossip::limits::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, EXCHANGE_PER
 use rswarm_gossip::seal::{Channel, KeyringError, Purpose, Stamp};
 use rswarm_gossip::{Gossip, Member, Output, Roster, RosterError, Status};
 
-/// Version of all endpoints. Gossip uses versions to drop a withdrawal once the endpoint is in use again. This never
-/// happens here, because the container of an ended task never runs again.
+/// Version of all endpoints. Gossip uses versions to drop a withdrawal once the endpoint is in use again. Here, the
+/// endpoint's own node restores it instead.
 const ENDPOINT_VERSION: u64 = 0;
 /// Maximum time that gossip sleeps if it has not set a timer.
 const IDLE: Duration = Duration::from_secs(60);
@@ -116,13 +116,13 @@ impl Desk {
         station.orders.send(Order::Keep(kept)).await.map_err(|_| TableError::Ended)
     }
 
-    /// Withdraws an endpoint of this node from load balancing. Does nothing if gossip is not running.
+    /// Withdraws an endpoint of this node from load balancing, or restores it. Does nothing if gossip is not running.
     ///
     /// # Errors
     /// Returns an error if gossip has ended.
-    pub async fn withdraw(&self, task: TaskId) -> Result<(), TableError> {
+    pub async fn withdraw(&self, task: TaskId, is_withdrawn: bool) -> Result<(), TableError> {
         match &self.station {
-            Some(station) => station.withdraw(task).await,
+            Some(station) => station.withdraw(task, is_withdrawn).await,
             None => Ok(()),
         }
     }
@@ -195,7 +195,7 @@ struct Identity {
 enum Order {
     Table(Arc<Roster>, Vec<GossipKey>, u32, Vec<TaskOnNode>),
     Keep(Vec<TaskOnNode>),
-    Withdraw(TaskId),
+    Withdraw { task: TaskId, is_withdrawn: bool },
     Call { nodes: Vec<NodeId>, since: Instant, answer: oneshot::Sender<Vec<ReachedMember>> },
 }
 
@@ -263,12 +263,12 @@ impl Station {
         self.orders.send(order).await.map_err(|_| TableError::Ended)
     }
 
-    /// Withdraws an endpoint of this node.
+    /// Withdraws or restores an endpoint of this node.
     ///
     /// # Errors
     /// Returns an error if gossip has ended.
-    async fn withdraw(&self, task: TaskId) -> Result<(), TableError> {
-        self.orders.send(Order::Withdraw(task)).await.map_err(|_| TableError::Ended)
+    async fn withdraw(&self, task: TaskId, is_withdrawn: bool) -> Result<(), TableError> {
+        self.orders.send(Order::Withdraw { task, is_withdrawn }).await.map_err(|_| TableError::Ended)
     }
 
     /// Tells the other nodes that this node leaves, and stops.
@@ -416,10 +416,10 @@ impl Speaker {
                 }
             }
             Order::Keep(kept) => self.kept = kept.iter().map(|k| (k.task, k.node)).collect(),
-            Order::Withdraw(task) => {
-                tracing::info!(task.id = %task, "endpoint withdrawn");
+            Order::Withdraw { task, is_withdrawn } => {
+                tracing::info!(task.id = %task, "endpoint {}", if is_withdrawn { "withdrawn" } else { "restored" });
                 let now = self.now();
-                self.gossip.withdraw(task, ENDPOINT_VERSION, true, now);
+                self.gossip.withdraw(task, ENDPOINT_VERSION, is_withdrawn, now);
             }
             // The receiver may have been dropped.
             Order::Call { nodes, since, answer } => drop(answer.send(self.call(&nodes, since))),

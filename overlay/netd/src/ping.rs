@@ -7,14 +7,61 @@
 //! ```
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
 
+use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::{ClusterId, NodeId};
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, timeout_at};
 
 /// First bytes, which differ from those of gossip and of announcements.
 const REQUEST: u8 = 0xa8;
 const ANSWER: u8 = 0xa9;
 /// Length of an answer. No request is shorter, so a forged source gains nothing.
 pub const BYTES: usize = 1 + 8 + 16 + 16;
+
+/// Time in which a node of the same site must answer, and the interval between the pings to it.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_PERIOD: Duration = Duration::from_millis(200);
+
+/// The result of [`probe_site`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SiteAnswer {
+    /// The position of the first node that has answered at its own address, and has seen this host's own.
+    pub neighbour: Option<usize>,
+    /// Another address at which a node has seen this host.
+    pub router: Option<IpAddr>,
+}
+
+/// Pings nodes from the data path address `own`, to find one that VXLAN frames would reach.
+///
+/// # Errors
+/// If the host does not have that address.
+pub async fn probe_site(cluster: ClusterId, own: IpAddr, nodes: &[(NodeId, IpAddr)]) -> std::io::Result<SiteAnswer> {
+    let (socket, mut buffer) = (UdpSocket::bind((own, 0)).await?, [0; BYTES]);
+    let (end, mut found) = (Instant::now() + PROBE_TIMEOUT, SiteAnswer::default());
+    while found.neighbour.is_none() && !nodes.is_empty() && Instant::now() < end {
+        for (_, address) in nodes {
+            // A node without a route does not answer.
+            let _ = socket.send_to(&request(cluster, 0, 0), (*address, GOSSIP_PORT)).await;
+        }
+        let next = Instant::now() + PROBE_PERIOD;
+        while found.neighbour != Some(0)
+            && Instant::now() < next
+            && let Ok(length) = timeout_at(next, socket.recv(&mut buffer)).await
+        {
+            match Pong::read(&buffer[..length?]) {
+                Some(pong) if pong.source == own => {
+                    let at = nodes.iter().position(|(node, _)| *node == pong.node);
+                    found.neighbour = found.neighbour.into_iter().chain(at).min();
+                }
+                Some(pong) => found.router = Some(pong.source),
+                None => {}
+            }
+        }
+    }
+    Ok(found)
+}
 
 /// The answer to a ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -418,6 +418,11 @@ pub enum Request {
         #[serde(with = "text")]
         task: TaskId,
     },
+    /// Ends a withdrawal, because the container runs again. A netd before 0.6.0 refuses this.
+    Restore {
+        #[serde(with = "text")]
+        task: TaskId,
+    },
     /// Subscribes to the state of gossip. netd sends a [`Response::Gossip`] now and after each change, until the
     /// connection ends.
     WatchGossip,

@@ -381,7 +381,8 @@ async fn converse(
             Request::Change(change) => loaded(netd.lock().await.change(change).await),
             Request::Gossip(table) => done(gossip.lock().await.load(&table).await),
             Request::KeepWithdrawals(kept) => done(gossip.lock().await.keep(kept).await),
-            Request::Withdraw { task } => done(gossip.lock().await.withdraw(task).await),
+            Request::Withdraw { task } => done(gossip.lock().await.withdraw(task, true).await),
+            Request::Restore { task } => done(gossip.lock().await.withdraw(task, false).await),
             Request::Examine { nodes } => Response::Reached(examine(&nodes, netd, gossip).await),
             Request::PauseRelay(nodes) => {
                 gossip.lock().await.relay.pause(&nodes);

@@ -67,6 +67,7 @@ pub(super) fn add(view: &View<'_>, reach: &mut Reach, sandboxes: &Sandboxes, des
     let sets = host_sets(view, &reach.nodes, sandboxes, ingress.is_some());
     let mut table = rules::host(&sets, &reach.published.table, view.facts.gateway, view.data_path_port());
     way_back::add_to_table(view, &mut table);
+    super::port_lists::add(view, &mut table);
     table.sets.extend(uplinks::maps(view));
     uplinks::add(view, &mut host);
     host.tables.insert(names::host_table(), Arc::new(table));
@@ -200,12 +201,14 @@ pub(super) fn route(device: &str, table: u32, to: IpNet, via: Option<IpAddr>) ->
 }
 
 fn host_sets(view: &View<'_>, nodes: &Nodes, sandboxes: &Sandboxes, has_ingress: bool) -> HostSets {
+    let own_addresses = view.assignments.peers.get(view.assignments.node.id).into_iter().flat_map(|own| &own.addresses);
     let mut sets = HostSets {
         vteps: nodes.vteps.elements_with(view.facts.data_path),
         nodes: nodes.addresses.elements_with(view.facts.data_path),
         zones: nodes.zones.clone(),
         marks: nodes.marks.clone(),
         narrow_mesh: view.narrow_mesh(),
+        shared_addresses: own_addresses.copied().filter(|address| nodes.addresses.is_shared(*address)).collect(),
         ..HostSets::default()
     };
     let overlays = view.assignments.networks.iter().filter(|network| !network.driver.is_local());

@@ -14,6 +14,7 @@ mod nodes;
 pub mod order;
 pub mod pools;
 pub mod port_backends;
+mod port_lists;
 mod reach;
 pub mod rules;
 mod sandbox;

@@ -62,6 +62,11 @@ impl AddressSet {
         }
     }
 
+    /// Returns whether several nodes have the address.
+    pub fn is_shared(&self, address: IpAddr) -> bool {
+        self.counts.get(&address).is_some_and(|count| *count > 1)
+    }
+
     /// Returns these addresses and one more as elements of sets.
     pub fn elements_with(&self, address: IpAddr) -> BTreeMap<Version, Elements> {
         let mut elements = self.elements.clone();
@@ -105,9 +110,8 @@ impl Nodes {
     /// Adds or removes the entries of a node.
     fn set(&mut self, view: &View<'_>, peer: &Peer, edge: Option<Ipv4Addr>, routes: &mut OrdSet<Route>, adds: bool) {
         let (is_far, device, mac) = (view.assignments.is_far(peer), view.mesh_device(peer), Mac::of_node(peer.number));
-        // The private addresses of another site may belong to other machines here.
-        let is_seen_here = |address: &&IpAddr| !is_far || site::is_public(**address) || peer.public == Some(**address);
-        peer.addresses.iter().filter(is_seen_here).for_each(|address| self.addresses.set(*address, adds));
+        // A client here may have the private address of a node at another site, which would drop its packets too.
+        peer.addresses.iter().for_each(|address| self.addresses.set(*address, adds));
         if let Some(edge) = edge {
             put(&mut self.edges, edge.octets().to_vec(), Value::None, adds);
         }

@@ -191,16 +191,21 @@ pub fn published_port((frontend, version): Frontend, pool: &Pool<Backend>) -> Sh
         0 => refusal(),
         size => drawn(size, |slots| rule().dnat_by_port_slot(version, front, pool.draw, slots, &backends)),
     };
-    let address = frontend.address.map(|a| octets(translated(a))).unwrap_or_default();
-    let (protocol, port) = (number(frontend.protocol), frontend.port.to_be_bytes());
+    let port = port_key(frontend);
     let mut elements = BTreeMap::new();
     for (index, backend) in pool.slots.iter().enumerate() {
         let to = key(&[&octets(backend.address), &backend.port.to_be_bytes()]);
-        let at = key(&[&address, &[protocol], &port, &slot(index)]);
+        let at = key(&[&port, &slot(index)]);
         elements.insert((backends.clone(), at), Value::Bytes(to));
     }
-    elements.insert((of(version, ports), key(&[&address, &[protocol], &port])), Value::GoTo(class.clone()));
+    elements.insert((of(version, ports), port), Value::GoTo(class.clone()));
     Share { class, chain, elements }
+}
+
+/// Encodes a published port as a key of the maps for its kind of [`Front`].
+pub(super) fn port_key(port: PublishedPort) -> Vec<u8> {
+    let address = port.address.map(|a| octets(translated(a))).unwrap_or_default();
+    key(&[&address, &[number(port.protocol)], &port.port.to_be_bytes()])
 }
 
 fn refusal() -> Chain {
@@ -222,7 +227,7 @@ fn drawn(size: u32, to_one_of: impl Fn(u32) -> Expressions) -> Chain {
 }
 
 /// Returns the empty maps of ports and of their backends.
-fn port_maps(version: Version, front: Front) -> (Set, Set) {
+pub(super) fn port_maps(version: Version, front: Front) -> (Set, Set) {
     let mut kinds = vec![kind::address(version), kind::PROTOCOL, kind::SERVICE, kind::MARK];
     let mut bytes = version.octets() + 12;
     if front == Front::Port {

@@ -88,6 +88,8 @@ pub struct HostSets {
     /// All addresses of all nodes. If a node connects to a published port of this node, the reply must return through
     /// this node.
     pub nodes: BTreeMap<Version, Elements>,
+    /// Addresses of this node that another one has too. That node would drop packets from them.
+    pub shared_addresses: BTreeSet<IpAddr>,
     /// VNIs of encrypted networks. Their frames must never be sent unencrypted.
     pub encrypted: BTreeSet<u32>,
     /// VNIs of the other networks on this node. Their frames are only accepted from nodes.
@@ -443,6 +445,9 @@ fn postrouting(gateway: Gateway, sets: &HostSets) -> Chain {
     for version in Version::BOTH {
         let a_node = rule().output_begins(names::MESH_PREFIX).is_dnat().source_in_set(version, &of(version, "nodes"));
         rules.push(a_node.source_is_foreign().masquerade().rule());
+    }
+    for address in &sets.shared_addresses {
+        rules.push(rule().output_begins(names::MESH_PREFIX).is_dnat().source_in((*address).into()).masquerade().rule());
     }
     for subnet in sets.shadowed.difference(&sets.bridges) {
         rules.push(rule().output_begins(names::GATEWAY).is_dnat().source_in(*subnet).masquerade().rule());

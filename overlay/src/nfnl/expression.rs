@@ -317,6 +317,12 @@ impl Expressions {
         masked.equals(&octets(network.network()))
     }
 
+    /// Matches if the source address, cut to the mask, is in the set.
+    pub fn source_subnet_in_set(self, mask: IpAddr, set: &str) -> Self {
+        let version = Version::of(mask);
+        self.is_version(version).source(version, 0).mask(&octets(mask)).look_up(set, None)
+    }
+
     /// Matches if the name of the input interface is in the set.
     pub fn input_in_set(self, set: &str) -> Self {
         self.meta(META_IIFNAME, 0).look_up(set, None)

@@ -29,6 +29,15 @@ impl Overlay {
         }
     }
 
+    /// Lets an endpoint of this node get connections again, if it is withdrawn.
+    ///
+    /// # Errors
+    /// If it stays withdrawn.
+    pub async fn restore(&self, task: TaskId) -> Result<(), OverlayError> {
+        let is_withdrawn = self.gossip().borrow().withdrawn.iter().any(|own| own.task == task);
+        if is_withdrawn { Ok(self.inner.netd.restore(task).await?) } else { Ok(()) }
+    }
+
     /// Returns the dead nodes and withdrawn endpoints known from gossip.
     pub fn gossip(&self) -> watch::Receiver<GossipView> {
         self.inner.gossip.clone()

@@ -1,15 +1,15 @@
 //! Pings the nodes of other sites, and moves their tunnels to a path that works.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_netd::ping::{self, Pong};
-use rswarm_types::NodeId;
 use rswarm_types::assignment::Assignments;
 use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::site::{SiteProbe, is_on_link, link_address};
+use rswarm_types::{ClusterId, NodeId};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -21,6 +21,13 @@ impl Overlay {
     #[must_use]
     pub fn site_probes(&self) -> SiteProbes {
         self.inner.site_probes.borrow().clone()
+    }
+
+    /// Returns whether this node reaches one of these nodes at its own address, without a router between them.
+    pub async fn reaches_site(&self, cluster: ClusterId, nodes: &[(NodeId, IpAddr)]) -> bool {
+        let answer = ping::probe_site(cluster, self.inner.address, nodes).await;
+        let answer = answer.inspect_err(|error| tracing::warn!(%error, "cannot ping the nodes of this site"));
+        answer.is_ok_and(|answer| answer.neighbour.is_some())
     }
 
     /// Keeps the paths to other sites working, and calls `report` after each round of pings. Never returns.

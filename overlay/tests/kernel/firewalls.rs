@@ -174,17 +174,19 @@ fn traffic_passes_beside_a_vpn_whose_rules_come_first() {
     });
 }
 
+pub fn enable_ufw(host: &Host) {
+    install_firewalls("bookworm");
+    sh_in(
+        &host.namespace,
+        "ufw --force disable; ufw --force reset; ufw allow proto udp to any port 4789; ufw --force enable",
+    );
+    let rules = sh_in(&host.namespace, "iptables -S FORWARD");
+    assert!(rules.contains("-P FORWARD DROP"), "{rules}");
+}
+
 #[test]
 fn traffic_passes_beside_ufw() {
-    beside("firewalls::traffic_passes_beside_ufw", |host| {
-        install_firewalls("bookworm");
-        sh_in(
-            &host.namespace,
-            "ufw --force disable; ufw --force reset; ufw allow proto udp to any port 4789; ufw --force enable",
-        );
-        let rules = sh_in(&host.namespace, "iptables -S FORWARD");
-        assert!(rules.contains("-P FORWARD DROP"), "{rules}");
-    });
+    beside("firewalls::traffic_passes_beside_ufw", enable_ufw);
 }
 
 #[test]

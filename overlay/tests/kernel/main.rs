@@ -15,6 +15,7 @@ mod hooks;
 mod killed;
 mod lab;
 mod leftovers;
+mod lists;
 mod local;
 mod narrow;
 mod older;

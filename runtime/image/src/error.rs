@@ -128,6 +128,16 @@ pub enum ImageError {
 }
 
 impl ImageError {
+    /// Returns whether the same operation may succeed later, without any change by the user.
+    #[must_use]
+    pub fn is_passing(&self) -> bool {
+        match self {
+            Self::Registry(error) => error.is_transient(),
+            Self::Io { .. } | Self::CutOff(_) => true,
+            _ => false,
+        }
+    }
+
     /// Returns a function for `map_err` that adds the operation and the path.
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { action, path: path.to_owned(), source }

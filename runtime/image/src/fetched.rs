@@ -12,7 +12,7 @@ use tokio_util::io::StreamReader;
 
 use crate::digest::ImageId;
 use crate::error::ImageError;
-use crate::registry::endpoint::client;
+use crate::registry::endpoint::clients;
 use crate::registry::error::RegistryError;
 use crate::registry::trust::Trust;
 use crate::store::ImageStore;
@@ -63,7 +63,8 @@ impl ImageStore {
         let port = target.port().map(|port| format!(":{port}")).unwrap_or_default();
         let server = format!("{}{port}", target.host_str().unwrap_or_default());
         let policy = &self.inner.policy;
-        let http = client(&server, Trust::read(&policy.certificates, &server)?, policy.is_insecure(&server).await)?;
+        let [http, _] =
+            clients(&server, Trust::read(&policy.certificates, &server)?, policy.is_insecure(&server).await)?;
         let answer = http.get(target).send().await;
         let answer = answer.map_err(|error| RegistryError::from_http(&server, &error))?;
         if !answer.status().is_success() {

@@ -43,6 +43,8 @@ pub const SYMLINKS_MAX: u32 = 40;
 pub const DOWNLOADS_AT_ONCE: usize = 6;
 /// Maximum number of documents that are read from an index and its nested indexes to find the image for this host.
 pub const INDEX_LOOKS_MAX: u32 = 64;
+/// Maximum number of manifests and indexes that a node remembers without their images.
+pub const DOCUMENTS_MAX: usize = 4_096;
 /// Maximum number of tags for `pull --all-tags`, because a registry could return an endless list.
 pub const TAGS_MAX: usize = 10_000;
 /// Maximum number of attempts for a request.
@@ -67,6 +69,12 @@ pub const RETRY_AFTER_SHORT_S: u64 = 10;
 pub const CONNECT_TIMEOUT_MS: u64 = 10_000;
 /// Maximum pause within a response in milliseconds.
 pub const READ_TIMEOUT_MS: u64 = 60_000;
+/// Maximum time in milliseconds for a registry to answer after the last byte of an upload. It may first copy the blob.
+pub const UPLOAD_ANSWER_TIMEOUT_MS: u64 = 10 * READ_TIMEOUT_MS;
+/// Maximum time in milliseconds for a registry to name a tag's digest, if this node or another one may have the image.
+pub const TAG_TIMEOUT_MS: u64 = 5_000;
+/// Time in milliseconds after which other nodes no longer wait for a download that makes no progress.
+pub const CLAIM_STALL_MS: u64 = 2 * READ_TIMEOUT_MS;
 /// Number of bytes between two progress reports for a blob.
 pub const PROGRESS_STEP: u64 = 1 << 20;
 

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -13,8 +13,9 @@ use futures::stream::BoxStream;
 
 use crate::digest::Digest;
 use crate::error::ImageError;
-use crate::limits::{JSON_MAX, NEIGHBOUR_TRIES_MAX, PROGRESS_STEP, RETRY_DELAY_MS};
+use crate::limits::{CLAIM_STALL_MS, JSON_MAX, NEIGHBOUR_TRIES_MAX, PROGRESS_STEP, RETRY_DELAY_MS};
 use crate::manifest::Descriptor;
+use crate::reference::Reference;
 use crate::registry::arriving::Arriving;
 use crate::registry::{Fetched, News, Report};
 use crate::store::ImageStore;
@@ -53,15 +54,18 @@ pub enum NeighbourError {
     /// No other node has the part, or this node may not download it.
     #[error("no other node has it")]
     Nobody,
+    /// Another node is still downloading the part for this site.
+    #[error("another node is downloading it")]
+    Coming,
     /// A temporary error.
     #[error("{0}")]
     Broken(String),
 }
 
-/// Downloads a document, or returns `None` if no other node has it.
-pub(crate) async fn document(neighbours: &dyn Neighbours, digest: Option<Digest>) -> Option<Fetched> {
-    let mut wanted = WantedPart { digest, ..WantedPart::default() };
-    for _ in 0..NEIGHBOUR_TRIES_MAX {
+/// Downloads a document. Waits while another node downloads it.
+pub(crate) async fn document(neighbours: &dyn Neighbours, digest: Option<Digest>) -> Result<Fetched, NeighbourError> {
+    let (mut wanted, mut failures) = (WantedPart { digest, ..WantedPart::default() }, 0);
+    while failures < NEIGHBOUR_TRIES_MAX {
         let (mut bytes, mut givers, mut pieces) = (Vec::new(), BTreeSet::new(), neighbours.part(wanted.clone()));
         let ended = loop {
             match pieces.next().await {
@@ -78,16 +82,18 @@ pub(crate) async fn document(neighbours: &dyn Neighbours, digest: Option<Digest>
         };
         let actual = Digest::of(&bytes);
         match ended {
-            Ok(()) if digest.is_none_or(|digest| digest == actual) => return Some(Fetched { bytes, digest: actual }),
+            Ok(()) if digest.is_none_or(|digest| digest == actual) => return Ok(Fetched { bytes, digest: actual }),
             Ok(()) => wanted.except.extend(givers),
-            Err(NeighbourError::Nobody) => return None,
+            Err(NeighbourError::Nobody) => return Err(NeighbourError::Nobody),
+            Err(NeighbourError::Coming) => continue,
             Err(NeighbourError::Broken(why)) => {
                 tracing::debug!(why, "cannot copy a part of an image from another node; retrying");
                 tokio::time::sleep(PAUSE).await;
             }
         }
+        failures += 1;
     }
-    None
+    Err(NeighbourError::Broken("the transfer failed".into()))
 }
 
 /// Downloads a blob to `partial`, and continues an earlier download. Returns whether the file is complete and verified.
@@ -141,6 +147,8 @@ pub(crate) async fn download(
         }
         match trouble {
             Some(NeighbourError::Nobody) => return Ok(false),
+            // The other node has already waited for a while before this answer.
+            Some(NeighbourError::Coming) => {}
             Some(NeighbourError::Broken(why)) => {
                 report(News::Retrying(why));
                 failures = if has_moved { 0 } else { failures + 1 };
@@ -159,7 +167,37 @@ pub(crate) async fn download(
 
 /// Parts of images that are being downloaded. Complete parts can already be sent to other nodes.
 #[derive(Default)]
-pub(crate) struct Offers(Mutex<HashMap<String, Vec<HashSet<Digest>>>>);
+pub(crate) struct Offers {
+    images: Mutex<HashMap<String, Vec<HashSet<Digest>>>>,
+    /// The parts that are arriving now, by their images, with the time of their last progress.
+    downloads: Mutex<HashMap<(String, Digest), (Arrival, Instant)>>,
+}
+
+/// The state of a part that this node is getting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    /// No data has come yet. The node may itself be waiting for another one.
+    Asked,
+    Flowing,
+}
+
+/// The running download of one part, for which other nodes can wait.
+pub(crate) struct Download<'a> {
+    offers: &'a Offers,
+    key: (String, Digest),
+}
+
+impl Download<'_> {
+    pub(crate) fn note_progress(&self) {
+        self.offers.downloads().insert(self.key.clone(), (Arrival::Flowing, Instant::now()));
+    }
+}
+
+impl Drop for Download<'_> {
+    fn drop(&mut self) {
+        self.offers.downloads().remove(&self.key);
+    }
+}
 
 /// An entry in [`Offers`], which is removed when this value is dropped.
 pub(crate) struct Offer<'a> {
@@ -170,7 +208,17 @@ pub(crate) struct Offer<'a> {
 
 impl Offers {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Vec<HashSet<Digest>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.images.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn downloads(&self) -> MutexGuard<'_, HashMap<(String, Digest), (Arrival, Instant)>> {
+        self.downloads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn download(&self, image: &str, part: Digest) -> Download<'_> {
+        let key = (image.to_owned(), part);
+        self.downloads().insert(key.clone(), (Arrival::Asked, Instant::now()));
+        Download { offers: self, key }
     }
 
     pub(crate) fn begin(&self, image: String, parts: HashSet<Digest>) -> Offer<'_> {
@@ -197,9 +245,11 @@ impl Drop for Offer<'_> {
 }
 
 impl ImageStore {
-    /// Returns whether this node is downloading an image with this part.
-    pub fn is_downloading(&self, image: &str, part: Digest) -> bool {
-        self.inner.offers.has(image, part)
+    /// Returns whether a part is arriving, so that other nodes can wait for it. A stalled download does not count,
+    /// which also ends the wait of two nodes for each other.
+    pub fn arrival(&self, image: &str, part: Digest) -> Option<Arrival> {
+        let (arrival, last) = self.inner.offers.downloads().get(&(image.to_owned(), part)).copied()?;
+        (last.elapsed() < Duration::from_millis(CLAIM_STALL_MS)).then_some(arrival)
     }
 
     /// Opens a part of an image at `offset` for another node, or the manifest if `part` is `None`. Only complete parts that belong
@@ -211,8 +261,11 @@ impl ImageStore {
     pub fn open_part(&self, image: &str, part: Option<Digest>, offset: u64) -> Result<File, ImageError> {
         let inner = &self.inner;
         let unknown = || ImageError::Unknown(image.to_owned());
+        let is_document = |part| {
+            Reference::parse(image).is_ok_and(|name| inner.knows_document(&name, part)) && inner.folders.has_blob(part)
+        };
         let opened = match part {
-            Some(part) if inner.offers.has(image, part) => File::open(inner.folders.blob(part)),
+            Some(part) if inner.offers.has(image, part) || is_document(part) => File::open(inner.folders.blob(part)),
             part => {
                 // Services may use one image that no registry has under several names.
                 let local = || inner.local(image.rsplit_once('@')?.1.parse().ok()?);

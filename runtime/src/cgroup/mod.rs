@@ -148,7 +148,23 @@ impl Hierarchies {
             let path = below(point, cgroup).join("memory.oom_control");
             fs::write(&path, "1").map_err(|error| format!("--oom-kill-disable: {}: {error}", path.display()))?;
         }
+        if plan.resources.processes == 0 {
+            self.spare_processes(cgroup);
+        }
         self.limit_disks(cgroup, &plan.host.disk_limits)
+    }
+
+    /// Keeps a quarter of the host's processes from a container without a limit, so that a fork bomb leaves room for the
+    /// others. A lower limit could stop a program with many threads on a small host.
+    fn spare_processes(&self, cgroup: &str) {
+        let above: Vec<_> =
+            Path::new(cgroup).ancestors().skip(1).map(|own| self.counters(&own.to_string_lossy())).collect();
+        let total = rswarm_metrics::Room::of_processes(&above).total;
+        let file = self.v1_with("pids").or(self.v2.as_ref()).map(|point| below(point, cgroup).join("pids.max"));
+        // Nobody has asked for this limit, so a host without the controller still runs the container.
+        if let Some(file) = file.filter(|file| total > 0 && file.exists()) {
+            let _ = fs::write(file, (total - total / 4).to_string());
+        }
     }
 
     /// Sets the swap limit of a container with a memory limit, which OCI runtimes omit or set incorrectly. Kernels

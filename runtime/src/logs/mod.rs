@@ -8,6 +8,7 @@
 //! Each file starts with `<19 digits of ns> # <bytes>\n`: the time of its first record, and the size of the log before
 //! this file. If a reader is slower than the rotation, it uses this size to determine how much it has missed.
 
+mod archive;
 mod file;
 mod forward;
 mod merge;
@@ -21,6 +22,8 @@ use std::path::{Path, PathBuf};
 use rswarm_types::Bytes;
 use rswarm_types::sort::SortExt;
 
+pub(crate) use archive::Archive;
+pub use archive::{KeptLog, LogOwner};
 use file::LogFile;
 pub(crate) use file::pack;
 pub(crate) use forward::forward;

@@ -1,4 +1,4 @@
-//! Locates the cgroups of containers, for metrics that [`Runtime::usage`] does not contain, and says what they support.
+//! Locates the cgroups of containers, says what they support, and sets the OOM scores of their processes.
 
 use std::sync::OnceLock;
 
@@ -16,5 +16,53 @@ impl Runtime {
     /// `cpu,cpuacct`, and that of version 2.
     pub fn cgroup_folders(&self, id: &str) -> rswarm_metrics::Folders {
         self.inner.hierarchies.counters(&self.inner.cgroup(id))
+    }
+
+    /// Returns the cgroups whose limits apply to all containers together.
+    pub fn enclosing_cgroups(&self) -> Vec<rswarm_metrics::Folders> {
+        let all = std::path::Path::new(&self.inner.config.cgroup_parent).ancestors();
+        all.map(|cgroup| self.inner.hierarchies.counters(&cgroup.to_string_lossy())).collect()
+    }
+
+    /// See [`crate::ContainerPlan::keeps_data`].
+    pub fn keeps_data(&self, id: &str) -> bool {
+        self.inner.table().get(id).is_some_and(|entry| entry.keeps_data)
+    }
+
+    /// Makes the kernel kill for lack of memory now, in the container that it would choose later. Returns that container,
+    /// or `None` without one that cgroup v2 limits. Blocks the thread.
+    ///
+    /// # Errors
+    /// If the kernel refuses a limit.
+    pub fn kill_for_memory(&self) -> std::io::Result<Option<String>> {
+        let score =
+            |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/oom_score")).ok()?.trim().parse::<u32>().ok();
+        let ranked = |id: &String| Some((self.processes(id)?.into_iter().filter_map(score).max()?, id.clone()));
+        let Some((_, id)) = self.observe().keys().filter_map(ranked).max() else { return Ok(None) };
+        let folders = self.cgroup_folders(&id);
+        let file = folders.v2.as_ref().map(|folder| folder.join("memory.max")).filter(|file| file.exists());
+        let Some((file, held)) = file.zip(folders.held_memory()) else { return Ok(None) };
+        // The write returns when the kernel has killed enough, and such a kill is counted like any other.
+        let limit = std::fs::read(&file)?;
+        let lowered = std::fs::write(&file, (held / 4 * 3).to_string());
+        std::fs::write(&file, limit).and(lowered).map(|()| Some(id))
+    }
+
+    /// Gives a container's processes this OOM score, except those that have chosen their own. Blocks the thread.
+    ///
+    /// # Errors
+    /// If the kernel refuses the score for a process that still exists.
+    pub fn set_oom_score(&self, id: &str, score: i32) -> std::io::Result<()> {
+        for pid in self.processes(id).unwrap_or_default() {
+            let path = format!("/proc/{pid}/oom_score_adj");
+            let present = std::fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
+            if present.is_some_and(|own| own != score && rswarm_types::pressure::TASK_SCORES.contains(&own))
+                && let Err(error) = std::fs::write(&path, score.to_string())
+                && !crate::proc::is_gone(&error)
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 }

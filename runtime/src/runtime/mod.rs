@@ -8,6 +8,7 @@ mod in_place;
 mod journals;
 mod keep_logs;
 mod layers;
+mod old_logs;
 mod program;
 mod remove;
 mod shelf;
@@ -178,6 +179,7 @@ struct Inner {
     forwarded: Mutex<BTreeMap<String, Forwarding>>,
     /// Containers whose full log files are being compressed.
     packed: Mutex<BTreeSet<String>>,
+    archive: Mutex<logs::Archive>,
     exits: broadcast::Sender<ExitEvent>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -234,6 +236,7 @@ impl Runtime {
         let stop = CancellationToken::new();
         let strays = adopt::without_files(&config);
         let inner = Arc::new(Inner {
+            archive: Mutex::new(logs::Archive::open(&config.containers_dir)),
             config,
             program,
             is_after_boot,
@@ -289,6 +292,11 @@ impl Runtime {
         let inner = Arc::clone(&self.inner);
         let started = crate::blocking_in(&self.inner.tasks, move || start::start_again(&inner, plan));
         started.await.unwrap_or_else(|error| Err(StartError::other(error.to_string())))
+    }
+
+    /// Returns whether this is the first runtime since the host's boot.
+    pub fn is_after_boot(&self) -> bool {
+        self.inner.is_after_boot
     }
 
     /// Returns the state of each container on this node, by id.
@@ -564,7 +572,8 @@ impl Runtime {
         let inner = Arc::clone(&self.inner);
         let has_ended = move |id: &str| !matches!(inner.state_of(id), Some(ContainerState::Running { .. }));
         let place = |source: LogSource| {
-            let logs = self.inner.dir(&source.id).join("logs");
+            let kept = self.inner.archive().folder_of(&source.id);
+            let logs = kept.unwrap_or_else(|| self.inner.dir(&source.id).join("logs"));
             (source, logs)
         };
         logs::stream(sources.into_iter().map(place).collect(), follow, has_ended).boxed()

@@ -147,6 +147,7 @@ pub fn container_plan(
         sysctls: sysctls(spec, &sandbox.netns),
         ulimits: ulimits(&spec.ulimits, defaults.open_files),
         oom_score_adj: spec.oom_score_adj,
+        log_owner: None,
         resources: PlannedResources { cpu_shares: sandbox.host.cpu_shares, ..resources(&service.task.resources) },
         labels: spec.labels.clone(),
         log: service.task.log_driver.as_ref().map_or_else(LogPlan::default, log_plan),

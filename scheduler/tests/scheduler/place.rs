@@ -270,3 +270,16 @@ fn tasks_move_to_emptier_nodes_until_they_are_even_and_no_further() {
     let paused = with_spec(node(1), |spec| spec.availability = Availability::Pause);
     assert_eq!(even_out(&[paused, node(2)], &plain, &crowded[..4]).0, 0, "a paused node keeps its tasks");
 }
+
+#[test]
+fn a_node_with_a_shortage_is_the_last_choice_and_free_memory_breaks_ties() {
+    let [mut short, mut tight, roomy] = [1, 2, 3].map(node);
+    short.description.pressure.shortages.push(Default::default());
+    tight.description.pressure.tightness = 2;
+    let placed = |nodes: Vec<_>| {
+        let groups = [group(1, ServiceSpec::default(), 1..=3)];
+        nodes_of(&cluster(nodes).schedule(&groups, rswarm_types::TimestampMs(0)))
+    };
+    assert_eq!(placed(vec![short.clone(), tight, roomy]), [3, 2, 3]);
+    assert_eq!(placed(vec![short]), [1, 1, 1]);
+}

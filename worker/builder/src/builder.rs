@@ -211,7 +211,7 @@ impl Builder {
 }
 
 impl From<Failure> for pb::BuildFailure {
-    fn from(Failure { message, exit_code, is_invalid, command, .. }: Failure) -> Self {
-        Self { message, position: None, exit_code, is_invalid, command }
+    fn from(Failure { message, exit_code, is_invalid, command, is_passing, .. }: Failure) -> Self {
+        Self { message, position: None, exit_code, is_invalid, command, is_passing }
     }
 }

@@ -270,6 +270,7 @@ impl Neighbours for OneNode {
         }
         let digest = wanted.digest.map(|digest| digest.to_string()).unwrap_or_default();
         let order = What::ReadBaseImage(pb::ReadBlobOrder {
+            is_claimed: false,
             image: self.image.clone(),
             digest,
             offset: wanted.offset,

@@ -16,13 +16,22 @@ pub struct Failure {
     pub command: String,
     /// Whether the request or the Dockerfile is not valid.
     pub is_invalid: bool,
+    /// Whether a registry was unreachable or busy, so that the same build may succeed later.
+    pub is_passing: bool,
 }
 
 pub type Result<T> = std::result::Result<T, Failure>;
 
 impl Failure {
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), lines: None, exit_code: 0, command: String::new(), is_invalid: false }
+        Self {
+            message: message.into(),
+            lines: None,
+            exit_code: 0,
+            command: String::new(),
+            is_invalid: false,
+            is_passing: false,
+        }
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {
@@ -53,10 +62,15 @@ from_errors!(
     std::io::Error,
     rustix::io::Errno,
     tokio::task::JoinError,
-    rswarm_image::ImageError,
     rswarm_image::NoRoom,
     rswarm_image::ReferenceError
 );
+
+impl From<rswarm_image::ImageError> for Failure {
+    fn from(error: rswarm_image::ImageError) -> Self {
+        Self { is_passing: error.is_passing(), ..Self::new(chain(&error)) }
+    }
+}
 
 impl From<rswarm_dockerfile::Error> for Failure {
     fn from(error: rswarm_dockerfile::Error) -> Self {

@@ -51,7 +51,7 @@ pub async fn build_on(
         let copying = async {
             let id = shared.cluster.copy_image(&shared.config.images, node, &result.digest, &step.log).await?;
             let images = shared.config.images.clone();
-            blocking(move || Ok(tags.iter().try_for_each(|tag| images.tag(&id, tag))?)).await
+            blocking(move || Ok(tags.iter().try_for_each(|tag| images.tag_built(&id, tag))?)).await
         };
         let copied: Result<()> = copying.await;
         step.end(copied)?;

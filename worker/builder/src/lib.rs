@@ -40,5 +40,6 @@ mod this_node;
 mod tests;
 
 pub use builder::{Builder, BuilderConfig};
-pub use context::repository::Repository;
+pub use context::repository::{CheckoutError, Head, Repository};
+pub use failure::Failure;
 pub use limits::CACHE_AGE_DEFAULT;

@@ -15,6 +15,8 @@ use crate::failure::{Failure, Result};
 
 /// Host name in `RUN` steps, as in BuildKit.
 const HOSTNAME: &str = "buildkitsandbox";
+/// A quarter of a container's usual share of busy processors.
+const CPU_SHARES: u64 = 256;
 const HOST_NETWORK: &str = "network.host";
 const INSECURE: &str = "security.insecure";
 const NS_PER_S: u64 = 1_000_000_000;
@@ -112,6 +114,7 @@ fn containers(request: &pb::BuildRequest) -> Result<(ServiceSpec, HostAccess)> {
     let container = &mut spec.task.container;
     // Steps have no image, but a spec needs one to be valid.
     container.image = "build".into();
+    container.oom_score_adj = rswarm_types::pressure::BUILD_SCORE;
     container.hostname = request.args.get("BUILDKIT_SANDBOX_HOSTNAME").cloned().unwrap_or_else(|| HOSTNAME.into());
     for text in &request.extra_hosts {
         container
@@ -124,7 +127,7 @@ fn containers(request: &pb::BuildRequest) -> Result<(ServiceSpec, HostAccess)> {
             .push(parse_ulimit(text).map_err(|error| Failure::invalid(format!("invalid --ulimit {error}")))?);
     }
     let host = HostAccess {
-        cpu_shares: limits.cpu_shares,
+        cpu_shares: if limits.cpu_shares == 0 { CPU_SHARES } else { limits.cpu_shares },
         cpus: limits.cpus,
         memory_nodes: limits.memory_nodes,
         shared_memory: Bytes(limits.shm_size),

@@ -9,7 +9,9 @@ use imbl::ordmap::DiffItem;
 use rswarm_metrics::recorded::{CONTAINER_DELETE, CONTAINER_START};
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
 use rswarm_types::device::is_class;
+use rswarm_types::image_fetch::{ImageFetch, NextImage};
 use rswarm_types::sort::SortExt;
+use rswarm_types::standalone::RestartRule;
 use rswarm_types::task::TaskStatus;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::units::TimestampMs;
@@ -33,6 +35,7 @@ mod by_hand;
 mod calls;
 mod events;
 mod exchange;
+mod next_images;
 mod orders;
 mod outcomes;
 mod runs;
@@ -48,6 +51,7 @@ pub use build_sandboxes::SandboxRequest;
 pub use by_hand::of_service;
 pub use calls::{Answer, Call, CallError, ContainerChange};
 use events::ContainerFacts;
+use next_images::NextImages;
 pub use standalone::Standalones;
 
 /// Maximum number of planning rounds in a row. Each report of a new task state can change the plan, so a few rounds are
@@ -80,6 +84,8 @@ pub enum Event {
         result: Result<Networks, String>,
     },
     Wellness(TaskId, Wellness),
+    /// An attempt to get the image for an update has ended.
+    Fetched(Box<(NextImage, ImageFetch)>),
     /// A user's action on a container, for example `pause`, with additional attributes for the event to publish.
     Deed(TaskId, String, BTreeMap<String, String>),
     View(oneshot::Sender<Vec<ContainerView>>),
@@ -139,6 +145,7 @@ pub struct Agent {
     gateway: Option<ipnet::Ipv4Net>,
     standalones: Standalones,
     builds: BuildSandboxes,
+    next_images: NextImages,
     /// The cluster's orders, together with this node's standalone containers and networks.
     merged: Option<Arc<Assignments>>,
     /// Tasks whose container may lack new versions of secrets and configs.
@@ -195,6 +202,7 @@ impl Agent {
             gateway: remembered.gateway,
             standalones,
             builds,
+            next_images: NextImages::default(),
             merged: None,
             outdated: BTreeSet::new(),
             must_exchange: false,
@@ -362,7 +370,7 @@ impl Agent {
         }));
         self.tell_ends(&found, &news);
         for id in news {
-            let is_again = self.standalones.is_again(id);
+            let is_again = self.standalones.is_again(id) || self.tasks.get(id).is_some_and(|local| local.is_reviving);
             let container = found.get(&id).filter(|c| c.is_running() || !is_again).map(|c| self.as_planned(id, c));
             match container {
                 Some(Container::Running { started_at_ms, .. }) => self.standalones.note_running(id, started_at_ms),
@@ -374,7 +382,9 @@ impl Agent {
             }
             let known = self.tasks.get(id).and_then(|local| local.container.as_ref());
             if known != container.as_ref() {
-                self.tasks.entry(id).container = container;
+                let local = self.tasks.entry(id);
+                local.was_seen_running |= container.as_ref().is_some_and(Container::is_running);
+                local.container = container;
             }
         }
     }
@@ -407,7 +417,11 @@ impl Agent {
                 self.preparing.insert(id, handle);
                 self.local(id).work = Some(Work::Prepare);
             }
-            Step::Start(_) if self.is_host_stopping => {}
+            Step::Start(_) | Step::Revive(_) if self.is_host_stopping => {}
+            Step::Revive(id) => {
+                self.revive(id);
+                return true;
+            }
             Step::Start(id) => {
                 let (Some(task), Some(orders)) = (self.assigned.get(&id).cloned(), self.merged.clone()) else {
                     return false;
@@ -447,11 +461,38 @@ impl Agent {
             }
             Step::Remove(id) => {
                 let (host, volumes) = (Arc::clone(&self.host), self.volume_removal(id));
-                self.spawn(id, async move { Done::Removed(CONTAINER_DELETE.time(host.remove(id, volumes)).await) });
+                let age = self.shared.cleanup.borrow().log_age();
+                let local = self.local(id);
+                let (keeps_log, has_failed) = (!local.removed_by_hand, local.status.state == TaskState::Failed);
+                self.spawn(id, async move {
+                    if keeps_log {
+                        host.keep_log(id, has_failed, age).await;
+                    }
+                    Done::Removed(CONTAINER_DELETE.time(host.remove(id, volumes)).await)
+                });
                 self.local(id).work = Some(Work::Other);
             }
         }
         false
+    }
+
+    /// Makes a task that has ended ready for another start. The managers get no report of that end any more.
+    fn revive(&mut self, id: TaskId) {
+        let local = self.local(id);
+        let (revivals, old) = (local.revivals + 1, local.status.clone());
+        let why = match old.state {
+            TaskState::Complete => "the program exited with code 0",
+            TaskState::Shutdown => "the task beside which it runs ended",
+            _ => &old.error,
+        };
+        let error = format!("its node has restarted it {revivals} time(s) without a manager; last end: {why}");
+        tracing::warn!(task.id = %id, reason = why, "no manager has recorded the end of a task; restarting it");
+        *local = Local { prepared: local.prepared, revivals, is_reviving: true, ..Local::default() };
+        let (image_port, image_volumes) = (old.image_port, old.image_volumes.clone());
+        self.report(
+            id,
+            TaskStatus { state: TaskState::Ready, error, image_port, image_volumes, ..TaskStatus::default() },
+        );
     }
 
     /// Kills a container whose user allows no grace period. It gets no stop signal.
@@ -486,15 +527,26 @@ impl Agent {
 
     fn report(&mut self, id: TaskId, mut status: TaskStatus) {
         status.at = self.host.wall();
+        let now_ms = self.now_ms();
         let local = self.local(id);
+        if status.state.is_terminal() && !local.status.state.is_terminal() {
+            (local.ended_ms, local.is_reviving) = (now_ms, false);
+        }
         let is_failed_start = local.status.state < TaskState::Running
             && matches!(status.state, TaskState::Failed | TaskState::Rejected)
             && local.container.is_none();
         if local.status.state != status.state {
             tracing::info!(task.id = %id, state = %status.state, error = status.error, "task");
         }
+        let has_failed =
+            !local.status.state.is_terminal() && matches!(status.state, TaskState::Failed | TaskState::Rejected);
         local.status = status.clone();
         self.ledger.put_status(id, &status);
+        // The user who runs a command once sees its exit code. Nobody watches a container that restarts by itself.
+        let restarts = self.standalones.records.get(id).is_some_and(|record| record.restart != RestartRule::No);
+        if let Some(task) = self.assigned.get(&id).filter(|task| has_failed && (!task.is_standalone() || restarts)) {
+            self.host.note_failure(task, &status.error);
+        }
         if is_failed_start {
             self.standalones.note_failed_start(id);
         }
@@ -510,7 +562,7 @@ impl Agent {
                 let known = self.orders.as_deref().cloned().unwrap_or_default();
                 let end = |task: &AssignedTask| {
                     let desired = task.desired.max(DesiredState::Shutdown);
-                    AssignedTask { desired, stop_at: 0, ..task.clone() }
+                    AssignedTask { desired, stop_at: 0, next_image: None, ..task.clone() }
                 };
                 let tasks = known.tasks.iter().map(end).collect();
                 let (services, endpoints) = (Table::default(), Table::default());
@@ -524,6 +576,7 @@ impl Agent {
                 // Without the secrets, the files of the stopping containers cannot be replaced.
                 self.outdated.clear();
             }
+            Event::Fetched(fetched) => self.take_fetch(&fetched.0, &fetched.1),
             Event::HostStops => self.is_host_stopping = true,
             Event::Networks { order, result } => {
                 self.take_build_networks(&order, &result);

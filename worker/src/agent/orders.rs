@@ -71,7 +71,9 @@ impl Agent {
                 local.stop_heard_ms = Some(now);
             }
         }
+        self.follow_next_images(&orders, &last);
         self.shared.networks.send_replace(orders.networks.clone());
+        self.shared.cleanup.send_replace(orders.node.cleanup);
         self.shared.level.store(orders.node.level, std::sync::atomic::Ordering::Relaxed);
         self.orders = Some(Arc::new(orders));
         self.merge_anew();
@@ -83,7 +85,7 @@ impl Agent {
         for (id, task) in self.assigned.iter().filter(|(_, task)| !task.is_standalone()) {
             let Some(local) = self.tasks.get(*id) else { continue };
             let state = local.status.state;
-            let may_be_newer = state == task.state && !was_fresh && !state.is_terminal();
+            let may_be_newer = state == task.state && (!was_fresh || task.next_image.is_some()) && !state.is_terminal();
             if state > TaskState::Assigned && (state > task.state || may_be_newer) {
                 self.shared.reports.put(*id, local.status.clone());
             }

@@ -1,12 +1,13 @@
 //! Handles the results of work on containers.
 
 use rswarm_types::TaskId;
+use rswarm_types::image_fetch::{FetchState, ImageFetch};
 use rswarm_types::task::TaskStatus;
 use rswarm_types::task_state::TaskState;
 use tokio::task::{Id, JoinError};
 
 use super::{Agent, Done};
-use crate::host::PrepareError;
+use crate::host::{FetchFailure, PrepareError};
 use crate::plan::{SandboxState, Work};
 
 impl Agent {
@@ -48,6 +49,7 @@ impl Agent {
             Done::Watched | Done::Signalled(Ok(())) => {}
             Done::Answered => self.local(task).has_answered = true,
             Done::Started(Ok(())) => {
+                self.local(task).is_reviving = false;
                 self.note_outdated(task);
                 self.tell_start(task);
                 self.standalones.note_started(task);
@@ -61,7 +63,7 @@ impl Agent {
                         local.status.image_volumes = image_volumes;
                         (local.prepared, local.status.image_port) = (true, image_port);
                         // The task no longer waits. But its network may have failed meanwhile, and that reason stays.
-                        if !local.status.state.is_terminal() {
+                        if !local.status.state.is_terminal() && !local.is_reviving {
                             local.status.error.clear();
                         }
                     }
@@ -71,6 +73,7 @@ impl Agent {
                         self.local(task).status.lacks_space = true;
                         self.fail(task, TaskState::Rejected, why, None);
                     }
+                    Err(PrepareError::NoImage(failure)) => self.fail_without_image(task, failure),
                     Err(PrepareError::Failed(why)) => self.fail(task, TaskState::Failed, why, None),
                 }
             }
@@ -93,6 +96,19 @@ impl Agent {
                 self.note_failed_removal(task);
             }
         }
+    }
+
+    fn fail_without_image(&mut self, task: TaskId, FetchFailure { state, text }: FetchFailure) {
+        let image = self.assigned.get(&task).map(|task| task.spec.task.container.image.clone()).unwrap_or_default();
+        let status = &mut self.local(task).status;
+        status.fetch = Some(Box::new(ImageFetch { image, state, ..ImageFetch::default() }));
+        status.lacks_space = state == FetchState::NoSpace;
+        self.fail(
+            task,
+            if state == FetchState::Retrying { TaskState::Failed } else { TaskState::Rejected },
+            text,
+            None,
+        );
     }
 
     /// Reports why a task cannot be prepared yet. The next plan prepares it again.

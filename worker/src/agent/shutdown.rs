@@ -1,21 +1,32 @@
 //! Stops the containers when the host shuts down, so that they return after the boot.
 
+use std::collections::BTreeSet;
+
 use rswarm_types::TaskId;
-use rswarm_types::assignment::Assignments;
+use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::message::HOST_RESTARTED;
 use rswarm_types::standalone::{RestartRule, Standalone};
 
 use super::Agent;
-use crate::plan::{Container, shutdown_grace};
+use crate::plan::{Container, is_awaited_at_shutdown, shutdown_grace};
 
 impl Agent {
-    /// Orders every running container to stop. A container that has already got its stop signal gets no second one.
+    /// Orders the running containers to stop, each after its dependents have ended. A container that has already got its
+    /// stop signal gets no second one.
     pub(super) fn stop_running(&mut self, orders: &Assignments) {
-        for task in &orders.tasks {
-            if self.tasks.get(task.id).is_some_and(|local| local.is_running() && local.stopped_by_hand.is_none()) {
-                self.host.mark_shut_down(task.id);
-                self.local(task.id).stopped_by_hand = Some(shutdown_grace(task));
-            }
+        let local = |task: &AssignedTask| self.tasks.get(task.id).filter(|local| local.is_running());
+        let running: Vec<&AssignedTask> = orders.tasks.iter().filter(|task| local(task).is_some()).collect();
+        let waiting = || running.iter().filter(|task| local(task).is_some_and(|own| own.stopped_by_hand.is_none()));
+        let awaited = running.iter().filter(|task| is_awaited_at_shutdown(task));
+        let needed: BTreeSet<&String> = awaited.flat_map(|task| &task.spec.depends_on).map(|on| &on.service).collect();
+        let mut due: Vec<_> = waiting().filter(|task| !needed.contains(&task.spec.name)).collect();
+        // In a cycle of dependencies, nobody would stop first.
+        if due.is_empty() && waiting().count() == running.len() {
+            due = waiting().collect();
+        }
+        for task in due {
+            self.host.mark_shut_down(task.id);
+            self.local(task.id).stopped_by_hand = Some(shutdown_grace(task));
         }
     }
 

@@ -119,6 +119,45 @@ async fn without_a_manager_nothing_is_stopped() {
     assert!(bench.worker.has_running().await);
 }
 
+/// Runs a task, loses the managers, lets the task crash, and waits for an hour.
+async fn crash_alone(change: impl FnOnce(&mut AssignedTask)) -> (Bench, Assignments) {
+    let mut bench = Bench::start(&MemoryLedger::default(), FakeHost::new(), 1).await;
+    let (mut session, mut orders) = (bench.session().await, orders(1, DesiredState::Running));
+    let mut task = AssignedTask { is_pinned: true, ..orders.tasks.get(TASK).unwrap().clone() };
+    change(&mut task);
+    orders.tasks.insert(task);
+    orders.node.level = rswarm_types::level::PINNED_LEVEL;
+    session.orders(orders.clone()).await;
+    session.state(TASK, TaskState::Running).await;
+    bench.link.refuses.lock().unwrap().insert(crate::fake::manager(1));
+    drop(session);
+    bench.host.end(TASK, 3);
+    tokio::time::sleep(Duration::from_secs(3_600)).await;
+    (bench, orders)
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_manager_a_pinned_task_restarts_and_its_crash_is_reported_later() {
+    let (mut bench, orders) = crash_alone(|_| {}).await;
+    assert_eq!(bench.host.done(), ["prepare 1", "start 1", "start 1"]);
+    bench.link.refuses.lock().unwrap().clear();
+    let mut session = bench.session().await;
+    session.orders(orders).await;
+    let error = session.state(TASK, TaskState::Running).await.error;
+    assert!(error.contains("restarted it 1 time") && error.contains("exit (3)"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_manager_other_tasks_stay_down() {
+    let changes: [fn(&mut AssignedTask); 2] = [
+        |task| task.is_pinned = false,
+        |task| Arc::make_mut(&mut task.spec).task.restart.condition = rswarm_types::spec::RestartCondition::None,
+    ];
+    for change in changes {
+        assert_eq!(crash_alone(change).await.0.host.done(), ["prepare 1", "start 1"]);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_removed_node_stops_its_service_tasks() {
     let ledger = MemoryLedger::default();

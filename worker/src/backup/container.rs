@@ -48,6 +48,8 @@ pub struct Containers {
 
 /// A running container with restic. Dropping it kills the container.
 pub struct Container {
+    /// Keeps the files of the image, even if somebody removes it.
+    layers: Vec<rswarm_image::Layer>,
     id: String,
     all: Containers,
 }
@@ -69,7 +71,9 @@ impl Containers {
             Some(image) => image,
             None => self.images.bring(name, None, None, |_| {}).await.map_err(|error| failed(chain(&error)))?,
         };
-        let container = self.reserve();
+        let (mut container, images, id) = (self.reserve(), self.images.clone(), image.id.to_string());
+        let held = blocking(move || images.image_layers(&id)).await.map_err(|error| failed(error.to_string()))?;
+        container.layers = held.map_err(|error| failed(chain(&error)))?.1;
         let mut spec = ServiceSpec::default();
         spec.task.container.image = name.to_owned();
         let cmd = vec!["sleep".to_owned(), i32::MAX.to_string()];
@@ -114,7 +118,7 @@ impl Containers {
         loop {
             let id = format!("{ID_PREFIX}{number:x}");
             if in_use().insert(id.clone()) {
-                return Container { id, all: self.clone() };
+                return Container { layers: Vec::new(), id, all: self.clone() };
             }
             number += 1;
         }

@@ -120,11 +120,16 @@ pub fn without_payloads(orders: &Assignments) -> Assignments {
     Assignments { payloads: Table::default(), edge: Default::default(), volumes, ..orders.clone() }
 }
 
-/// Returns the tasks without registry credentials.
+/// Returns the tasks without registry credentials, and without the downloads that need them.
 pub fn without_credentials(tasks: &Table<AssignedTask>) -> Table<AssignedTask> {
     let mut kept = tasks.clone();
-    let secret = tasks.iter().filter(|task| !task.registry_auth.0.is_empty());
-    kept.extend(secret.map(|task| AssignedTask { registry_auth: Default::default(), ..task.clone() }));
+    let secret = tasks.iter().filter(|task| !task.registry_auth.0.is_empty() || task.next_image.is_some());
+    kept.extend(secret.map(|task| AssignedTask {
+        registry_auth: Default::default(),
+        fallback_auth: Default::default(),
+        next_image: None,
+        ..task.clone()
+    }));
     kept
 }
 

@@ -30,6 +30,8 @@ pub struct History {
     services: BTreeMap<ServiceId, ServiceSeries>,
     /// The latest step for which a service's sample was dropped for lack of room; 0 = none.
     dropped: u64,
+    /// The samples are those of an earlier daemon, and the gap since then is not filled yet.
+    is_restored: bool,
 }
 
 /// Points, newest first.
@@ -90,14 +92,50 @@ impl History {
     /// Adds a sample after `missed` steps without one. Only the first sample's time matters, so that a change of the
     /// clock loses nothing.
     pub fn add(&mut self, wall: TimestampMs, missed: u64, sample: Sample) {
+        let step_before = ((wall.0 + STEP_MS / 2) / STEP_MS).saturating_sub(1);
+        let missed = if std::mem::take(&mut self.is_restored) { step_before.saturating_sub(self.step) } else { missed };
         if self.step == 0 {
-            self.step = ((wall.0 + STEP_MS / 2) / STEP_MS).saturating_sub(1);
+            self.step = step_before;
         } else {
             (0..missed.min(KEPT)).for_each(|_| self.push(&Sample::default()));
         }
         self.make_room(&sample);
         self.push(&sample);
         self.latest = sample;
+    }
+
+    pub fn ends_long_step(&self) -> bool {
+        !self.is_restored && self.step > 0 && self.step.is_multiple_of(PER_LONG)
+    }
+
+    pub fn saved(&self) -> pb::SavedLoad {
+        let points = |all: &VecDeque<Point>| all.iter().map(Point::message).collect();
+        let saved = |service: Option<ServiceId>, Series { short, long }: &Series, first, last| pb::saved_load::Series {
+            service: service.to_pb(),
+            short: points(short),
+            long: points(long),
+            first,
+            last,
+        };
+        let services = self.services.iter().map(|(id, own)| saved(Some(*id), &own.series, own.first, own.last));
+        let series = services.chain([saved(None, &self.host, 0, 0)]).collect();
+        pb::SavedLoad { step: self.step, dropped: self.dropped, series }
+    }
+
+    pub fn restore(pb::SavedLoad { step, dropped, series }: pb::SavedLoad) -> Self {
+        let mut history = Self { step, dropped: dropped.min(step), is_restored: step > 0, ..Self::default() };
+        for saved in series.into_iter().take(SERVICES_MAX + 1) {
+            let mut series = Series::default();
+            series.short.extend(saved.short.iter().take(STEPS as usize).map(Point::of_message));
+            series.long.extend(saved.long.iter().take(LONG_STEPS as usize).map(Point::of_message));
+            let (first, last) = (saved.first.max(1), saved.last.min(step));
+            match rswarm_api::Wire::from_pb(saved.service) {
+                Ok(Some(id)) => drop(history.services.insert(id, ServiceSeries { series, first, last })),
+                Ok(None) => history.host = series,
+                Err(_) => {}
+            }
+        }
+        history
     }
 
     /// Gives each new service a series. If there are too many, the service that has been away longest loses its one.
@@ -146,6 +184,10 @@ impl History {
 
     /// Returns everything except the node's id and its disk.
     pub fn answer(&self, question: &LoadQuestion) -> pb::NodeSamples {
+        // Readers count the steps back from the present one.
+        if self.is_restored {
+            return Self::default().answer(question);
+        }
         let wanted: BTreeSet<ServiceId> = question.services.iter().copied().collect_tree();
         let is_wanted = |id: &ServiceId| question.is_of_all || wanted.contains(id);
         let host = self.host.points(question.is_long);
@@ -267,6 +309,16 @@ mod tests {
         let own_requests = LoadQuestion { is_of_host: true, steps: 1, ..of_services(&[2]) };
         assert_eq!(points(&history, &own_requests), [(true, 8.0, 1)]);
         assert_eq!(history.answer(&of_services(&[2])).complete_steps, 3);
+    }
+
+    #[test]
+    fn the_next_daemon_continues_after_a_gap() {
+        let mut history = History::default();
+        history.add(WALL, 0, sample([1]));
+        let mut history = History::restore(history.saved());
+        assert_eq!(points(&history, &of_host()), []);
+        history.add(TimestampMs(WALL.0 + 2 * STEP_MS), 0, sample([]));
+        assert_eq!(points(&history, &of_services(&[1])), [(true, 0.0, 0), (false, 0.0, 0), (true, 1.0, 1)]);
     }
 
     #[test]

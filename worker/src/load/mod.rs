@@ -1,4 +1,4 @@
-//! Takes samples of this node's load, and answers the managers' questions about them. The samples are only in memory.
+//! Takes samples of this node's load, and answers the managers' questions about them.
 
 mod history;
 mod listeners;
@@ -6,6 +6,7 @@ mod sample;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -28,17 +29,43 @@ use crate::worker::Worker;
 use history::History;
 use sample::{Reading, Sample, TaskReading};
 
+/// Minimum time between two saves on request.
+const SAVE_GAP: Duration = Duration::from_secs(30);
+
 /// See the module comment.
 pub struct Samples {
     history: Mutex<History>,
     data_dir: PathBuf,
+    /// The file in which the samples outlive the daemon, if the node keeps one.
+    file: Option<PathBuf>,
+    /// The next sample is to be saved, although no long step ends with it.
+    is_save_due: AtomicBool,
     /// Locked while the disk is measured. A file server that hangs blocks a thread, so there is at most one.
     measuring: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Samples {
-    pub fn new(data_dir: PathBuf) -> Self {
-        Self { history: Mutex::default(), data_dir, measuring: Arc::default() }
+    pub fn new(data_dir: PathBuf, history: Option<&Path>) -> Self {
+        let file = history.map(|folder| folder.join("load"));
+        let history = Mutex::new(History::restore(file.as_deref().map(crate::incidents::read).unwrap_or_default()));
+        Self { history, data_dir, file, is_save_due: AtomicBool::new(false), measuring: Arc::default() }
+    }
+
+    pub fn save_soon(&self) {
+        self.is_save_due.store(true, Ordering::Relaxed);
+    }
+
+    /// Saves the samples at the end of each long step, and on request. More writes would wear out a memory card.
+    async fn save_if_due(&self, saved: &mut Instant) {
+        let is_asked = saved.elapsed() >= SAVE_GAP && self.is_save_due.swap(false, Ordering::Relaxed);
+        let Some(file) = self.file.clone().filter(|_| is_asked || self.history().ends_long_step()) else { return };
+        let content = self.history().saved();
+        *saved = Instant::now();
+        let written =
+            timeout(SAMPLE_PART_TIMEOUT, rswarm_runtime::blocking(move || crate::incidents::write(&file, &content)));
+        if let Ok(Ok(Err(error))) = written.await {
+            tracing::warn!(%error, "cannot save the samples of the load; retrying");
+        }
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
@@ -49,7 +76,7 @@ impl Samples {
     pub async fn keep(self: Arc<Self>, worker: Worker, runtime: Runtime, edge: Arc<Edge>, run_dir: PathBuf) {
         let (began, host) = (Instant::now(), &worker.inner.host);
         let mut requests = CountReader::new(run_dir);
-        let mut tasks = Table::default();
+        let (mut tasks, mut saved) = (Table::default(), began);
         let mut last: Option<Reading> = None;
         let mut listeners = listeners::Listeners::default();
         loop {
@@ -78,6 +105,7 @@ impl Samples {
                     last = Some(now);
                     self.report(&worker, closed);
                     LOAD_SAMPLE.observe(woken.elapsed());
+                    self.save_if_due(&mut saved).await;
                 }
                 Err(error) => tracing::warn!(%error, "cannot take a sample of the load"),
             }
@@ -183,7 +211,7 @@ mod tests {
     async fn each_answer_measures_the_disk_without_waiting_for_a_sample() {
         let parent = tempfile::tempdir().unwrap();
         let folder = parent.path().join("data");
-        let samples = Samples::new(folder.clone());
+        let samples = Samples::new(folder.clone(), None);
         let load = samples.answer(&LoadQuestion::default()).await.load.unwrap();
         assert!(load.disk_size == 0 && load.disk_problem.starts_with("cannot measure the disk: "), "{load:?}");
         assert_eq!(load.data_dir, folder.display().to_string());
@@ -195,7 +223,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_disk_that_hangs_does_not_hold_up_the_answer() {
-        let samples = Samples::new("/".into());
+        let samples = Samples::new("/".into(), None);
         let _hanging = samples.measuring.lock().await;
         let load = samples.answer(&LoadQuestion::default()).await.load.unwrap();
         assert_eq!(load.disk_problem, "cannot measure the disk: no answer within 1s");

@@ -47,6 +47,12 @@ impl Point {
         self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, more)| *sum = sum.saturating_add(more));
     }
 
+    pub fn of_message(point: &pb::LoadPoint) -> Self {
+        let (errors, buckets) =
+            (point.errors.try_into().unwrap_or(u32::MAX), point.buckets[..].try_into().unwrap_or_default());
+        Self { is_known: point.is_known, cpus: point.cpus, memory: point.memory, errors, buckets }
+    }
+
     /// Leaves out the buckets of a step without requests, because most steps have none.
     pub fn message(&self) -> pb::LoadPoint {
         let Self { is_known, cpus, memory, errors, buckets } = *self;

@@ -14,6 +14,7 @@ use crate::agent::{Call, CallError, Event, of_service};
 use crate::health::CheckLog;
 use crate::limits::{CALL_TIMEOUT, CONTAINER_POLL};
 use crate::plan::Container;
+use crate::view::ContainerView;
 use crate::worker::Worker;
 
 impl Worker {
@@ -45,6 +46,10 @@ impl Worker {
         if let Some(view) = views.iter().find(|view| view.task.to_string() == text || view.name == name) {
             return Ok(view.task);
         }
+        // A stopped container may have a successor on another node.
+        if let Some(id) = with_compose_name(views.iter().filter(|view| view.pid > 0), name)? {
+            return Ok(id);
+        }
         let mut found = views.iter().filter(|view| !text.is_empty() && view.task.starts_with(text));
         match (found.next(), found.next()) {
             (Some(view), None) => Ok(view.task),
@@ -69,7 +74,10 @@ impl Worker {
         };
         let views = self.containers().await;
         let in_slot = views.iter().filter(|view| view.name.strip_suffix(&format!(".{}", view.task)) == Some(text));
-        in_slot.max_by_key(|view| (view.pid > 0, view.created_at_ms)).map(|view| view.task).ok_or(not_found)
+        match in_slot.max_by_key(|view| (view.pid > 0, view.created_at_ms)) {
+            Some(view) => Ok(view.task),
+            None => with_compose_name(views.iter(), text.trim_start_matches('/'))?.ok_or(not_found),
+        }
     }
 
     /// Like [`Worker::find`], for operations on standalone containers.
@@ -160,5 +168,19 @@ impl Worker {
                 None => return Err(CallError::NotFound(id.to_string())),
             }
         }
+    }
+}
+
+fn with_compose_name<'a>(
+    views: impl Iterator<Item = &'a ContainerView>,
+    name: &str,
+) -> Result<Option<TaskId>, CallError> {
+    let mut found = views.filter(|view| !name.is_empty() && view.compose_name == name);
+    match (found.next(), found.next()) {
+        (Some(one), Some(other)) => Err(CallError::Conflict(format!(
+            "container \"{name}\" is ambiguous: services {} and {} both have this container_name",
+            one.service, other.service
+        ))),
+        (one, _) => Ok(one.map(|view| view.task)),
     }
 }

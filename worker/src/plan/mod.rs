@@ -2,6 +2,7 @@
 
 mod locals;
 mod planner;
+mod revival;
 mod sidecars;
 
 use std::collections::BTreeSet;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use rswarm_overlay::desired::{Isolation, isolation};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
-use rswarm_types::limits::{DRAIN_WAIT_MS, SHUTDOWN_GRACE_MAX_MS, STOP_GRACE_MS};
+use rswarm_types::limits::{DRAIN_WAIT_MS, SHUTDOWN_GRACE_MAX_MS, SHUTDOWN_ORDER_GRACE_MAX_MS, STOP_GRACE_MS};
 use rswarm_types::message::{EXITED, OUT_OF_MEMORY, UNHEALTHY};
 use rswarm_types::session::Settled;
 use rswarm_types::spec::PortConfig;
@@ -119,6 +120,14 @@ pub struct Local {
     pub removed_by_hand: bool,
     /// Set if that user did not ask for the removal of anonymous volumes.
     pub keeps_volumes: bool,
+    /// Time at which the task has ended.
+    pub ended_ms: u64,
+    /// Number of times that this node has restarted the task without managers.
+    pub revivals: u64,
+    /// This daemon has seen the container run, so it knows whether a user has stopped it.
+    pub was_seen_running: bool,
+    /// Set from such a restart until the container has started. Meanwhile, its last run does not count.
+    pub is_reviving: bool,
 }
 
 impl Local {
@@ -156,6 +165,8 @@ pub enum Step {
     /// Cancel a preparation.
     Abort(TaskId),
     Start(TaskId),
+    /// Forget the end of the task, so that its container starts again.
+    Revive(TaskId),
     /// Wait until the container has answered the requests that arrived before load balancers stopped using it.
     Answer(TaskId),
     /// Send the stop signal.
@@ -204,7 +215,13 @@ fn outlook(id: TaskId, local: &Local, assignments: &Assignments, tasks: &Locals,
             let isolation = isolation(task, &assignments.networks);
             let has_sandbox = !matches!(isolation, Isolation::Host | Isolation::Shared);
             // This node decides about standalone containers itself, so it needs no manager.
-            let orders = if task.is_standalone() { Orders::Fresh } else { moment.orders };
+            let orders = if task.is_standalone() || local.is_reviving { Orders::Fresh } else { moment.orders };
+            let is_idle = local.work.is_none() && local.sandbox == SandboxState::Absent;
+            match revival::due(task, local, assignments, tasks).filter(|_| is_idle) {
+                Some(at) if at <= moment.now_ms => return Outlook { steps: vec![Step::Revive(id)], ..outlook },
+                Some(at) => outlook.wake_at(at),
+                None => {}
+            }
             outlook.heeds_others = local.container.is_none() && writes_data(task);
             // Prepare the task, but start it only after the other container has stopped.
             let waiting = (outlook.heeds_others && is_data_in_use(task, assignments, tasks))
@@ -362,7 +379,7 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
         stop(task.id, local, grace, moment, outlook);
         return;
     }
-    if matches!(local.wellness, Wellness::Unhealthy(_)) && !task.is_standalone() {
+    if is_replaced_as_unhealthy(task, local) {
         stop(task.id, local, grace(task), moment, outlook);
         return;
     }
@@ -387,7 +404,8 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
         let status = TaskStatus {
             state: TaskState::Running,
             message: "started".into(),
-            error: String::new(),
+            // The error of a revived task tells users about its crashes.
+            error: if local.revivals > 0 { status.error.clone() } else { String::new() },
             pid,
             host_ports: local.host_ports.clone(),
             ..status.clone()
@@ -396,7 +414,24 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
     } else if status.state < TaskState::Starting {
         // An earlier daemon started the container, but could not report it.
         advance(task.id, local, TaskState::Starting, "starting", outlook);
+    } else if status.state == TaskState::Starting && task.spec.is_compose() {
+        // Compose's commands return once a container has started, and show whether it is healthy.
+        let error = match &local.wellness {
+            Wellness::Unknown => return,
+            Wellness::Unhealthy(words) if status.error.is_empty() => format!("{UNHEALTHY}{words}"),
+            _ => status.error.clone(),
+        };
+        if (status.pid, &status.error) != (pid, &error) {
+            let status = TaskStatus { pid, error, host_ports: local.host_ports.clone(), ..status.clone() };
+            outlook.steps.push(Step::Report(task.id, Box::new(status)));
+        }
     }
+}
+
+/// Returns whether a failing health check ends the task.
+fn is_replaced_as_unhealthy(task: &AssignedTask, local: &Local) -> bool {
+    let is_first_start = local.status.state < TaskState::Running && task.spec.may_start_slowly();
+    matches!(local.wellness, Wellness::Unhealthy(_)) && !task.is_standalone() && !is_first_start
 }
 
 /// Sends the stop signal and, after the grace period, SIGKILL.
@@ -450,6 +485,11 @@ pub fn shutdown_grace(task: &AssignedTask) -> Duration {
     grace(task).min(Duration::from_millis(SHUTDOWN_GRACE_MAX_MS))
 }
 
+/// Returns whether a task's dependencies keep running until it has ended, when the host shuts down.
+pub fn is_awaited_at_shutdown(task: &AssignedTask) -> bool {
+    !task.spec.depends_on.is_empty() && grace(task) <= Duration::from_millis(SHUTDOWN_ORDER_GRACE_MAX_MS)
+}
+
 fn advance(id: TaskId, local: &Local, state: TaskState, message: &str, outlook: &mut Outlook) {
     if local.status.state < state {
         let status = TaskStatus { state, message: message.into(), ..local.status.clone() };
@@ -461,7 +501,9 @@ fn advance(id: TaskId, local: &Local, state: TaskState, message: &str, outlook: 
 fn ended(task: &AssignedTask, local: &Local, code: i32, oom: bool) -> TaskStatus {
     let status = match (&local.wellness, code) {
         _ if task.desired >= DesiredState::Shutdown => shut_down(local),
-        (Wellness::Unhealthy(words), _) if !task.is_standalone() => failed(local, format!("{UNHEALTHY}{words}")),
+        (Wellness::Unhealthy(words), _) if is_replaced_as_unhealthy(task, local) => {
+            failed(local, format!("{UNHEALTHY}{words}"))
+        }
         (_, 0) => TaskStatus {
             state: TaskState::Complete,
             message: "finished".into(),

@@ -7,7 +7,7 @@ use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
-use super::{Local, Locals, Moment, Orders, Outlook, Wellness, grace, kill, stop};
+use super::{Local, Locals, Moment, Orders, Outlook, grace, is_replaced_as_unhealthy, kill, stop};
 
 fn joined(task: &AssignedTask) -> Option<TaskId> {
     let joins = !task.host.leader.is_empty() && task.spec.task.container.host.joins_leader();
@@ -23,7 +23,7 @@ fn leaders(first: Option<TaskId>, orders: &Assignments) -> impl Iterator<Item = 
 fn is_ending(task: &AssignedTask, local: &Local, moment: Moment<'_>) -> bool {
     task.desired >= DesiredState::Shutdown && moment.orders == Orders::Fresh
         || local.stopped_by_hand.is_some()
-        || matches!(local.wellness, Wellness::Unhealthy(_))
+        || is_replaced_as_unhealthy(task, local)
 }
 
 /// Returns the task with the desired state that its leader allows, or `None` if `outlook` already has its next steps.

@@ -54,6 +54,7 @@ fn words(plan: &Plan) -> String {
         Step::Prepare(_) => "Prepare".into(),
         Step::Abort(_) => "Abort".into(),
         Step::Start(_) => "Start".into(),
+        Step::Revive(_) => "Revive".into(),
         Step::Answer(_) => "Answer".into(),
         Step::Stop(_) => "Stop".into(),
         Step::Kill(_) => "Kill".into(),
@@ -393,7 +394,7 @@ proptest! {
                 }
                 for step in plan.steps {
                     let (Step::Report(id, _) | Step::Prepare(id) | Step::Abort(id) | Step::Start(id)
-                    | Step::Answer(id) | Step::Stop(id) | Step::Kill(id) | Step::Remove(id)) = step;
+                    | Step::Revive(id) | Step::Answer(id) | Step::Stop(id) | Step::Kill(id) | Step::Remove(id)) = step;
                     tasks.entry(id).work = Some(Work::Other);
                 }
             };

@@ -2,14 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use rswarm_image::{Image, ImageError, Neighbours, RegistryAuth, RegistryError, is_disk_full};
+use rswarm_image::limits::TAG_TIMEOUT_MS;
+use rswarm_image::{Image, ImageError, Neighbours, Origin, RegistryAuth, RegistryError, is_disk_full};
+use rswarm_types::ServiceId;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
-use tokio::time::{Instant, sleep};
+use rswarm_types::image_fetch::{FetchState, NextImage};
+use rswarm_types::spec::ServiceSpec;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{RealHost, lock};
-use crate::host::{Host, PrepareError};
+use crate::host::{FetchFailure, Host};
 use crate::limits::{NEWEST_RETRY_PAUSE, NEWEST_RETRY_WITHIN};
 use crate::neighbours::OtherNodes;
 use crate::newest_image::{ImageUse, NewestError};
@@ -29,8 +34,26 @@ impl RealHost {
         Arc::clone(pulls.entry(reference.to_owned()).or_default())
     }
 
-    /// Copies a task's image from other nodes if no registry has it. A name without a digest means the newest image.
-    pub(super) async fn follow_cluster(&self, task: &AssignedTask) -> Result<(), PrepareError> {
+    /// Gets an image before any task on this node uses it.
+    pub(super) async fn get_ahead(&self, wanted: &NextImage) -> Result<(), FetchFailure> {
+        let mut spec = ServiceSpec::default();
+        spec.task.container.image.clone_from(&wanted.image);
+        let (registry_auth, fallback_auth) = (wanted.registry_auth.clone(), wanted.fallback_auth.clone());
+        // Any service will do: only tasks of services get images from other nodes.
+        let (service, spec) = (ServiceId(1), Arc::new(spec));
+        let task = AssignedTask { service, spec, registry_auth, fallback_auth, ..AssignedTask::default() };
+        self.newest_image(&task).await.map(drop)
+    }
+
+    /// Returns the image with which a new task starts.
+    pub(super) async fn newest_image(&self, task: &AssignedTask) -> Result<Image, FetchFailure> {
+        self.follow_cluster(task).await?;
+        self.bring_image(task).await
+    }
+
+    /// Gets the newest image for a name without a digest, from the registry or from other nodes. Also copies an image
+    /// that no registry has.
+    pub(super) async fn follow_cluster(&self, task: &AssignedTask) -> Result<(), FetchFailure> {
         let Some(images) = self.cluster_images().filter(|_| !task.is_standalone()) else { return Ok(()) };
         let reference = &task.spec.task.container.image;
         let (asked, lock) = (Instant::now(), self.pull_lock(reference));
@@ -43,6 +66,11 @@ impl RealHost {
         let is_named_here = || self.images.own_name(reference).is_some_and(|own| own.origin.is_some());
         let fetched = loop {
             let fetched = images.fetch(reference, ImageUse::Task, |_| {}).await;
+            if let Err(NewestError::Copy { source, .. }) = &fetched
+                && self.images.make_room(source).await
+            {
+                continue;
+            }
             // An election must not fail a task whose image is probably here: the task may never be restarted.
             let waits = matches!(fetched, Err(NewestError::NoManager { .. })) && is_named_here();
             if !waits || asked.elapsed() >= NEWEST_RETRY_WITHIN {
@@ -54,14 +82,38 @@ impl RealHost {
             Ok(None) | Err(NewestError::Unsupported) => {}
             Ok(Some(_)) => self.tell_pull(reference),
             Err(NewestError::Copy { source, .. }) if is_disk_full(&*source) => {
-                return Err(PrepareError::NoSpace(chain(&*source)));
+                return Err(FetchFailure { state: FetchState::NoSpace, text: chain(&*source) });
             }
             // A registry may have the image after all. With a digest, every source gives the right image.
             Err(_) if reference.contains('@') => {}
             Err(NewestError::NoManager { .. }) if !is_named_here() => {}
-            Err(error) => return Err(PrepareError::Failed(chain(&error))),
+            Err(error) => return Err(FetchFailure { state: FetchState::Retrying, text: chain(&error) }),
+        }
+        // As in Swarm, the node's own image stands in if the registry fails. Compose never pulls for a restart.
+        if !reference.contains('@')
+            && !task.spec.is_compose()
+            && let Err(why) = self.follow_registry(task).await
+        {
+            tracing::warn!(image = reference, why, "cannot get the tag's newest image; using the one on this node");
         }
         *searched = Some(began);
+        Ok(())
+    }
+
+    /// Pulls a task's tag again if this node has it from a registry, and the tag has moved since.
+    async fn follow_registry(&self, task: &AssignedTask) -> Result<(), String> {
+        let reference = &task.spec.task.container.image;
+        let is_pulled = |image: &Image| match self.images.own_name(reference).map(|own| own.origin) {
+            Some(None) => !image.repo_digests.is_empty(),
+            origin => origin == Some(Some(Origin::Registry)),
+        };
+        let Some(own) = self.image(reference).await.filter(is_pulled) else { return Ok(()) };
+        let asking = with_logins(task, |auth| async move { self.images.digest_of_tag(reference, auth.as_ref()).await });
+        let answer = timeout(Duration::from_millis(TAG_TIMEOUT_MS), Box::pin(asking)).await;
+        let digest = answer.map_err(|_| "the registry does not answer")?.map_err(|error| chain(&error))?;
+        if !own.repo_digests.iter().any(|name| name.ends_with(&digest)) {
+            self.pull_image(task).await.map_err(|failure| failure.text)?;
+        }
         Ok(())
     }
 
@@ -71,15 +123,20 @@ impl RealHost {
     }
 
     /// Returns the image, and pulls it if necessary.
-    pub(super) async fn bring_image(&self, task: &AssignedTask) -> Result<Image, PrepareError> {
+    pub(super) async fn bring_image(&self, task: &AssignedTask) -> Result<Image, FetchFailure> {
         let reference = &task.spec.task.container.image;
         let lock = self.pull_lock(reference);
         let _pulling = lock.lock().await;
-        if let Some(image) = self.image(reference).await {
-            return Ok(image);
+        match self.image(reference).await {
+            Some(image) => Ok(image),
+            None => self.pull_image(task).await,
         }
-        let auth = RegistryAuth::from_docker_header(&task.registry_auth.0)
-            .map_err(|error| PrepareError::Rejected(chain(&error)))?;
+    }
+
+    async fn pull_image(&self, task: &AssignedTask) -> Result<Image, FetchFailure> {
+        let reference = &task.spec.task.container.image;
+        RegistryAuth::from_docker_header(&task.registry_auth.0)
+            .map_err(|error| FetchFailure { state: FetchState::Undelivered, text: chain(&error) })?;
         let cluster = self.managers.get().zip(self.credentials.as_ref()).filter(|_| !task.is_standalone());
         let others = cluster.map(|(managers, credentials)| OtherNodes {
             credentials: credentials.clone(),
@@ -90,26 +147,51 @@ impl RealHost {
             is_local: false,
         });
         let others = others.as_ref().map(|others| others as &dyn Neighbours);
-        let brought = self.images.bring(reference, auth.as_ref(), others, |_| {}).await;
-        let image = brought.map_err(|error| pull_error(reference, &error, others.is_some()))?;
+        let bring = |auth: Option<RegistryAuth>| async move {
+            self.images.bring(reference, auth.as_ref(), others, |_| {}).await
+        };
+        let image = loop {
+            match with_logins(task, bring).await {
+                // Each further attempt follows a removal, so this ends.
+                Err(error) if self.images.make_room(&error).await => {}
+                brought => break brought.map_err(|error| failure(task, &error, others.is_some()))?,
+            }
+        };
         self.tell_pull(reference);
         Ok(image)
     }
 }
 
-/// Converts an image error, and decides whether a retry can succeed.
-fn pull_error(reference: &str, error: &ImageError, were_others_asked: bool) -> PrepareError {
-    let mut text = chain(error);
+/// Asks a registry with a task's login, and with the cluster's if the registry refuses that.
+async fn with_logins<T, F: Future<Output = Result<T, ImageError>>>(
+    task: &AssignedTask,
+    ask: impl Fn(Option<RegistryAuth>) -> F,
+) -> Result<T, ImageError> {
+    let [own, stored] = [&task.registry_auth, &task.fallback_auth]
+        .map(|login| RegistryAuth::from_docker_header(&login.0).ok().flatten());
+    match ask(own).await {
+        Err(ImageError::Registry(error)) if error.lacks_login() && stored.is_some() => ask(stored).await,
+        answer => answer,
+    }
+}
+
+/// Converts an image error, and decides whether the image is to blame.
+fn failure(task: &AssignedTask, error: &ImageError, were_others_asked: bool) -> FetchFailure {
+    let mut text = match error {
+        ImageError::Registry(error) if !task.is_standalone() => error.for_service(),
+        _ => chain(error),
+    };
     if were_others_asked && matches!(error, ImageError::Registry(_)) {
         text.push_str("; no other node has it either");
     }
-    match error {
-        _ if is_disk_full(error) => PrepareError::NoSpace(text),
-        ImageError::Registry(RegistryError::NotFound { .. }) => {
-            PrepareError::Rejected(format!("No such image: {reference}: {text}"))
-        }
-        ImageError::Registry(error) if error.is_transient() => PrepareError::Failed(text),
-        ImageError::Io { .. } | ImageError::CutOff(_) => PrepareError::Failed(text),
-        _ => PrepareError::Rejected(text),
+    if matches!(error, ImageError::Registry(RegistryError::NotFound { .. })) {
+        text = format!("No such image: {}: {text}", task.spec.task.container.image);
     }
+    let state = match error {
+        _ if is_disk_full(error) => FetchState::NoSpace,
+        _ if error.is_passing() => FetchState::Retrying,
+        ImageError::Registry(_) => FetchState::Undelivered,
+        _ => FetchState::Unusable,
+    };
+    FetchFailure { state, text }
 }

@@ -31,7 +31,11 @@ const ADOPT_MAX: Duration = Duration::from_secs(5);
 impl RealHost {
     /// Returns whether the slot's next task may continue with this one's layer. Each run of a schedule starts fresh.
     pub(super) fn hands_layer_on(&self, task: &AssignedTask) -> bool {
-        self.keeps_files && task.spec.is_compose() && !task.is_standalone() && task.spec.schedule.is_none()
+        self.keeps_files
+            && task.spec.is_compose()
+            && !task.is_standalone()
+            && task.spec.schedule.is_none()
+            && !task.spec.is_one_off()
     }
 
     /// Describes the layer that fits a task. Its templates must not be filled in, because they may contain its id.

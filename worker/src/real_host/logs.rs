@@ -2,21 +2,38 @@
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use rswarm_runtime::LogNews;
+use rswarm_api::{Wire as _, pb};
+use rswarm_runtime::{KeptLog, LogNews, LogOwner};
 use rswarm_types::TaskId;
+use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_types::level::PRESSURE_LEVEL;
+use rswarm_types::load::LoadQuestion;
 use rswarm_types::session::{LogBatch, LogLine, LogSource, StreamRequest};
+use rswarm_types::task::Slot;
 
 use super::RealHost;
 use crate::host::Host;
+
+/// Returns under which name a task's log may outlive its container.
+pub(super) fn owner(task: &AssignedTask, orders: &Assignments) -> Option<LogOwner> {
+    let slot = if let Slot::Number(number) = task.slot { number } else { 0 };
+    let is_kept = orders.node.level >= PRESSURE_LEVEL && !task.is_standalone() && !task.spec.is_one_off();
+    is_kept.then(|| LogOwner { service: task.service.to_string(), slot })
+}
 
 impl RealHost {
     pub(super) fn merged_logs(&self, request: &StreamRequest) -> BoxStream<'static, LogBatch> {
         if let Some(domain) = &request.edge_domain {
             return self.edge.logs(self.node, domain, request);
         }
+        let matches = match rswarm_types::log::filter(&request.grep) {
+            Ok(matches) => matches,
+            Err(why) => return stream::iter([LogBatch::Problem { task: None, why }]).boxed(),
+        };
         let (containers, node) = (self.containers(), self.node);
-        let (found, missing): (Vec<_>, Vec<_>) =
-            request.logs().into_iter().partition(|source| containers.contains_key(&source.task));
+        let (found, missing): (Vec<_>, Vec<_>) = request.logs().into_iter().partition(|source| {
+            containers.contains_key(&source.task) || self.runtime.has_kept_log(&source.task.to_string())
+        });
         let missing = missing.into_iter().map(move |LogSource { task, .. }| LogBatch::Gone {
             task,
             node,
@@ -48,13 +65,24 @@ impl RealHost {
                     text: line.text,
                     is_unended: line.is_unended,
                 };
-                LogBatch::Lines(lines.into_iter().map(line).collect())
+                LogBatch::Lines(lines.into_iter().map(line).filter(|line| matches(&line.text)).collect())
             }
             LogNews::Current => LogBatch::Current,
             LogNews::Unreadable(n, error) => {
                 LogBatch::Problem { task: Some(tasks[n]), why: format!("cannot read the log: {error}") }
             }
         });
+        let batches =
+            batches.filter(|batch| std::future::ready(!matches!(batch, LogBatch::Lines(lines) if lines.is_empty())));
         stream::iter(missing.chain(details)).chain(batches).boxed()
+    }
+
+    pub(super) fn logged_tasks(&self, question: &LoadQuestion) -> Vec<pb::LoggedTask> {
+        let services = question.services.iter().filter(|_| question.is_of_logs);
+        let logged = |(id, log): (String, KeptLog)| {
+            let task = id.parse::<TaskId>().ok()?.to_pb();
+            Some(pb::LoggedTask { task, slot: log.owner.slot, ended_at: log.ended_ms, ..Default::default() })
+        };
+        services.flat_map(|service| self.runtime.logs_of_service(&service.to_string())).filter_map(logged).collect()
     }
 }

@@ -32,6 +32,7 @@ use rswarm_types::edge::table::EdgeTable;
 use rswarm_types::errors::chain;
 use rswarm_types::examination::{Examination, ExamineRequest, FastPathState};
 use rswarm_types::host_access::ProcessorChange;
+use rswarm_types::image_fetch::NextImage;
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::log::{Labelled, driver_of};
 use rswarm_types::node::GenericResource;
@@ -50,7 +51,7 @@ use crate::enter::{self, BuildOrder, Caller, Ending};
 use crate::examine::{self, Disk};
 use crate::files;
 use crate::health::{Check, ProbeResult, check_of};
-use crate::host::{Containers, Host, Networks, PrepareError, StartFailure, StopSignal, VolumeRemoval};
+use crate::host::{Containers, FetchFailure, Host, Networks, PrepareError, StartFailure, StopSignal, VolumeRemoval};
 use crate::links;
 use crate::load::Samples;
 use crate::look;
@@ -99,6 +100,7 @@ pub struct RealHost {
     pub edge: Arc<Edge>,
     pub disk: Disk,
     pub samples: Arc<Samples>,
+    pub incidents: crate::incidents::Incidents,
     pub volume_names: crate::volume_list::Names,
     pub events: EventLog,
     /// `None` if this node is in no cluster.
@@ -168,9 +170,13 @@ impl RealHost {
             node,
             defaults,
         )?;
+        self.mount_originals(task, &mut plan);
         // Unmounting a durable layer flushes its whole disk. Only layers that are used again need that, and volumes.
         let is_used_again = task.is_standalone() || self.hands_layer_on(task);
-        plan.host.is_volatile = !is_used_again && !plan.mounts.iter().any(|mount| mount.keeps_writes());
+        plan.host.is_volatile = !is_used_again && !plan.keeps_data();
+        if plan.oom_score_adj == 0 {
+            plan.oom_score_adj = crate::pressure::claim(task, plan.keeps_data()).score();
+        }
         plan.host.users = self.runtime.user_map().filter(|_| !task.shares_users()).cloned();
         if plan.host.users.is_some()
             && let Some(conflict) = task.host.remap_conflict(&task.spec.task, sandbox.netns == NetNs::Host)
@@ -228,14 +234,17 @@ impl Host for RealHost {
         self.check_disks(task).await?;
         let held = |why| PrepareError::Waiting(format!("{}{why}", rswarm_types::message::HELD));
         self.check_folders(ordered).await.map_err(held)?;
-        self.follow_cluster(task).await?;
-        let image = self.bring_image(task).await?;
+        let image = self.newest_image(task).await?;
         self.make_volumes(task, &image).await?;
         // Only check the spec here, so that errors are reported before the start.
         self.plan(task, &image, &no_sandbox(task)).map_err(|error| PrepareError::Rejected(error.to_string()))?;
         let tcp = |port: &String| port.strip_suffix("/tcp").unwrap_or(port).parse().ok();
         let ports: Vec<u16> = image.config.exposed_ports.iter().filter_map(tcp).collect();
         Ok(if let [only] = ports[..] { only } else { 0 })
+    }
+
+    async fn fetch_image(&self, image: &NextImage) -> Result<(), FetchFailure> {
+        self.get_ahead(image).await
     }
 
     fn volume_plugins(&self) -> Vec<String> {
@@ -326,6 +335,7 @@ impl Host for RealHost {
             ..Labelled::default()
         };
         plan.log_to(&driver_of(task.spec.task.log_driver.as_ref(), self.runtime.log_driver()), container);
+        plan.log_owner = logs::owner(task, assignments);
         if let Some(held) = &held {
             plan.move_volumes(&held.places);
         }
@@ -333,7 +343,13 @@ impl Host for RealHost {
             lock(&self.standalone).insert(task.id);
         }
         let is_again = self.containers().contains_key(&task.id);
+        if is_again {
+            self.overlay.restore(task.id).await.map_err(|error| failed(chain(&error)))?;
+        }
         self.payloads.write(&subject(task, &self.facts), assignments, plan.host.users.as_ref()).map_err(failed)?;
+        if task.spec.one_off.as_ref().is_some_and(|own| own.is_attached) && !is_again {
+            self.runtime.await_reader(&task.id.to_string());
+        }
         let started =
             if is_again { self.runtime.start_again(plan).await } else { self.runtime.start_in(slot, plan).await };
         self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
@@ -397,6 +413,20 @@ impl Host for RealHost {
 
     fn runs_again(&self, id: TaskId) {
         lock(&self.restarting).insert(id);
+    }
+
+    async fn keep_log(&self, id: TaskId, has_failed: bool, age: Duration) {
+        if let Err(error) = self.runtime.keep_log(&id.to_string(), has_failed, age).await {
+            tracing::warn!(task.id = %id, %error, "cannot keep the log of a removed task");
+        }
+    }
+
+    fn note_failure(&self, task: &AssignedTask, why: &str) {
+        self.incidents.note_failure(self.wall(), &self.facts.hostname, task, why);
+    }
+
+    fn note_incident(&self, topic: &str, words: &str) {
+        self.incidents.note(self.wall(), None, topic, format!("{} {words}", self.facts.hostname));
     }
 
     async fn remove(&self, id: TaskId, volumes: VolumeRemoval) -> Result<(), String> {
@@ -616,7 +646,7 @@ impl Host for RealHost {
     }
 
     async fn offer_volumes(&self, order: pb::ReceiveVolumesOrder, caller: Caller) {
-        self.managed.offer(order, caller).await;
+        self.take_transfer(order, caller).await;
     }
 
     async fn use_repository(&self, order: pb::RepositoryOrder, caller: Caller) {
@@ -652,6 +682,11 @@ impl Host for RealHost {
         if question.is_of_splits {
             let splits = self.edge.split_samples(&question.services).await;
             return pb::NodeSamples { splits, ..pb::NodeSamples::default() };
+        }
+        if question.is_of_logs || question.incidents_since.is_some() {
+            let history =
+                pb::NodeHistory { incidents: self.incidents.answer(question), logs: self.logged_tasks(question) };
+            return pb::NodeSamples { history: Some(history), ..pb::NodeSamples::default() };
         }
         self.samples.answer(question).await
     }

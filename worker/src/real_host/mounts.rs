@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rswarm_image::{Image, ImageConfig};
 use rswarm_runtime::all_mounts;
+use rswarm_runtime::{ContainerPlan, MountSource};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::errors::chain;
 use rswarm_types::spec::{ANONYMOUS_LABEL, DOCKER_SOCKETS, Mount, MountKind, STACK_LABEL, ServiceSpec, path_name};
@@ -55,6 +56,18 @@ impl RealHost {
             Arc::make_mut(&mut spec).task.container.mounts = mounts;
         }
         spec
+    }
+
+    /// Mounts the project's own files in place of their archives, if this node still has them.
+    pub(super) fn mount_originals(&self, task: &AssignedTask, plan: &mut ContainerPlan) {
+        for file in &task.spec.task.container.files {
+            let Some(original) = file.original.as_ref().filter(|own| own.node == self.node) else { continue };
+            let at = plan.mounts.iter_mut().find(|mount| Path::new(&mount.target) == Path::new(&file.path()));
+            if let Some(mount) = at.filter(|_| Path::new(&original.path).exists()) {
+                mount.source = MountSource::of_host(original.path.clone().into());
+                mount.read_only = !original.is_writable;
+            }
+        }
     }
 
     /// Adds the unnamed volumes of the services in `volumes_from`. The spec already has their other mounts.
@@ -132,7 +145,10 @@ impl RealHost {
 /// Refuses an unnamed volume that Compose would keep, but that ends with its task here.
 fn check_overlap(task: &AssignedTask, image: &ImageConfig) -> Result<(), String> {
     let own = &task.spec.task;
-    if !task.spec.is_compose() || own.placement.volume_wait.is_some_and(|wait| wait != rswarm_types::spec::FOREVER) {
+    if !task.spec.is_compose()
+        || task.spec.is_one_off()
+        || own.placement.volume_wait.is_some_and(|wait| wait != rswarm_types::spec::FOREVER)
+    {
         return Ok(());
     }
     match all_mounts(&task.id.to_string(), image, &own.container).iter().find(|mount| mount.is_anonymous()) {

@@ -5,7 +5,7 @@ use rswarm_types::assignment::{AssignedTask, Assignments};
 
 /// Returns the volumes that a task writes, and that allow only one writer.
 pub(super) fn exclusive(task: &AssignedTask, orders: &Assignments) -> Vec<String> {
-    let written = task.spec.named_volumes().filter(|mount| !mount.read_only);
+    let written = task.spec.named_volumes().filter(|mount| !mount.read_only && !task.spec.is_one_off());
     let names = written.filter_map(|mount| task.spec.volume_name(mount, task.service, task.slot));
     names.filter(|name| orders.volumes.iter().any(|group| group.exclusive.contains(name))).collect()
 }

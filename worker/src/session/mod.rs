@@ -11,7 +11,7 @@ use rswarm_api::orders::Received;
 use rswarm_api::pb::EnterFailure;
 use rswarm_types::assignment::LogId;
 use rswarm_types::examination::ExamineRequest;
-use rswarm_types::level::EDGE_CHANGES_LEVEL;
+use rswarm_types::level::{EDGE_CHANGES_LEVEL, PROOF_LEVEL};
 use rswarm_types::limits::{HEARTBEAT_ANSWER_MS, HEARTBEAT_PERIOD_MS};
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::NodeDescription;
@@ -295,6 +295,7 @@ impl<'a> Session<'a> {
         let open = Open {
             node: client.shared.node,
             boot_id: client.shared.boot_id.clone(),
+            dialled: (client.shared.level.load(Ordering::Relaxed) >= PROOF_LEVEL).then_some(self.manager.ip()),
             applied: *self.applied.borrow_and_update(),
             digests: Some(client.shared.received.lock().unwrap_or_else(PoisonError::into_inner).digests()),
             sandboxes: client.host.sandboxes().into_iter().collect(),

@@ -135,6 +135,7 @@ async fn a_manager_that_answers_no_heartbeats_keeps_its_session_while_it_answers
 #[test]
 fn restarted_managers_and_owners_of_leases_do_not_take_the_long_pauses_of_a_large_cluster() {
     let peer = |number: u16| Peer {
+        is_apart: false,
         id: NodeId(number.into()),
         number,
         address: manager(1).ip(),

@@ -21,6 +21,7 @@ use crate::{Result, browser, docker, images, install, sh};
 const GROUPS: &[(&str, &[&str])] = &[
     ("create", &["docker"]),
     ("update", &["docker"]),
+    ("pull", &["docker"]),
     ("stack", &["docker"]),
     ("up", &["docker"]),
     ("exec", &["docker"]),

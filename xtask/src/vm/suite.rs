@@ -34,6 +34,7 @@ const TESTS: &[(&str, &[&str])] = &[
         &[
             "a_published_port_answers_on_every_node_and_shows_the_clients_address",
             "a_flushed_ruleset_and_lost_interfaces_come_back",
+            "lists::strangers_get_no_answer_while_lists_change_and_rules_are_flushed",
             "older::replies_find_their_way_back_when_the_mesh_gets_another_interface",
             "older::replies_find_their_way_back_without_an_egress_hook",
             "dual::a_published_port_answers_on_ipv4_and_ipv6_loopback",

@@ -1,6 +1,7 @@
 //! The program with the daemon.
 
 mod docker_settings;
+pub mod folders;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

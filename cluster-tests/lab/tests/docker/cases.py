@@ -244,6 +244,7 @@ def networks_give_the_addresses_that_were_asked_for(client):
     box.reload()
     place = box.attrs["NetworkSettings"]["Networks"][PREFIX + "net"]
     assert (place["IPAddress"], place["Aliases"], place["IPAMConfig"]) == ("172.29.0.9", ["db"], {"IPv4Address": "172.29.0.9"}), place
+    assert place.pop("DNSNames", ["db"]).count("db") == 1, place
     listed = client.api.containers(filters={"id": box.id})[0]
     assert listed["NetworkSettings"]["Networks"][PREFIX + "net"] == place, listed
     assert b"172.29.0.9" in box.exec_run("nslookup db").output

@@ -45,11 +45,14 @@ fn standalone_containers_need_no_swarm_and_survive_join_and_leave() {
     assert_eq!(must(host, &format!("create --name made {BUSYBOX} true")).trim().len(), 25);
     assert_eq!(rswarm(host, &format!("run --name failed {BUSYBOX} /none")).status.code(), Some(127));
 
+    let events = || must(host, "events --since 1h --until 0s --filter type=network");
+    let told = events();
     host.restart().unwrap();
     host.await_socket(PATIENCE).unwrap();
     until("it is visited after a restart of the daemon", PATIENCE, visit).unwrap();
-    let news = must(host, "events --since 1h --until 0s --filter type=network");
-    assert_eq!(news, "", "who is on a network is no news to a new daemon");
+    // The killed daemon may not have saved its last events.
+    let after = events();
+    assert!(!after.is_empty() && told.starts_with(&after), "who is on a network is no news to a new daemon: {after}");
     let state = "inspect --format '{{.State.Status}} {{.State.ExitCode}}'";
     let codes = || must(host, &format!("{state} made failed"));
     assert_eq!(codes(), "created 0\ncreated 127\n");
@@ -129,7 +132,7 @@ fn a_docker_swarm_is_migrated_with_its_volume_as_documented() {
         sh(old, line);
     }
 
-    let section = page::blocks(MOVING, "Taking over a swarm");
+    let section = page::blocks(MOVING, "Import a swarm");
     let [look, secrets, volumes, make] = &section[..] else { panic!("four blocks are expected: {section:?}") };
     assert!(look[0].starts_with("ssh -fnNT -L /run/old.sock:/var/run/docker.sock "), "{look:?}");
     join_sockets(&new.socket().with_file_name("old.sock"), &far);
@@ -144,8 +147,9 @@ fn a_docker_swarm_is_migrated_with_its_volume_as_documented() {
     assert_eq!(must(new, "network ls --quiet --filter name=back"), "");
     sh(new, &format!("cd /run && echo hunter2 > password.txt && {}", secrets[0]));
 
-    let [scale, copy] = &volumes[..] else { panic!("two lines are expected: {volumes:?}") };
+    let [scale, wait, copy] = &volumes[..] else { panic!("three lines are expected: {volumes:?}") };
     sh(old, scale);
+    sh(old, wait);
     let (send, receive) = copy.split_once(" | ssh root@NEW ").unwrap();
     let archive = tempfile::tempdir().unwrap();
     let file = archive.path().join("data.tar").display().to_string();

@@ -144,6 +144,10 @@ fn a_commit_needs_consent_for_other_data(ops: &Ops) {
     ops.sh("rswarm stack sync -q --accept-data /rows mail");
     ops.push("mail", "volumes: ['./three:/rows']");
     ops.fails("rswarm stack sync -q mail", "--accept-data /rows");
+    // No commit has used the variable yet.
+    ops.fails("rswarm stack sync -q --set PW=sesame mail", "its data stays in volume mail_folder.two");
+    ops.push("mail", "volumes: ['./two:/rows'], environment: ['PW=${PW:-default}']");
+    assert_eq!(ops.sh("rswarm stack sync -q mail >/dev/null 2>&1; rswarm exec mail_web sh -c 'echo $PW'"), "sesame\n");
     ops.sh("rswarm stack rm mail");
 }
 
@@ -183,8 +187,21 @@ fn a_push_over_https_is_deployed(ops: &Ops) {
         (ops.sh(version), ops.sh(&format!("rswarm stack sync -q shop >/dev/null 2>&1; {version}"))),
         ("one\n".into(), "three\n".into())
     );
+    a_service_that_leaves_the_files_is_reported(ops);
     ops.sh("rswarm service update -d --no-resolve-image --label-add by=hand shop_web");
     ops.shows("rswarm status", "drift: shop_web");
+}
+
+fn a_service_that_leaves_the_files_is_reported(ops: &Ops) {
+    let push = |edit: &str| {
+        let commit = "git -c user.name=ci -c user.email=ci@ops.test commit -qam change";
+        ops.sh(&format!("cd shop; {edit}; {commit}; git push -q origin HEAD:main; git rev-parse HEAD"))
+    };
+    let commit = push(&format!("echo '  spare: {{image: \"{BUSYBOX}\", deploy: {{replicas: 0}}}}' >>compose.yml"));
+    ops.shows("rswarm stack history --format '{{.Commit}} {{.Result}}' shop", &format!("{} succeeded", commit.trim()));
+    push("sed -i /spare/d compose.yml");
+    ops.shows("rswarm status", "commits no longer update shop_spare");
+    assert!(!ops.sh("rswarm service rm shop_spare >/dev/null; rswarm status || true").contains("shop_spare"));
 }
 
 fn a_deployer_follows_over_ssh(ops: &Ops) {

@@ -13,7 +13,7 @@ fn names(host: &Host, filter: &str) -> Vec<String> {
 
 /// Returns the id of the container that a service has on a host.
 fn container(host: &Host, service: &str) -> String {
-    must(host, &format!("ps --quiet --filter name={service}.")).trim().to_owned()
+    must(host, &format!("ps --quiet --filter label=com.docker.swarm.service.name={service}")).trim().to_owned()
 }
 
 /// Returns the address of this container in a network that has the same name as the service.

@@ -91,12 +91,12 @@ fn docker_compose_sees_the_stack_but_cannot_change_it(cluster: &Cluster, folder:
             let script = format!("cd {folder}; DOCKER_HOST=unix:///run/rswarm/docker.sock {program} {line}");
             host.exec(&["sh", "-c", &script]).unwrap()
         };
-        assert!(compose("ps").text().unwrap().contains("shop_db.1"));
+        assert_eq!(compose("ps --services").text().unwrap().lines().filter(|key| *key == "db").count(), 1);
         for line in ["stop", "restart", "kill", "down -v", "up -d", "run --rm -T db true"] {
             let output = compose(line);
             assert!(!output.is_success(), "{line}");
             // On a manager, Compose 2 already gives up at the stack's network.
-            let reasons = ["rswarm down -p shop", "shop_default was found but has incorrect label"];
+            let reasons = ["runs as a stack", "shop_default was found but has incorrect label"];
             assert!(reasons.iter().any(|reason| output.stderr.contains(reason)), "{line}: {}", output.stderr);
         }
         let inherited = "run --rm --label com.docker.compose.project=shop";

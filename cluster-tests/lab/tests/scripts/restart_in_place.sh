@@ -3,7 +3,7 @@
 set -euo pipefail
 rswarm service create --quiet --name rip --restart-condition none --stop-grace-period 1s busybox:1.35 \
   sh -c 'echo "started with $(cat /count 2>/dev/null | wc -l)"; echo x >> /count; exec sleep 1000' >/dev/null
-for id in $(rswarm ps -q --filter name=rip); do
+for id in $(rswarm ps -q --filter label=com.docker.swarm.service.name=rip); do
   before=$(rswarm inspect -f '{{.State.StartedAt}}' "$id")
   rswarm restart "$id" >/dev/null
   after=$(rswarm inspect -f '{{.State.StartedAt}}' "$id")

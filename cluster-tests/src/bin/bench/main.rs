@@ -20,6 +20,8 @@ mod failover;
 mod http;
 mod idle;
 mod lists;
+mod pull;
+mod registry;
 mod rswarm;
 mod samples;
 mod scale;
@@ -53,7 +55,7 @@ const TAKES_TURNS: &str = "RSWARM_TAKES_TURNS";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, stack, up, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
+    /// Group: create, update, pull, stack, up, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -101,6 +103,8 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("create", "docker") => create::run(&Docker::new(1, 0)?),
         ("update", "rswarm") => update::run(&Rswarm::new(1, 0)?, arguments.replicas),
         ("update", "docker") => update::run(&Docker::new(1, 0)?, arguments.replicas),
+        ("pull", "rswarm") => pull::run(&Rswarm::new(1, 2)?),
+        ("pull", "docker") => pull::run(&Docker::new(1, 2)?),
         ("stack", "rswarm") => stack::run(&Rswarm::new(1, 0)?, arguments.stack),
         ("up", "rswarm") => stack::unchanged(&Rswarm::new(1, 0)?, arguments.stack),
         ("up", "docker") => stack::unchanged(&Docker::new(1, 0)?, arguments.stack),

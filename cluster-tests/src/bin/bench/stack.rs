@@ -44,36 +44,41 @@ pub fn run(swarm: &dyn Swarm, services: usize) -> Result<()> {
     Ok(())
 }
 
-/// Measures `up` for a project whose services run and have not changed. The peer is `docker compose up -d`.
+/// Measures `up` for a project whose services run and have not changed, and then `run --rm` and `restart` for one of them.
+/// The peer is `docker compose`.
 pub fn unchanged(swarm: &dyn Swarm, services: usize) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let path = folder.path().join("compose.yml");
     std::fs::write(&path, file(swarm, services)?)?;
     let project = ["-f", path.to_str().context("a path that is no text")?, "-p", STACK];
-    let (mut measured, mut first) = (Vec::new(), None);
-    for _ in 0..=UP_ROUNDS {
+    let time = |words: &[&str]| {
         crate::turn()?;
         let mut command = swarm.command()?;
         if swarm.name() == OURS {
-            command.arg("up").args(project);
+            command.arg("compose");
         } else {
             command = Command::new(newer_clients()?.join("usr/libexec/docker/cli-plugins/docker-compose"));
-            command
-                .env("DOCKER_HOST", format!("unix://{}", swarm.docker_socket()?.display()))
-                .args(project)
-                .args(["up", "-d"]);
+            command.env("DOCKER_HOST", format!("unix://{}", swarm.docker_socket()?.display()));
         }
         let began = Instant::now();
-        let output = command.output()?;
-        measured.push(began.elapsed());
-        ensure!(output.status.success(), "up: {}", String::from_utf8_lossy(&output.stderr));
-        let running: BTreeSet<String> = swarm.cli(&["ps", "--quiet"])?.lines().map(str::to_owned).collect();
-        ensure!(
-            running.len() == services && *first.get_or_insert(running.clone()) == running,
-            "containers have changed"
-        );
+        let output = command.args(project).args(words).output()?;
+        ensure!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(began.elapsed())
+    };
+    let running =
+        || Ok::<_, anyhow::Error>(BTreeSet::from_iter(swarm.cli(&["ps", "--quiet"])?.lines().map(str::to_owned)));
+    time(&["up", "--wait"])?;
+    let first = running()?;
+    for (key, words) in [
+        ("up", &["up", "-d"][..]),
+        ("up-run", &["run", "--rm", "-T", "s0", "true"]),
+        ("up-restart", &["restart", "-t", "0", "s0"]),
+    ] {
+        let measured: Vec<_> = (0..UP_ROUNDS).map(|_| time(words)).collect::<Result<_>>()?;
+        let now = running()?;
+        ensure!(now.len() == services && (key == "up-restart" || now == first), "containers have changed");
+        times(key, swarm.name(), &measured);
     }
-    times("up", swarm.name(), &measured[1..]);
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! The steps that change stacks and services.
 
+use super::run_state::Stopped;
 use super::{Answer, LONG_WAIT, Player, SHORT_WAIT, Verdict, fault};
 use crate::invariants::Violation;
 use crate::sequences::permits::{Permit, values_of};
@@ -107,7 +108,7 @@ impl Player<'_> {
     }
 
     pub(super) fn is_running_as_asked(&self) -> bool {
-        self.user.is_calm && self.user.asked.is_some()
+        self.user.is_calm && self.user.asked.is_some() && self.user.stopped == Stopped::None
     }
 
     /// Deploys the shop.

@@ -4,11 +4,16 @@ mod backups;
 mod data;
 mod deploys;
 mod machines;
+mod ports;
 mod rest;
+mod run_state;
+mod tags;
 
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
+
+use rswarm_types::stack::StackVerb;
 
 use self::backups::Backups;
 use super::permits::{Permit, Permits, values_of};
@@ -54,6 +59,7 @@ struct User {
     has_neighbour: bool,
     has_renamed_folder: bool,
     has_stopped_web: bool,
+    stopped: run_state::Stopped,
     /// A rollback has followed the last deploy.
     has_rolled_back: bool,
     /// The database has run with Compose's meaning, and kept its rows in a volume or in the project.
@@ -69,10 +75,13 @@ struct User {
     promoted: BTreeSet<u64>,
     /// The version whose canaries may be running.
     on_trial: Option<u64>,
+    /// The id of the web service, if the user has given it a list of clients.
+    limited: Option<String>,
     permits: Permits,
     /// Losses that only a finding excuses. That finding must last.
     reported: Vec<Loss>,
     backups: Backups,
+    tags: tags::Versions,
     /// A command has warned that several replicas write the same files.
     knows_of_replicas: bool,
     /// The user has done something after which rswarm may ask for `--accept-data`.
@@ -137,12 +146,14 @@ fn fault(kind: &'static str, happened: &str, expected: &str) -> Verdict {
 /// Returns whether a step gives no path other data, and no data a second database.
 fn is_harmless(step: Step) -> bool {
     use Action::*;
-    let of_web = [UpdateWeb, BreakWeb, Canary, Sleep, Promote, RollBackWeb, RestartWeb, Rotate];
+    let of_web = [UpdateWeb, BreakWeb, Canary, Sleep, Promote, RollBackWeb, RestartWeb, LimitWeb, Rotate];
     let of_stack = [Deploy, StackDeploy, FromCopy, Upload, Edit, UpdateDatabase, Share, Redeploy, RemoveStack];
-    let others = [Scale(0), Scale(1), Neighbour, Join, Activate, Reboot, Rejoin, Move, BackUp];
+    let others =
+        [Scale(0), Scale(1), Neighbour, Join, Activate, Reboot, Rejoin, Move, BackUp, Stop, Start, Restart, Run];
     let of_backups = [ProtectStack, Upgrade, AutoUpdate, BackUpStack, RestoreStack, MoveStack, UndoUpgrade];
     // A deployer's tasks must leave the managers.
-    !step.is_deployer && [&of_web[..], &of_stack, &of_backups, &others].concat().contains(&step.action)
+    matches!(step.action, Tag(_) | Registry(_))
+        || !step.is_deployer && [&of_web[..], &of_stack, &of_backups, &others].concat().contains(&step.action)
 }
 
 /// Plays a script until its end or its first violation.
@@ -174,6 +185,7 @@ impl Player<'_> {
                 self.rest().await?;
             }
             self.judge_incidents().await?;
+            self.judge_lists().await?;
         }
         self.step = Action::Activate.into();
         self.act().await?;
@@ -194,6 +206,11 @@ impl Player<'_> {
             Action::Unfollow => drop(self.run(Command::Unfollow).await),
             Action::Scale(count) => self.scale(count).await,
             Action::RestartWeb => self.restart_web().await,
+            Action::Stop => self.switch(StackVerb::Stop).await,
+            Action::Start => self.switch(StackVerb::Start).await,
+            Action::Restart => self.switch(StackVerb::Restart).await,
+            Action::Run => drop(self.run(Command::Run(self.user.file.database())).await),
+            Action::LimitWeb => self.limit_web().await,
             Action::Promote => self.promote().await,
             Action::Rotate => self.rotate().await,
             Action::Join => self.join().await,
@@ -207,6 +224,8 @@ impl Player<'_> {
             Action::UndoUpgrade => return self.undo_upgrade().await,
             Action::AutoUpdate => drop(self.administer(Command::AutoUpdate(self.user.database())).await),
             Action::LoseAll => return self.lose_all().await,
+            Action::Tag(verb) => return self.use_tag(verb).await,
+            Action::Registry(weather) => self.user.tags.weather = weather,
             Action::Move
             | Action::Drain
             | Action::Reboot
@@ -224,6 +243,7 @@ impl Player<'_> {
 
     async fn clean_up(&mut self) -> Verdict {
         self.administer(Command::RemoveStack(STACK)).await;
+        self.remove_tagged_stacks().await?;
         if self.user.has_neighbour {
             self.administer(Command::Down("wiki")).await;
         }
@@ -283,6 +303,10 @@ impl Player<'_> {
         if answer.is_ok() {
             self.played.accepted += 1;
             self.user.is_calm = false;
+            if matches!(typed.command, Command::RollBack(_) | Command::RollBackStack | Command::RollBackWithData) {
+                self.user.limited = None;
+            }
+            self.user.stopped = self.user.stopped.after(&typed.command);
             if !typed.command.leaves_stack_alone() {
                 self.user.backups.upgrade = None;
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::run_state::Stopped;
 use super::{LOOK, LOOKS_MAX, LOOKS_WITH_PROBLEM, Player, Verdict, fault};
 use crate::invariants::Violation;
 use crate::sequences::{Command, Typed, Writer};
@@ -109,6 +110,7 @@ impl Player<'_> {
     }
 
     async fn judge_rest(&self, running: &BTreeSet<Writer>, problems: &[String], is_last: bool) -> Verdict {
+        self.judge_stopped(running)?;
         self.judge_tasks(running, problems)?;
         self.judge_findings(running).await?;
         // The next deploy may repair a service that is stuck, so this cannot wait for the end.
@@ -157,7 +159,7 @@ impl Player<'_> {
         let Some(asked) = &user.asked else { return Ok(()) };
         for (service, (count, version)) in asked.services() {
             let tasks = of(service);
-            if (tasks.len() as u64) < count && problems.is_empty() {
+            if (tasks.len() as u64) < count && problems.is_empty() && user.stopped == Stopped::None {
                 let happened = format!("{service} has {} of {count} tasks", tasks.len());
                 return fault("missing task", &happened, "all tasks, or a problem in status");
             }

@@ -6,13 +6,15 @@ use rswarm_api::pb::change_volume_request as volume;
 use rswarm_api::pb::control_api_server::ControlApi;
 use rswarm_api::{Wire, pb};
 use rswarm_client::service::Action;
+use rswarm_types::access::fields::joined;
 use rswarm_types::command::Body;
 use rswarm_types::follow::ImageReport;
 use rswarm_types::node::Node;
 use rswarm_types::parse::ImageName;
 use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
-use rswarm_types::spec::{Availability, ServiceSpec};
+use rswarm_types::spec::{Availability, Clients, PortRule, ServiceSpec};
+use rswarm_types::standalone::StopOrder;
 use rswarm_types::volume::{Phase, VolumeGroup};
 use tonic::Status;
 
@@ -36,11 +38,27 @@ impl Simulated {
                     pb::StackRollback { name: STACK.into(), accept_data: typed.accepted.clone(), ..Default::default() };
                 Ok(api.roll_back_stack(request(rollback, is_deployer)).await?.into_inner().warnings)
             }
+            Command::ShowLists(name) => {
+                let service: Service = read(api.get_service(named(name, false)).await?.into_inner().service);
+                Ok(vec![format!("{} {}", service.id, joined(&service.spec.endpoint.access.allow))])
+            }
             Command::Scale(service, _)
+            | Command::Limit(service)
             | Command::RollBack(service)
             | Command::Accept(service)
             | Command::DockerUpdate { service, .. } => self.update_service(service, typed).await,
             Command::AutoUpdate(service) => self.report_new_digest(service).await,
+            Command::Tag(verb) => self.use_tag(*verb).await,
+            Command::Switch(verb) => {
+                let state = self.cluster.witness.newest();
+                let members =
+                    state.services().filter(|service| service.spec.stack() == Some(STACK) && !service.removing);
+                let names: Vec<String> = members.map(|service| service.spec.name.clone()).collect();
+                if names.is_empty() {
+                    return Err(Status::not_found(format!("nothing found in stack: {STACK}")));
+                }
+                self.daemon(is_deployer)?.switch(STACK, *verb, names, &StopOrder::default()).await.map(|()| Vec::new())
+            }
             Command::Promote => {
                 let promotion = pb::PromoteServiceRequest { name: format!("{STACK}_web"), revision: 0 };
                 Ok(api.promote_service(request(promotion, is_deployer)).await?.into_inner().warnings)
@@ -84,6 +102,11 @@ impl Simulated {
             Command::Scale(_, count) => Action::Scale(*count).request(&service).map_err(Status::invalid_argument)?,
             Command::RollBack(_) => Action::Rollback(0).request(&service).map_err(Status::invalid_argument)?,
             Command::DockerUpdate { file, .. } => with_spec(&updated(&service.spec, file)),
+            Command::Limit(_) => {
+                let mut spec = ServiceSpec::clone(&service.spec);
+                spec.endpoint.access.add([PortRule { port: 0, clients: Clients::Private }]);
+                with_spec(&spec)
+            }
             _ => with_spec(&service.spec),
         };
         let update = pb::UpdateServiceRequest { accept_data: typed.accepted.clone(), ..update };

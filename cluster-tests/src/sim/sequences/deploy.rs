@@ -9,6 +9,7 @@ use rswarm_client::deploy::{Caller, Folder, Lookup, Options, Project, Reason, pr
 use rswarm_client::view::ServiceView;
 use rswarm_stack::{ComposeFile, Found, Home};
 use rswarm_types::source::StackSource;
+use rswarm_types::stack::Starting;
 use tonic::Status;
 
 use super::Simulated;
@@ -50,7 +51,7 @@ impl Caller for CommandLine<'_> {
 }
 
 /// The dashboard.
-struct Browser;
+pub(super) struct Browser;
 
 impl Caller for Browser {
     type Error = Infallible;
@@ -69,6 +70,7 @@ impl Simulated {
             lookup: Some(Lookup::Never),
             accept_data: typed.accepted.clone(),
             has_folder_name: deploy.way == Way::Up,
+            starting: if matches!(deploy.way, Way::Upload | Way::Edit) { Starting::Keep } else { Starting::All },
             ..Options::default()
         };
         let project = self.project(&daemon, deploy).await?;
@@ -109,7 +111,7 @@ impl Simulated {
     }
 }
 
-fn refusal(reason: Reason<Infallible>) -> Status {
+pub(super) fn refusal(reason: Reason<Infallible>) -> Status {
     let lines: Vec<String> = match reason {
         Reason::Files(errors) => errors.iter().map(ToString::to_string).collect(),
         Reason::Cluster(all) => all.iter().map(|status| status.message().to_owned()).collect(),

@@ -3,6 +3,7 @@
 mod calls;
 mod deploy;
 mod hosts;
+mod tags;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -33,6 +34,7 @@ use super::cluster::Cluster;
 use super::host::{Host, lock};
 use super::kernel::wall;
 use super::mounts;
+use super::registry::Registry;
 use super::volumes::Storage;
 use crate::sequences::{
     Command, FOLDER, Finding, LOCALTIME, Place, Played, Rows, STACK, Script, Stage, Store, TARGET, Typed, Writer, play,
@@ -47,6 +49,7 @@ const TARGET_FOLDER: &str = "/backups";
 struct Simulated {
     cluster: Arc<Cluster>,
     storage: Storage,
+    registry: Registry,
     credentials: Credentials,
     rows: Arc<Mutex<Rows>>,
 }
@@ -54,13 +57,15 @@ struct Simulated {
 pub async fn run(cluster: &Arc<Cluster>, script: &Script) -> Played {
     let (witness, trace) = (cluster.witness.clone(), cluster.network.trace().clone());
     let storage = Storage::new(cluster.hosts.iter().map(|host| host.id), cluster.dice.fork(), witness, trace);
+    let registry = Registry::default();
     for host in &cluster.hosts {
         host.kernel.attach(storage.clone());
+        host.kernel.use_registry(registry.clone());
         host.kernel.linger(STOP_TAKES);
     }
     cluster.form_of(cluster.hosts.len() - 1).await;
     let credentials = credentials(cluster).expect("a certificate");
-    let stage = Simulated { cluster: Arc::clone(cluster), storage, credentials, rows: Arc::default() };
+    let stage = Simulated { cluster: Arc::clone(cluster), storage, registry, credentials, rows: Arc::default() };
     stage.admit_deployer().await.expect("a new cluster accepts a token");
     stage.create_target().await.expect("a new cluster accepts a backup target");
     let writing = async {
@@ -168,6 +173,10 @@ impl Simulated {
         for (task, secret, mounts) in host.kernel.running() {
             let container = &task.spec.task.container;
             let env: BTreeMap<&str, &str> = container.env.iter().filter_map(|entry| entry.split_once('=')).collect();
+            // The stacks whose tag moves write nothing.
+            if !env.contains_key("VERSION") {
+                continue;
+            }
             if env.contains_key("BROKEN") {
                 host.kernel.end(task.id, 1);
                 continue;
@@ -243,6 +252,10 @@ impl NodeCalls for Simulated {
                 let backups = self.storage.backups(&order.access.unwrap_or_default().path);
                 Ok(pb::StoredBackupList { backups, damage: String::new() }.encode_to_vec())
             }
+            (Some(_), What::ResolveImage(order)) => {
+                let reference = format!("{}@{}", order.image, self.registry.look_up()?);
+                Ok(pb::ResolvedImage { reference, ..Default::default() }.encode_to_vec())
+            }
             _ => Err("it does not answer".into()),
         }
     }
@@ -251,6 +264,9 @@ impl NodeCalls for Simulated {
 #[async_trait(?Send)]
 impl Stage for Simulated {
     async fn run(&self, typed: &Typed) -> Result<String, String> {
+        if let Command::ListDigests(stack) = typed.command {
+            return Ok(self.digests(stack).join("\n"));
+        }
         // Typing takes a moment.
         sleep(self.cluster.dice.millis(1, 800)).await;
         let mut lines = Vec::new();
@@ -261,6 +277,7 @@ impl Stage for Simulated {
             Command::Rejoin { host, is_removed_first } => self.rejoin(host, *is_removed_first).await,
             Command::RenameFolder { from, to } => self.rename_folder(from, to),
             Command::LoseAll(names) => lines = self.lose_all(names).await,
+            Command::SetWeather(weather) => self.registry.set_weather(*weather),
             Command::Prune(name) => lines = self.prune(name),
             _ => lines = self.call(typed).await.map_err(|status| format!("error: {}", status.message()))?,
         }

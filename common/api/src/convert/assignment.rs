@@ -10,19 +10,20 @@ use crate::wire::{Wire, WireError, required, wire_struct};
 
 wire_struct!(LogId => pb::LogId { era, term, index });
 wire_struct!(AssignedTask => pb::AssignedTask {
-    id, service, desired, state, stop_at, attachments, ingress, ports, registry_auth, host; slot, spec
+    id, service, desired, state, stop_at, attachments, ingress, ports, access, is_pinned, priority, registry_auth, fallback_auth, next_image, host;
+    slot, spec
 });
 wire_struct!(AssignedNetwork => pb::AssignedNetwork {
     id, name, driver, vni, blocks, internal, ingress, mtu, encrypted, is_isolating, parent, config_from
 });
-wire_struct!(AssignedService => pb::AssignedService { id, name, mode, balance, vips, aliases, ports, is_stateful, stack });
+wire_struct!(AssignedService => pb::AssignedService { id, name, mode, balance, vips, aliases, ports, access, is_stateful, stack });
 wire_struct!(Endpoint => pb::Endpoint {
     task, service, node, node_number, spec_version, state, addresses, ingress, hostname; slot
 });
-wire_struct!(Peer => pb::Peer { id, number, address, addresses, is_up, ingress, tunnel_keys, path_mtu, site, public, control });
+wire_struct!(Peer => pb::Peer { id, number, address, addresses, is_up, ingress, tunnel_keys, path_mtu, site, is_apart, public, control });
 wire_struct!(NodeOrders => pb::NodeOrders {
     id, number, ingress, role, member, control, data_path_port, encrypted_port, cluster, level, deployer_folders,
-    site, has_sites
+    site, has_sites, is_apart, port_allow, cleanup
 });
 wire_struct!(Assignments => pb::Assignments {
     tasks, payloads, networks, services, endpoints, peers, edge, volumes, managers, now; log_id, node

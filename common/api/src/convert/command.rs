@@ -20,7 +20,7 @@ wire_struct!(NetworkSpecWithId => pb::NetworkSpecWithId { id; spec });
 wire_struct!(StackService => pb::StackService { id, auth; spec });
 wire_struct!(StackChange => pb::StackChange {
     name, networks, payloads, services, prune, volumes, basis, rolls_back_on_failure, source, project, accept_data,
-    backup, without_backup
+    backup, without_backup, looked_up, starting, others
 });
 wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of, cause; slot
@@ -115,6 +115,8 @@ impl Wire for Body {
                 Pb::DescribeNode(m::DescribeNode { node: node.to_pb(), description: Some(description.to_pb()) })
             }
             Self::SetSite(change) => Pb::SetSite(change.to_pb()),
+            Self::MoveIngress(subnet) => Pb::MoveIngress(subnet.to_pb()),
+            Self::RecordPull(record) => Pb::RecordPull(record.to_pb()),
             Self::EditStack(edit) => Pb::EditStack(edit.to_pb()),
             Self::Follow(change) => Pb::Follow(change.to_pb()),
             Self::ReportFollow(change) => Pb::ReportFollow(change.to_pb()),
@@ -241,6 +243,8 @@ impl Wire for Body {
                 description: required(m.description, "DescribeNode.description")?,
             },
             Pb::SetSite(change) => Self::SetSite(Wire::from_pb(change)?),
+            Pb::MoveIngress(subnet) => Self::MoveIngress(Wire::from_pb(subnet)?),
+            Pb::RecordPull(record) => Self::RecordPull(Wire::from_pb(record)?),
             Pb::EditStack(edit) => Self::EditStack(Wire::from_pb(edit)?),
             Pb::Follow(change) => Self::Follow(Wire::from_pb(change)?),
             Pb::ReportFollow(change) => Self::ReportFollow(Wire::from_pb(change)?),
@@ -357,6 +361,7 @@ impl Wire for Change {
                 rebalance: Some(rebalance.to_pb()),
             }),
             Self::Volume(change) => Pb::Volume(change.to_pb()),
+            Self::RemoveOneOff { service } => Pb::RemoveOneOff(m::ForgetService { service: service.to_pb() }),
             Self::ForgetService { service } => Pb::ForgetService(m::ForgetService { service: service.to_pb() }),
             Self::ForgetNetwork { network } => Pb::ForgetNetwork(m::ForgetNetwork { network: network.to_pb() }),
         };
@@ -400,6 +405,7 @@ impl Wire for Change {
                 rebalance: required(m.rebalance, "SetRebalance.rebalance")?,
             },
             Pb::Volume(change) => Self::Volume(Wire::from_pb(change)?),
+            Pb::RemoveOneOff(m) => Self::RemoveOneOff { service: Wire::from_pb(m.service)? },
             Pb::ForgetService(m) => Self::ForgetService { service: Wire::from_pb(m.service)? },
             Pb::ForgetNetwork(m) => Self::ForgetNetwork { network: Wire::from_pb(m.network)? },
         })
@@ -566,6 +572,7 @@ impl Wire for Record {
             Self::Token(r) => Pb::Token(r.to_pb()),
             Self::Allowance(r) => Pb::Allowance(r.to_pb()),
             Self::Stack(r) => Pb::Stack(r.to_pb()),
+            Self::Tag(r) => Pb::Tag(r.to_pb()),
             Self::ServiceData(r) => Pb::ServiceData(r.to_pb()),
             Self::Follow(r) => Pb::Follow(r.to_pb()),
             Self::Audit(r) => Pb::Audit(r.to_pb()),
@@ -598,6 +605,7 @@ impl Wire for Record {
             Pb::Token(r) => Self::Token(Wire::from_pb(r)?),
             Pb::Allowance(r) => Self::Allowance(Wire::from_pb(r)?),
             Pb::Stack(r) => Self::Stack(Wire::from_pb(r)?),
+            Pb::Tag(r) => Self::Tag(Wire::from_pb(r)?),
             Pb::ServiceData(r) => Self::ServiceData(Wire::from_pb(r)?),
             Pb::Follow(r) => Self::Follow(Wire::from_pb(r)?),
             Pb::Audit(r) => Self::Audit(Wire::from_pb(r)?),

@@ -8,10 +8,10 @@ use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
 use rswarm_types::service::{
-    KeptAddresses, Rebalance, RegistryAuth, Revision, Scaling, Service, SlotFailure, Tally, Trial, UpdateState,
-    UpdateStatus, VirtualIp,
+    KeptAddresses, Rebalance, RegistryAuth, Revision, RunState, Scaling, Service, SlotFailure, Tally, Trial,
+    UpdateState, UpdateStatus, VirtualIp,
 };
-use rswarm_types::site::{PathState, SiteChange, SitePath, SiteProbe};
+use rswarm_types::site::{Doubt, PathState, SiteChange, SitePath, SiteProbe};
 use rswarm_types::task::{Attachment, EndpointState, Slot, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
@@ -50,10 +50,11 @@ wire_struct!(NodeStatus => pb::NodeStatus { state, message, address, since, grac
 wire_enum!(PathState { Direct = 0, Relayed = 1, Unreachable = 2 });
 wire_struct!(SitePath => pb::SitePath { site, state });
 wire_struct!(SiteProbe => pb::SiteProbe { state, round_trip_us, mtu });
-wire_struct!(SiteChange => pb::SiteChange { node, site, public_address, seen_address });
+wire_enum!(Doubt { Unchecked = 0, Unproved = 1 });
+wire_struct!(SiteChange => pb::SiteChange { node, site, public_address, seen_address, doubt, is_proved });
 wire_struct!(Membership => pb::Membership { role, member, is_voter, raft_lost });
 wire_struct!(Node => pb::Node {
-    id, number, session_epoch, boot_id, key_hash, ingress, admitted, site, public_address, seen_address;
+    id, number, session_epoch, boot_id, key_hash, ingress, admitted, site, public_address, seen_address, doubt;
     meta, spec, description, status, membership
 });
 wire_struct!(SubnetBlock => pb::SubnetBlock { subnet, gateway, range });
@@ -85,7 +86,7 @@ wire_struct!(SlotFailure => pb::SlotFailure { at; slot });
 wire_struct!(Tally => pb::Tally { requests, errors });
 wire_struct!(Trial => pb::Trial { is_promoted, since, counted_at, unanswered_at_start; canaries, old });
 wire_struct!(UpdateStatus => pb::UpdateStatus {
-    state, message, started, last_slot, started_at, completed_at, failures, trial, rejected
+    state, message, started, last_slot, started_at, completed_at, failures, trial, rejected, placed
 });
 wire_struct!(Rebalance => pb::Rebalance { started, limit, moved, is_over, message });
 wire_struct!(Revision => pb::Revision { number, replaced_at, was_up, author; spec });
@@ -94,12 +95,30 @@ wire_struct!(VirtualIp => pb::VirtualIp { network, addresses });
 wire_struct!(KeptAddresses => pb::KeptAddresses { network, addresses; slot });
 wire_struct!(Service => pb::Service {
     id, previous, spec_version, revision, revisions, last_run, scalings, ports, vips, update, rebalance, removing,
-    image_port, registry_auth, author, skips_run, is_unchanged, login_registries, kept_addresses, image_watch;
+    image_port, registry_auth, author, skips_run, is_unchanged, login_registries, kept_addresses, image_watch, run_state;
     meta, spec
 });
+
+/// Services from before feature level 6 have no such message.
+impl crate::Wire for RunState {
+    type Pb = Option<pb::RunState>;
+
+    fn to_pb(&self) -> Self::Pb {
+        let Self { is_stopped, restarted, order } = self;
+        let own = || pb::RunState { is_stopped: *is_stopped, restarted: restarted.0, order: Some(order.to_pb()) };
+        (*self != Self::default()).then(own)
+    }
+
+    fn from_pb(pb: Self::Pb) -> Result<Self, crate::WireError> {
+        let pb::RunState { is_stopped, restarted, order } = pb.unwrap_or_default();
+        let order = crate::Wire::from_pb(order.unwrap_or_default())?;
+        Ok(Self { is_stopped, restarted: rswarm_types::TimestampMs(restarted), order })
+    }
+}
+
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port,
-    image_volumes
+    image_volumes, fetch
 });
 wire_struct!(Attachment => pb::Attachment { network, addresses, aliases });
 
@@ -201,6 +220,7 @@ impl Wire for NodeDescription {
             path_mtu: self.path_mtu,
             ports_max: self.ports_max,
             symptoms: self.symptoms.to_pb(),
+            pressure: self.pressure.to_pb(),
             site_paths: self.site_paths.to_pb(),
             former: self.former.to_pb(),
             network: self.network.to_pb(),
@@ -232,6 +252,7 @@ impl Wire for NodeDescription {
             path_mtu: pb.path_mtu,
             ports_max: pb.ports_max,
             symptoms: Wire::from_pb(pb.symptoms)?,
+            pressure: Wire::from_pb(pb.pressure)?,
             site_paths: Wire::from_pb(pb.site_paths)?,
             former: Wire::from_pb(pb.former)?,
             edge: Wire::from_pb(pb.edge)?,

@@ -11,7 +11,8 @@ use crate::wire::{Wire, WireError, wire_enum, wire_struct};
 
 wire_enum!(PayloadKind { Secret = 0, Config = 1 });
 wire_enum!(Fate { Created = 0, Updated = 1, Removed = 2 });
-wire_struct!(FileRef => pb::FileRef { kind, source, id, version, target, uid, gid, mode, on_update, is_archive, fills });
+wire_struct!(FileRef => pb::FileRef { kind, source, id, version, target, uid, gid, mode, on_update, is_archive, fills, original });
+wire_struct!(rswarm_types::spec::Original => pb::Original { node, path, is_writable });
 wire_struct!(PayloadSpec => pb::PayloadSpec { kind, name, labels });
 wire_struct!(Version => pb::PayloadVersion { number, made_at; content });
 wire_struct!(Payload => pb::Payload { id, versions, replaced_deploy; meta, spec });

@@ -11,7 +11,7 @@ use crate::wire::{Wire, WireError, required, wire_enum, wire_struct};
 
 wire_enum!(Leaving { Restart = 0, Shutdown = 1 });
 wire_enum!(CloseReason { Stale = 0, Superseded = 1, Clone = 2, Removed = 3 });
-wire_struct!(Open => pb::Open { node, boot_id, sandboxes, raft_lost, digests; applied, description });
+wire_struct!(Open => pb::Open { node, boot_id, dialled, sandboxes, raft_lost, digests; applied, description });
 wire_struct!(Settled => pb::Settled { everywhere, networks });
 wire_enum!(KernelKind {
     Setting = 0,
@@ -24,11 +24,11 @@ wire_enum!(KernelKind {
     Namespace = 7,
     Netd = 8
 });
-wire_struct!(LoadQuestion => pb::LoadQuestion { steps, is_long, is_of_host, is_of_all, services, has_tasks, is_of_splits });
-wire_struct!(ExamineRequest => pb::ExamineRequest { run, node, peers, managers });
+wire_struct!(LoadQuestion => pb::LoadQuestion { steps, is_long, is_of_host, is_of_all, services, has_tasks, is_of_splits, incidents_since, is_of_logs });
+wire_struct!(ExamineRequest => pb::ExamineRequest { run, node, peers, managers, site_peers });
 wire_struct!(ExaminePeer => pb::ExaminePeer { node, address, ingress });
 wire_struct!(Examination => pb::Examination {
-    at, took_ms, managers, paths, kernel, unseen, has_foreign_drop, gossip, certificate, network, fast_path;
+    reaches_site, at, took_ms, managers, paths, kernel, unseen, has_foreign_drop, gossip, certificate, network, fast_path;
     sizes, disk, names
 });
 wire_struct!(FastPathState => pb::FastPathState { why_off, why_no_hooks, containers_with_tables, detours, counts });
@@ -45,7 +45,7 @@ wire_struct!(DiskProbe => pb::DiskProbe { path, sync_us, free_bytes, size_bytes,
 wire_struct!(KernelDifference => pb::KernelDifference { kind, what, repaired_ms, refused });
 wire_struct!(NamesProbe => pb::NamesProbe { asked, problems });
 wire_struct!(NameProblem => pb::NameProblem { task, name, reason, is_answered });
-wire_struct!(StreamRequest => pb::StreamRequest { id, task, follow, tail, since_ns, sources, to, is_entry, until_ns, with_details, edge_domain });
+wire_struct!(StreamRequest => pb::StreamRequest { id, task, follow, tail, since_ns, sources, to, is_entry, until_ns, with_details, edge_domain, grep });
 wire_struct!(Lease => pb::VolumeLease { group; owned_since });
 wire_struct!(LogSource => pb::LogSource { task, tail, since_ns, known });
 

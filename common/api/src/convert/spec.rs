@@ -23,7 +23,7 @@ wire_enum!(PublishMode { Ingress = 0, Host = 1 });
 
 wire_struct!(ClusterSpec => pb::ClusterSpec {
     name, labels, address_pools, subnet_bits, data_path_port, encrypted_port, cert_expiry, task_history_limit, snapshot_interval,
-    heartbeat, moves_per_hour, autolock, notify, entries_kept, roots_counted, edge, ui
+    heartbeat, moves_per_hour, autolock, notify, entries_kept, roots_counted, edge, ui, traffic, cleanup
 });
 wire_struct!(NodeSpec => pb::NodeSpec { name, labels, role, availability, control });
 wire_struct!(SubnetSpec => pb::SubnetSpec { subnet, gateway, range, aux_addresses });
@@ -65,15 +65,18 @@ wire_struct!(UpdateConfig => pb::UpdateConfig {
 });
 wire_struct!(PortRange => pb::PortRange { first, last });
 wire_struct!(PortConfig => pb::PortConfig { protocol, target, published, mode, address, range });
-wire_struct!(EndpointSpec => pb::EndpointSpec { mode, balance, ports });
+wire_struct!(rswarm_types::spec::port_access::LeftAccess => pb::LeftAccess { service, domains; endpoint });
+wire_struct!(EndpointSpec => pb::EndpointSpec { mode, balance, ports, access });
+wire_struct!(rswarm_types::spec::ComposeService => pb::ComposeService { key, container_name, restarts_with });
+wire_struct!(rswarm_types::spec::OneOff => pb::OneOff { service, is_removed_at_end, is_attached });
 wire_struct!(Dependency => pb::Dependency { service, condition });
 wire_enum!(Overlap { Wait = 0, Replace = 1 });
 wire_struct!(Schedule => pb::Schedule { cron, time_zone, overlap });
 wire_struct!(ScheduledMin => pb::ScheduledMin { cron, min });
 wire_struct!(Autoscale => pb::Autoscale { min, max, cpu, requests, active, at, time_zone, idle });
 wire_struct!(ServiceSpec => pb::ServiceSpec as Box<pb::ServiceSpec> {
-    name, labels, autoscale, update, rollback, canary, depends_on, schedule, is_stateful, starts_in_parallel,
-    as_given, shows_uname;
+    name, labels, autoscale, update, rollback, canary, depends_on, schedule, is_stateful, starts_in_parallel, priority,
+    as_given, shows_uname, compose, one_off;
     task, mode, endpoint
 });
 
@@ -106,6 +109,49 @@ impl Wire for Canary {
             header: pb.header.map(pair),
             cookie: pb.cookie.map(pair),
         })
+    }
+}
+
+impl Wire for Clients {
+    type Pb = String;
+    fn to_pb(&self) -> String {
+        self.to_string()
+    }
+    fn from_pb(pb: String) -> Result<Self, WireError> {
+        pb.parse().map_err(|_| WireError::Unknown { what: "client of a port", value: pb })
+    }
+}
+
+/// The default value is omitted from the message.
+impl Wire for PortAccess {
+    type Pb = Option<pb::PortAccess>;
+    fn to_pb(&self) -> Self::Pb {
+        let allow = self.allow.iter().map(ToString::to_string).collect();
+        (!self.is_empty()).then(|| pb::PortAccess { allow, sites: self.sites.clone() })
+    }
+    fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
+        let pb::PortAccess { allow: texts, sites } = pb.unwrap_or_default();
+        let mut allow = Vec::new();
+        for text in texts {
+            let rules = port_access::parse_port_allow(&text);
+            allow.extend(rules.map_err(|_| WireError::Unknown { what: "client of a port", value: text })?);
+        }
+        allow.sort_unstable();
+        allow.dedup();
+        Ok(Self { allow, sites })
+    }
+}
+
+/// The default value is omitted from the message.
+impl Wire for TrafficSpec {
+    type Pb = Option<pb::TrafficSpec>;
+    fn to_pb(&self) -> Self::Pb {
+        let (port_allow, encrypts_public) = (self.port_allow.to_pb(), self.encrypts_public);
+        (*self != Self::default()).then_some(pb::TrafficSpec { port_allow, encrypts_public })
+    }
+    fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
+        let pb::TrafficSpec { port_allow, encrypts_public } = pb.unwrap_or_default();
+        Ok(Self { port_allow: Wire::from_pb(port_allow)?, encrypts_public })
     }
 }
 

@@ -3,25 +3,43 @@
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
 use rswarm_types::stack::{
     FolderState, ListedService, Meaning, ProjectFacts, ProjectFolder, ProjectOrigin, SavePoint, SavedGroup, StackEdit,
-    StackRecord, StackVerb,
+    StackRecord, StackVerb, Starting,
 };
 
-use crate::pb;
 use crate::wire::{wire_enum, wire_struct};
+use crate::{Wire, WireError, pb};
 
 wire_enum!(Meaning { Swarm = 0, Compose = 1 });
 wire_enum!(FolderState { Plain = 0, InPlace = 1, Volume = 2 });
-wire_enum!(StackVerb { ManageFolders = 0, SetHome = 1, AwaitRestores = 2, SkipSavePoint = 3, Forget = 4 });
+wire_enum!(StackVerb { ManageFolders = 0, SetHome = 1, AwaitRestores = 2, SkipSavePoint = 3, Forget = 4, Stop = 5, Start = 6, Restart = 7 });
+wire_enum!(Starting { Keep = 0, All = 1, None = 2 });
 wire_struct!(StackRecord => pb::StackRecord {
-    name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring
+    name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,
+    port_sites, left_ports
 });
 wire_struct!(ProjectOrigin => pb::ProjectOrigin { host, folder, identity });
 wire_struct!(ListedService => pb::ListedService { name, image_name });
 wire_struct!(ProjectFolder => pb::ProjectFolder { path, source, is_file, is_written, state });
 wire_struct!(SavePoint => pb::SavePoint { deploy, holds_from, asked, backups });
 wire_struct!(SavedGroup => pb::SavedGroup { volumes, target, snapshot, wall });
-wire_struct!(ProjectFacts => pb::ProjectFacts { is_named, vanished, relocates, files; origin });
-wire_struct!(StackEdit => pb::StackEdit { stack, verb, names, node });
+wire_struct!(ProjectFacts => pb::ProjectFacts { is_named, vanished, relocates, files, port_sites; origin });
+
+/// Only the verbs that stop tasks need an order.
+impl Wire for StackEdit {
+    type Pb = pb::StackEdit;
+
+    fn to_pb(&self) -> pb::StackEdit {
+        let Self { stack, verb, names, node, order } = self;
+        let order = Some(order.to_pb());
+        pb::StackEdit { stack: stack.clone(), verb: verb.to_pb(), names: names.clone(), node: node.to_pb(), order }
+    }
+
+    fn from_pb(edit: pb::StackEdit) -> Result<Self, WireError> {
+        let pb::StackEdit { stack, verb, names, node, order } = edit;
+        let order = Wire::from_pb(order.unwrap_or_default())?;
+        Ok(Self { stack, verb: Wire::from_pb(verb)?, names, node: Wire::from_pb(node)?, order })
+    }
+}
 
 wire_enum!(DataKind { Named = 0, Unnamed = 1, Project = 2, Host = 3, Foreign = 4, Temporary = 5 });
 wire_enum!(Risk { OtherData = 0, OtherNode = 1, OtherImage = 2, SecondWriter = 3, OldSecondWriter = 4, Temporary = 5 });

@@ -111,6 +111,7 @@ fn an_entry_of_a_stacks_history_survives() {
         author: "ann".into(),
         origin: Origin::Rollback,
         restores: 2,
+        is_auto_update: true,
         state: DeployState::RolledBack,
         reason: "why".into(),
         services: vec![DeployedService { spec: Default::default(), auth: RegistryAuth("login".into()) }],

@@ -38,6 +38,7 @@ use rswarm_types::*;
 fn full_spec() -> ServiceSpec {
     let text = |s: &str| s.to_owned();
     ServiceSpec {
+        priority: rswarm_types::pressure::Priority::High,
         name: text("web"),
         labels: [(text("a"), text("1"))].into(),
         task: TaskSpec {
@@ -155,6 +156,10 @@ fn full_spec() -> ServiceSpec {
         rollback: Some(UpdateConfig::default()),
         canary: rswarm_types::parse::parse_canary("tasks=all,traffic=0%,for=1m,header=a:b,cookie=c:d").unwrap(),
         endpoint: EndpointSpec {
+            access: PortAccess {
+                allow: port_access::parse_port_allow("80=private,192.0.2.0/24").unwrap(),
+                sites: vec!["attic".into()],
+            },
             mode: EndpointMode::DnsRr,
             balance: Balance { by_client: true, prefers_local: false, ignores_sites: false },
             ports: vec![
@@ -172,6 +177,12 @@ fn full_spec() -> ServiceSpec {
         },
         depends_on: vec![Dependency { service: text("db"), condition: DependencyCondition::Completed }],
         schedule: Some(Schedule { cron: text("@daily"), time_zone: text("Asia/Tokyo"), overlap: Overlap::Replace }),
+        compose: Some(ComposeService {
+            key: text("w.eb"),
+            container_name: text("www"),
+            restarts_with: vec![text("db")],
+        }),
+        one_off: Some(OneOff { service: text("app"), is_removed_at_end: true, is_attached: true }),
         is_stateful: true,
         starts_in_parallel: true,
         as_given: text("[]"),
@@ -320,6 +331,7 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
         }]
         .into(),
         peers: [Peer {
+            is_apart: true,
             id: NodeId(1),
             number: 1,
             address: six(2),
@@ -556,6 +568,15 @@ fn sessions_survive() {
         tunnel_keys: vec![TunnelKey([1; 32])],
         path_mtu: 1_400,
         ports_max: 3_333,
+        pressure: rswarm_types::pressure::Pressure {
+            shortages: vec![rswarm_types::pressure::Shortage { largest: "web.1".into(), ..Default::default() }],
+            kills: vec![rswarm_types::pressure::MemoryKill {
+                service: ServiceId(1),
+                task: TaskId(2),
+                is_at_limit: true,
+            }],
+            tightness: 2,
+        },
         symptoms: vec![rswarm_types::node::Symptom { service: ServiceId(1), task: Some(TaskId(2)), port: 80 }],
         addresses: vec![six(1)],
         is_leaving: true,

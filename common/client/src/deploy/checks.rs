@@ -53,6 +53,9 @@ impl Daemon {
             };
             match self.read(reference(name), |mut c, r| c.get_network(r)).await {
                 Ok(_) => {}
+                Err(error) if error.code() == Code::NotFound && self.has_local_network(name).await => {
+                    problems.push(local_network(name));
+                }
                 Err(error) if error.code() == Code::NotFound => {
                     // Managers before 0.4.0 have neither roles nor this call.
                     let caller = self.read(pb::Empty {}, |mut c, r| c.get_caller(r)).await;
@@ -65,8 +68,13 @@ impl Daemon {
         Ok(problems)
     }
 
+    /// Returns `false` also if the caller may not see this node's networks.
+    async fn has_local_network(&self, name: &str) -> bool {
+        self.node(reference(name), |mut c, r| async move { c.get_network(r).await }).await.is_ok()
+    }
+
     /// Refuses the first feature level that a node lacks. Older managers would drop the fields that they do not know.
-    pub(super) async fn check_levels(&self, levels: &[u32]) -> Result<(), Status> {
+    pub(crate) async fn check_levels(&self, levels: &[u32]) -> Result<(), Status> {
         let older_than = levels.iter().copied().max().unwrap_or(1);
         if older_than == 1 {
             return Ok(());
@@ -79,8 +87,10 @@ impl Daemon {
 
 /// Returns the feature levels that the parts of a stack need.
 pub(super) fn levels(stack: &Stack) -> [u32; 3] {
+    // Older clusters do without Compose's names.
+    let level_of = |spec: &ServiceSpec| ServiceSpec { compose: None, ..spec.clone() }.needs_level();
     [
-        stack.services.iter().map(ServiceSpec::needs_level).max().unwrap_or(1),
+        stack.services.iter().map(level_of).max().unwrap_or(1),
         if stack.payloads.is_empty() { 1 } else { PAYLOADS_LEVEL },
         if stack.volumes.is_empty() { 1 } else { VOLUMES_LEVEL },
     ]
@@ -93,6 +103,13 @@ fn missing_network(name: &str, stack: &str, is_admin: bool) -> Status {
         false => format!("if it exists, an admin can allow it: rswarm stack allow --network {name} {stack}"),
     };
     Status::not_found(format!("network \"{name}\" is declared as external, but could not be found\n       {advice}"))
+}
+
+fn local_network(name: &str) -> Status {
+    conflict(format!(
+        "network \"{name}\" exists only on this node, and services need a network of the cluster\n       \
+         replace it: rswarm network rm {name} && rswarm network create --driver overlay --attachable {name}"
+    ))
 }
 
 fn conflict(text: String) -> Status {

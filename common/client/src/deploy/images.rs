@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rswarm_api::Wire;
 use rswarm_stack::{Build, IMAGE_LABEL, Pull, Stack};
-use rswarm_types::parse::with_tag;
+use rswarm_types::parse::{ImageName, with_tag};
 use rswarm_types::spec::ServiceSpec;
+use rswarm_types::tag::{TagRecord, TagSource};
 use tonic::{Code, Status};
 
-use crate::daemon::{Daemon, reference, unreadable};
-use crate::resolve::{self, Resolution};
+use crate::choose::{Candidates, choose, has_version_of};
+use crate::daemon::{Daemon, reference};
+use crate::resolve::{Held, Resolution};
 use crate::view::ServiceView;
 
 /// Label of a service whose image `stack deploy` has built.
@@ -31,63 +32,81 @@ pub enum Lookup {
     Policy,
 }
 
+/// The choice of all images for one deploy.
+pub(super) struct Settling<'a> {
+    pub present: &'a [ServiceView],
+    pub lookup: Lookup,
+    /// Nobody reads the warnings. So running images stay, and a failed look-up ends the deploy.
+    pub is_unattended: bool,
+    /// The images that the user wants to have looked up in any case, by their names in the files.
+    pub refreshed: &'a [String],
+}
+
 impl Daemon {
-    /// Gives each service the exact version of its image. `built` are the images that the caller has built, by their
-    /// names in the files. Without them, nodes must already have the images of services without `image:`.
+    /// Gives each service the exact version of its image, and returns the services for which a registry has named it.
+    /// `built` are the images that the caller has built, by their names in the files. Nodes must already have the
+    /// other images of services without `image:`.
     pub(super) async fn settle_images(
         &self,
         stack: &mut Stack,
-        present: &[ServiceView],
-        lookup: Lookup,
+        settling: &Settling<'_>,
         built: Option<Images>,
         login: fn(&str) -> Result<String, Status>,
         notes: &mut Vec<String>,
-    ) -> Result<(), Status> {
-        let mut answers = match built {
-            Some(built) => built,
-            None => self.built_earlier(&stack.builds, present, lookup, notes).await?,
-        };
-        let mut logins = BTreeMap::new();
-        for spec in &stack.services {
+    ) -> Result<Vec<String>, Status> {
+        let mut found = built.unwrap_or_default();
+        let is_used = |build: &&Build| stack.services.iter().any(|spec| spec.task.container.image == build.image);
+        let unbuilt: Vec<Build> =
+            stack.builds.iter().filter(|build| !found.contains_key(&build.image)).filter(is_used).cloned().collect();
+        found.extend(self.built_earlier(&unbuilt, settling, notes).await?);
+        let names = stack.services.iter().map(|spec| ImageName::of(&spec.task.container.image).name).collect();
+        let records = if settling.lookup == Lookup::Never { Vec::new() } else { self.tags(&stack.name, names).await? };
+        let (mut logins, mut searched, mut kept) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let own: BTreeSet<String> = found.keys().cloned().collect();
+        for spec in stack.services.iter().filter(|spec| !own.contains(&spec.task.container.image)) {
             let image = &spec.task.container.image;
-            let is_asked = match lookup {
-                Lookup::Always | Lookup::Unfollowed => true,
-                Lookup::Changed => same_image(spec, spec_named(present, &spec.name)).is_none(),
+            let (known, pull) = (settling.candidates(spec, &records), stack.pulls.get(image));
+            if known.running.is_some() && settling.keeps_running(spec, stack) {
+                kept.insert(spec.name.clone());
+                continue;
+            }
+            let is_asked = match settling.lookup {
+                _ if settling.refreshed.contains(image) => true,
+                Lookup::Always | Lookup::Unfollowed | Lookup::Changed => true,
                 Lookup::Never => false,
-                Lookup::Policy if answers.contains_key(image) || logins.contains_key(image) => false,
-                Lookup::Policy if stack.pulls.get(image) == Some(&Pull::Always) => true,
+                Lookup::Policy if pull == Some(&Pull::Always) => true,
                 Lookup::Policy => {
-                    let found = self.held_image(image, notes).await?;
-                    let is_missing = found.is_none() && same_image(spec, spec_named(present, &spec.name)).is_none();
-                    if is_missing && stack.pulls.get(image) == Some(&Pull::Never) {
+                    if searched.insert(image) {
+                        found.extend(
+                            self.held_image(image, notes).await?.map(|held| (image.clone(), Resolution::Held(held))),
+                        );
+                    }
+                    let is_missing = !found.contains_key(image) && known.running.is_none() && known.recorded.is_none();
+                    if is_missing && pull == Some(&Pull::Never) {
                         return Err(Status::not_found(format!(
                             "no node has the image {image}, and the pull policy of {} is never; load, build or pull it",
                             spec.name
                         )));
                     }
-                    answers.extend(found.map(|found| (image.clone(), found)));
                     is_missing
                 }
             };
-            if is_asked && !answers.contains_key(image) && !logins.contains_key(image) {
+            if is_asked && !logins.contains_key(image) {
                 logins.insert(image.clone(), login(image)?);
             }
         }
-        let resolved = self.resolve_images(&stack.name, logins, notes).await?;
-        answers.extend(resolved);
-        settle_all(stack, present, &answers, lookup, notes);
-        Ok(())
+        found.extend(self.resolve_images(&stack.name, logins, notes).await?);
+        settling.settle_all(stack, (&found, &kept), &records, notes)
     }
 
     /// Returns the nodes' newest image with this name.
-    async fn held_image(&self, image: &str, notes: &mut Vec<String>) -> Result<Option<Resolution>, Status> {
+    async fn held_image(&self, image: &str, notes: &mut Vec<String>) -> Result<Option<Held>, Status> {
         let found = match self.read(reference(image), |mut c, r| async move { c.find_image(r).await }).await {
             Err(error) if error.code() == Code::NotFound => return Ok(None),
             answer => answer?,
         };
         notes.extend(found.warnings.iter().map(|warning| format!("warning: {warning}")));
-        let platforms = Wire::from_pb(found.platforms).map_err(unreadable)?;
-        Ok(Some(Resolution::Held { reference: found.reference, platforms, is_local: found.is_local }))
+        Held::of(found).map(Some)
     }
 
     /// Finds the images of services without `image:` on the nodes. Their name STACK_SERVICE must never be looked up on
@@ -95,21 +114,17 @@ impl Daemon {
     async fn built_earlier(
         &self,
         builds: &[Build],
-        present: &[ServiceView],
-        lookup: Lookup,
+        settling: &Settling<'_>,
         notes: &mut Vec<String>,
-    ) -> Result<BTreeMap<String, Resolution>, Status> {
+    ) -> Result<Images, Status> {
+        let takes_newest =
+            !settling.is_unattended && matches!(settling.lookup, Lookup::Always | Lookup::Unfollowed | Lookup::Policy);
         let mut images = BTreeMap::new();
         for build in builds {
             let Build { service, image, has_own_image: false, .. } = build else { continue };
-            let (found, is_deployed) = (self.held_image(image, notes).await?, deployed(build, present).is_some());
-            let resolution = match found
-                .filter(|_| !is_deployed || matches!(lookup, Lookup::Always | Lookup::Unfollowed | Lookup::Policy))
-            {
-                Some(Resolution::Held { reference, platforms, .. }) => {
-                    Resolution::Held { reference, platforms, is_local: true }
-                }
-                _ if is_deployed => Resolution::Unknown(String::new()),
+            let held = match (self.held_image(image, notes).await?, deployed(build, settling.present)) {
+                (Some(held), old) if old.is_none() || takes_newest => Held::built(held.reference, held.platforms),
+                (_, Some(old)) => Held::built(old.task.container.image.clone(), old.task.placement.platforms.clone()),
                 _ => {
                     return Err(Status::not_found(format!(
                         "no node has the image {image} of service {service}: build it with rswarm stack deploy, and \
@@ -117,7 +132,7 @@ impl Daemon {
                     )));
                 }
             };
-            images.insert(image.clone(), resolution);
+            images.insert(image.clone(), Resolution::Held(held));
         }
         Ok(images)
     }
@@ -132,66 +147,131 @@ fn spec_named<'a>(present: &'a [ServiceView], name: &str) -> Option<&'a ServiceS
     present.iter().map(|view| &*view.service.spec).find(|spec| spec.name == name)
 }
 
-fn settle_all(stack: &mut Stack, present: &[ServiceView], answers: &Images, lookup: Lookup, notes: &mut Vec<String>) {
-    let mut unknown = BTreeSet::new();
-    for spec in &mut stack.services {
-        let old =
-            stack.builds.iter().find(|build| build.service == spec.name).and_then(|build| deployed(build, present));
-        if old.is_some_and(|old| old.labels.contains_key(BUILT_LABEL)) {
-            spec.labels.insert(BUILT_LABEL.into(), "true".into());
+impl<'a> Settling<'a> {
+    /// Returns what the cluster knows about the image of a service in the files.
+    fn candidates<'r>(&self, spec: &ServiceSpec, records: &'r [TagRecord]) -> Candidates<'r>
+    where
+        'a: 'r,
+    {
+        let image = &spec.task.container.image;
+        // Without a look-up, Docker also keeps an image that `service update` has given to the service.
+        let keeps_any = matches!(self.lookup, Lookup::Changed | Lookup::Never) && !self.is_unattended;
+        let is_same = |old: &&ServiceSpec| {
+            old.labels.get(IMAGE_LABEL) == Some(image) && (keeps_any || has_version_of(old, image))
+        };
+        let wanted = ImageName::of(image);
+        let of_tag = || records.iter().filter(|record| record.name == wanted.name && wanted.digest.is_none());
+        let running = spec_named(self.present, &spec.name).filter(is_same);
+        // A migration belongs to the version to which its service has gone back since.
+        let is_left_behind = |job: &&ServiceSpec| {
+            let mut rollbacks = of_tag().filter(|record| record.source == TagSource::Rollback);
+            let chosen = of_tag().find(|record| record.service == job.name).map_or(0, |own| own.index);
+            let has_gone_back = |record: &TagRecord| {
+                let service = spec_named(self.present, &record.service);
+                let waits = |other: &ServiceSpec| other.depends_on.iter().any(|on| on.service == job.name);
+                record.index > chosen
+                    && service.is_some_and(|other| waits(other) && other.task.container.image.ends_with(&record.digest))
+            };
+            job.mode.is_job() && self.lookup == Lookup::Policy && rollbacks.any(has_gone_back)
+        };
+        let running = running.filter(|old| !is_left_behind(old));
+        // A new or returning service gets the version that the rest of its stack has. After `down`, each gets its own.
+        let own = of_tag().find(|record| record.service == spec.name);
+        let is_usable = |record: &&TagRecord| {
+            let has_it = |other: &ServiceSpec| other.task.container.image.ends_with(&record.digest);
+            // A migration that runs again belongs to the version to which its service has gone back.
+            let is_migration = spec.mode.is_job() && record.source == TagSource::Rollback;
+            own.is_none() || is_migration || spec_named(self.present, &record.service).is_some_and(has_it)
+        };
+        let others = of_tag().filter(|record| !record.is_pull() && running.is_none()).filter(is_usable);
+        Candidates {
+            found: None,
+            running,
+            recorded: others.chain(own).max_by_key(|record| record.index),
+            pulled: of_tag().find(|record| record.is_pull()),
+            takes_pulls: self.lookup == Lookup::Policy && !self.is_unattended,
         }
-        let image = spec.task.container.image.clone();
-        let old = spec_named(present, &spec.name);
-        let keeps = lookup == Lookup::Unfollowed
-            && spec.auto_update().is_some()
+    }
+
+    /// Returns whether a deploy leaves the choice of a service's image to a schedule of `auto_update`.
+    fn follows_schedule(&self, spec: &ServiceSpec, stack: &Stack) -> bool {
+        let all: Vec<&ServiceSpec> = stack.services.iter().collect();
+        let is_running = |spec: &ServiceSpec| self.candidates(spec, &[]).running.is_some();
+        self.lookup == Lookup::Unfollowed
+            && !self.refreshed.contains(&spec.task.container.image)
             && !spec.labels.contains_key(BUILT_LABEL)
-            && same_image(spec, old).is_some();
-        if keeps {
-            notes.push(format!(
-                "note: {} has auto_update and keeps its image; for the newest one: --resolve-image always",
-                spec.name
-            ));
-        }
-        if !settle_image(spec, old, if keeps { const { &BTreeMap::new() } } else { answers }) {
-            unknown.insert(image);
-        }
+            && is_running(spec)
+            && spec.updated_by(&all).is_some_and(is_running)
     }
-    for image in &unknown {
-        if let Some(Resolution::Unknown(why)) = answers.get(image) {
-            notes.push(resolve::warning(image, why));
-        }
-    }
-}
 
-/// Returns the service's current spec if it was deployed with the same image name.
-fn same_image<'a>(spec: &ServiceSpec, old: Option<&'a ServiceSpec>) -> Option<&'a ServiceSpec> {
-    old.filter(|old| old.labels.get(IMAGE_LABEL) == Some(&spec.task.container.image))
-}
-
-/// Sets the image of a service to the one that the lookup found, or else to the one that the service already uses.
-/// Returns `false` if the lookup failed and the service does not use this image yet.
-fn settle_image(spec: &mut ServiceSpec, old: Option<&ServiceSpec>, answers: &BTreeMap<String, Resolution>) -> bool {
-    if let Some(old) = old {
-        // Keep the counter of `service update --force`, because any change to it replaces all tasks.
-        spec.task.force_update = old.task.force_update;
-    }
-    match (answers.get(&spec.task.container.image), same_image(spec, old)) {
-        (
-            Some(
-                Resolution::Known { reference, platforms } | Resolution::Held { reference, platforms, is_local: true },
-            ),
-            _,
-        )
-        | (Some(Resolution::Held { reference, platforms, .. }), None) => resolve::put(spec, reference, platforms),
-        // The service already runs this image, so keep its exact version. A change would replace the tasks.
-        (_, Some(old)) => resolve::put(spec, &old.task.container.image, &old.task.placement.platforms),
-        (answer, None) => {
-            let image = &mut spec.task.container.image;
-            *image = with_tag(image);
-            return answer.is_none();
+    /// Returns whether a service that runs a version of its image keeps it.
+    fn keeps_running(&self, spec: &ServiceSpec, stack: &Stack) -> bool {
+        let image = &spec.task.container.image;
+        match self.lookup {
+            _ if self.refreshed.contains(image) => false,
+            Lookup::Always | Lookup::Never => false,
+            Lookup::Unfollowed => self.follows_schedule(spec, stack),
+            Lookup::Changed => true,
+            Lookup::Policy => self.is_unattended && stack.pulls.get(image) != Some(&Pull::Always),
         }
     }
-    true
+
+    /// The services in `kept` ignore what was `found` for other services with the same image.
+    fn settle_all(
+        &self,
+        stack: &mut Stack,
+        (found, kept): (&Images, &BTreeSet<String>),
+        records: &[TagRecord],
+        notes: &mut Vec<String>,
+    ) -> Result<Vec<String>, Status> {
+        for spec in &mut stack.services {
+            let build = stack.builds.iter().find(|build| build.service == spec.name);
+            if build
+                .and_then(|build| deployed(build, self.present))
+                .is_some_and(|old| old.labels.contains_key(BUILT_LABEL))
+            {
+                spec.labels.insert(BUILT_LABEL.into(), "true".into());
+            }
+        }
+        let scheduled: Vec<bool> = stack.services.iter().map(|spec| self.follows_schedule(spec, stack)).collect();
+        let mut looked_up = Vec::new();
+        for (spec, is_scheduled) in stack.services.iter_mut().zip(scheduled) {
+            let image = spec.task.container.image.clone();
+            let candidates = Candidates {
+                found: found.get(&image).filter(|_| !is_scheduled && !kept.contains(&spec.name)),
+                ..self.candidates(spec, records)
+            };
+            match candidates.found {
+                Some(Resolution::Known { .. }) => looked_up.push(spec.name.clone()),
+                Some(Resolution::Failed { why, held }) if candidates.local_image(held.as_ref()).is_none() => {
+                    let problem = format!("cannot look up image {image}: {why}");
+                    if self.is_unattended {
+                        // The image may just not have been pushed yet.
+                        return Err(Status::unavailable(problem));
+                    }
+                    if stack.pulls.get(&image) == Some(&Pull::Always) || self.refreshed.contains(&image) {
+                        return Err(Status::unknown(problem));
+                    }
+                }
+                _ => {}
+            }
+            let choice = choose(&image, candidates);
+            spec.task.container.image = with_tag(&image);
+            choice.apply(spec);
+            // Keep the counter of `service update --force`, because any change to it replaces all tasks.
+            if let Some(old) = spec_named(self.present, &spec.name) {
+                spec.task.force_update = old.task.force_update;
+            }
+            if is_scheduled && spec.auto_update().is_some() {
+                let name = &spec.name;
+                notes.push(format!(
+                    "note: {name} has auto_update and keeps its image; for the newest one: --resolve-image always"
+                ));
+            }
+            notes.extend(choice.note.filter(|note| !notes.contains(note)));
+        }
+        Ok(looked_up)
+    }
 }
 
 #[cfg(test)]
@@ -207,35 +287,64 @@ mod tests {
         spec
     }
 
+    fn views(specs: impl IntoIterator<Item = ServiceSpec>) -> Vec<ServiceView> {
+        let view = |spec: ServiceSpec| ServiceView {
+            service: Service { spec: spec.into(), ..Service::default() },
+            ..Default::default()
+        };
+        specs.into_iter().map(view).collect()
+    }
+
+    fn settling(present: &[ServiceView], lookup: Lookup) -> Settling<'_> {
+        Settling { present, lookup, is_unattended: false, refreshed: &[] }
+    }
+
+    fn settled(settling: &Settling<'_>, found: &Images) -> Result<String, Code> {
+        let mut stack = Stack { services: vec![service("nginx", "nginx")], ..Stack::default() };
+        settling
+            .settle_all(&mut stack, (found, &BTreeSet::new()), &[], &mut Vec::new())
+            .map_err(|error| error.code())?;
+        Ok(stack.services.remove(0).task.container.image)
+    }
+
+    fn failed() -> Images {
+        [("nginx".to_owned(), Resolution::Failed { why: "no answer".into(), held: None })].into()
+    }
+
     #[test]
     fn an_image_gets_a_tag_unless_it_runs_already_without_one() {
-        let silent = BTreeMap::from([("nginx".to_owned(), Resolution::Unknown("no answer".into()))]);
-        let settled = |old: Option<ServiceSpec>, answers| {
-            let mut spec = service("nginx", "nginx");
-            let is_known = settle_image(&mut spec, old.as_ref(), answers);
-            (spec.task.container.image, is_known)
-        };
-        for (answers, is_known) in [(&silent, false), (&BTreeMap::new(), true)] {
-            assert_eq!(settled(None, answers), ("nginx:latest".into(), is_known));
-            assert_eq!(
-                settled(Some(service("nginx", "nginx")), answers),
-                ("nginx".into(), true),
-                "as an older version stored it"
-            );
-            assert_eq!(settled(Some(service("nginx:1", "nginx:1")), answers), ("nginx:latest".into(), is_known));
+        for found in [failed(), Images::new()] {
+            let after = |old: Option<ServiceSpec>| settled(&settling(&views(old), Lookup::Always), &found).unwrap();
+            assert_eq!(after(None), "nginx:latest");
+            assert_eq!(after(Some(service("nginx", "nginx"))), "nginx", "as an older version stored it");
+            assert_eq!(after(Some(service("nginx:1", "nginx:1"))), "nginx:latest");
         }
+    }
+
+    #[test]
+    fn only_dockers_modes_keep_an_image_that_was_set_by_hand() {
+        let present = views([service("other:2@sha256:2", "nginx")]);
+        let after = |lookup| settled(&settling(&present, lookup), &Images::new()).unwrap();
+        assert_eq!([Lookup::Changed, Lookup::Policy].map(after), ["other:2@sha256:2", "nginx:latest"]);
+    }
+
+    #[test]
+    fn a_failed_look_up_postpones_a_deploy_that_nobody_watches() {
+        let unattended = Settling { is_unattended: true, ..settling(&[], Lookup::Changed) };
+        assert_eq!(settled(&unattended, &failed()), Err(Code::Unavailable));
     }
 
     #[test]
     fn a_deploy_without_a_build_keeps_the_built_image() {
         let mut old = service("app_web@sha256:1", "app_web");
         old.labels.insert(BUILT_LABEL.into(), "true".into());
-        let present =
-            [ServiceView { service: Service { spec: old.clone().into(), ..Service::default() }, ..Default::default() }];
         let build = Build { service: "app_web".into(), image: "app_web".into(), ..Build::default() };
         let mut stack =
             Stack { services: vec![service("app_web", "app_web")], builds: vec![build], ..Stack::default() };
-        settle_all(&mut stack, &present, &Images::new(), Lookup::Never, &mut Vec::new());
+        let present = views([old.clone()]);
+        settling(&present, Lookup::Never)
+            .settle_all(&mut stack, (&Images::new(), &BTreeSet::new()), &[], &mut Vec::new())
+            .unwrap();
         assert_eq!(stack.services, [old]);
     }
 }

@@ -1,21 +1,25 @@
 //! Turns a project into the request that deploys it. Every client calls [`prepare`], and only shows the result.
 
+mod checkout;
 mod checks;
 mod edits;
 mod hidden;
 mod images;
 mod origin;
 mod project;
+mod selection;
 
+use std::cell::RefCell;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use rswarm_api::{Wire, pb};
 use rswarm_stack::source::{self, Loaded, Uploads};
-use rswarm_stack::{Compose, Home, Stack, StackError, StackNetwork};
-use rswarm_types::level::COMPOSE_LEVEL;
+use rswarm_stack::{Compose, Home, Pull, Stack, StackError, StackNetwork};
+use rswarm_types::level::{COMMANDS_LEVEL, COMPOSE_LEVEL};
 use rswarm_types::source::StackSource;
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{IMAGE_LABEL, ServiceSpec};
+use rswarm_types::stack::Starting;
 use rswarm_types::{NetworkId, ServiceId};
 use tonic::Status;
 
@@ -24,10 +28,13 @@ use crate::project_files::pack_uploads;
 use crate::source::Opened;
 use crate::view::ServiceView;
 
+pub use checkout::lfs_refusal;
 pub use hidden::Hidden;
+use images::Settling;
 pub use images::{BUILT_LABEL, Images, Lookup, deployed};
 pub use project::{Caller, Folder, Options, Project};
 pub use rswarm_types::stack::Meaning;
+pub use selection::{Selection, listed, with_dependencies};
 
 /// A deploy that is ready for `PlanStack` and `DeployStack`.
 pub struct Prepared {
@@ -103,9 +110,9 @@ pub async fn meaning(daemon: &Daemon, options: &Options, present: &[ServiceView]
     }
 }
 
-/// Returns the specs of a stack's services.
+/// Returns the specs of a stack's services, without its one-off jobs.
 pub fn members<'a>(stack: &'a str, present: &'a [ServiceView]) -> impl Iterator<Item = &'a ServiceSpec> {
-    present.iter().map(|view| &*view.service.spec).filter(move |spec| spec.stack() == Some(stack))
+    present.iter().map(|view| &*view.service.spec).filter(move |spec| spec.stack() == Some(stack) && !spec.is_one_off())
 }
 
 /// Reads and checks a project, lets the caller build its images, and returns its deploy. Changes no service.
@@ -147,7 +154,8 @@ pub fn request(
 ) -> Result<pb::StackChange, Status> {
     let mut services = Vec::new();
     for mut spec in stack.services.iter().cloned() {
-        spec.task.force_update += u64::from(options.force_recreate);
+        let is_meant = options.selection.as_ref().is_none_or(|own| own.recreates_dependencies || own.names(&spec));
+        spec.task.force_update += u64::from(options.force_recreate && is_meant);
         let auth = if options.sends_logins { login(&spec.task.container.image)? } else { String::new() };
         services.push(pb::StackService { id: ServiceId::default().to_pb(), spec: Some(spec.to_pb()), auth });
     }
@@ -171,6 +179,9 @@ pub fn request(
         accept_data: options.accept_data.clone(),
         backup: options.backup.clone().unwrap_or_else(|| stack.backup.clone()),
         without_backup: stack.without_backup.clone(),
+        looked_up: Vec::new(),
+        starting: options.starting.to_pb(),
+        others: Vec::new(),
     })
 }
 
@@ -198,6 +209,10 @@ impl<C: Caller> Preparation<'_, C> {
     async fn run(&mut self) -> Result<Prepared, Reason<C::Error>> {
         let (daemon, options) = (self.daemon, self.options);
         let Converted { mut stack, mut source, meaning, home, present, kept } = self.read().await?;
+        // A selection leaves services out on purpose.
+        stack
+            .warnings
+            .retain(|warning| options.selection.is_none() || !warning.contains(rswarm_stack::SKIPPED_PROFILES));
         self.notes.append(&mut stack.warnings);
         self.check(&stack, &present, meaning).await?;
         let facts = self
@@ -205,23 +220,51 @@ impl<C: Caller> Preparation<'_, C> {
             .zip(home.as_ref())
             .map(|(own, home)| origin::facts(own, &stack, home, options, &present, self.caller));
 
+        if let Project::Folder(folder @ Folder { is_checkout: true, .. }) = self.project {
+            if let Some(kept) = &kept {
+                checkout::check_variables(
+                    (&stack, source.as_ref()),
+                    kept,
+                    home.clone(),
+                    &folder.env,
+                    options.is_unattended,
+                )?;
+            }
+            source.iter_mut().for_each(|source| checkout::track(&stack, source, kept.as_ref(), options, self.caller));
+        }
+
         let unedited = hidden::placeholders(&options.stack, kept.as_ref().map(|kept| &kept.source), home.clone());
         hidden::keep(&mut stack, &unedited, &present)?;
         let hidden = Hidden::of([unedited, hidden::placeholders(&options.stack, source.as_ref(), home)]);
 
+        // A commit changes only what it names, so `pull_policy: always` counts only for a new image.
+        if options.is_unattended {
+            let running: Vec<&String> =
+                members(&options.stack, &present).filter_map(|spec| spec.labels.get(IMAGE_LABEL)).collect();
+            stack.pulls.retain(|image, pull| *pull != Pull::Always || !running.contains(&image));
+        }
         if let Some(pull) = options.pull {
             stack.pulls = stack.services.iter().map(|spec| (spec.task.container.image.clone(), pull)).collect();
         }
+        let others = options.selection.as_ref().map_or(Ok(Vec::new()), |own| own.apply(&mut stack, &present))?;
+        if !others.is_empty() || options.starting == Starting::None {
+            daemon.check_levels(&[COMMANDS_LEVEL]).await?;
+        }
         let built = self.caller.build(&mut stack, &present).await.map_err(Reason::Caller)?;
-        daemon.settle_images(&mut stack, &present, self.lookup(meaning), built, C::login, &mut self.notes).await?;
+        let (is_unattended, refreshed) = (options.is_unattended, &options.refreshed[..]);
+        let settling = Settling { present: &present, lookup: self.lookup(meaning), is_unattended, refreshed };
+        let looked_up = daemon.settle_images(&mut stack, &settling, built, C::login, &mut self.notes).await?;
 
-        let mut change = request(&stack, options, C::login)?;
+        let mut change = pb::StackChange { looked_up, others: others.to_pb(), ..request(&stack, options, C::login)? };
         change.project = facts.to_pb();
         if let Project::Stored { basis, .. } = self.project {
             change.basis.clone_from(basis);
         }
         let mut questions = Vec::new();
-        if let Some(kept) = &kept {
+        // An edit has already warned that the next commit replaces it.
+        if options.is_run {
+            source = kept.filter(|kept| !kept.is_from_specs).map(|kept| kept.source).or(source);
+        } else if let Some(kept) = kept.as_ref().filter(|_| !self.is_checkout()) {
             let undone = edits::track(daemon, self.project, meaning, &change, kept, source.as_mut(), &mut self.notes);
             questions.extend(undone.await?);
         }
@@ -257,8 +300,19 @@ impl<C: Caller> Preparation<'_, C> {
         if let Some((own, home)) = self.origin().zip(home.as_mut()) {
             origin::follow_rename(&own, &self.options.stack, home);
         }
+        if let Some(home) = &mut home {
+            // Another copy of the project, as in CI, may be deleted right after the deploy.
+            let known = home.origins.get(&self.options.stack).filter(|_| !self.options.replaces_home);
+            let is_own = self.origin().is_some_and(|own| known.is_none_or(|known| known.is_same_folder(&own)));
+            home.mounts_originals &= home.is_here && is_own;
+        }
         let kept = self.kept(&present).await?;
         let loaded = match self.project {
+            Project::Folder(folder) if folder.is_checkout => {
+                let (env, warnings) = checkout::variables(folder, kept.as_ref(), self.caller);
+                self.notes.extend(warnings);
+                self.load_folder(&Folder { env, ..folder.clone() }, home.clone())
+            }
             Project::Folder(folder) => self.load_folder(folder, home.clone()),
             Project::Upload(source) => self.load_source(source, None, home.clone()).await?,
             Project::Stored { source, .. } => self.load_source(source, kept.as_ref(), home.clone()).await?,
@@ -269,19 +323,33 @@ impl<C: Caller> Preparation<'_, C> {
 
     /// Returns the files of the stack's last deploy.
     async fn kept(&self, present: &[ServiceView]) -> Result<Option<Opened>, Status> {
-        // A commit has no hidden values, and an edit has already warned that the next commit replaces it.
-        if self.is_checkout() || members(&self.options.stack, present).next().is_none() {
+        if members(&self.options.stack, present).next().is_none() {
             return Ok(None);
         }
         self.daemon.kept_source(&self.options.stack, 0).await
     }
 
     fn load_folder(&self, folder: &Folder, home: Option<Home>) -> Loaded {
-        let read = |path: &Path| self.caller.read(path);
+        // The parser goes on without some unreadable files, so these refusals must not depend on it.
+        let refusals = RefCell::new(Vec::new());
+        let check = |path: &Path, content: &[u8]| {
+            refusals.borrow_mut().extend(folder.is_checkout.then(|| checkout::refusal(path, content)).flatten());
+        };
+        folder.files.iter().for_each(|file| check(&file.path, &file.bytes));
+        let read = |path: &Path| self.caller.read(path).inspect(|content| check(path, content));
         let look = |project: &Path, path: &Path| self.caller.look(project, path);
-        let pack = |path: &Path, folders: &[PathBuf]| self.caller.pack(path, folders);
+        let pack = |path: &Path, folders: &[PathBuf]| {
+            let archive = self.caller.pack(path, folders)?;
+            if folder.is_checkout {
+                refusals.borrow_mut().extend(checkout::refusals_in(path, &archive)?);
+            }
+            Ok(archive)
+        };
         let compose = home.map(|home| Compose { home, look: &look, pack: &pack });
-        source::record(&folder.input(&self.options.stack, compose.as_ref(), &read))
+        let loaded = source::record(&folder.input(&self.options.stack, compose.as_ref(), &read));
+        let errors: Vec<_> =
+            refusals.take().into_iter().map(|message| StackError { location: None, message }).collect();
+        if errors.is_empty() { loaded } else { Err(errors) }
     }
 
     /// Converts a source. Its files count as uploads unless they come from `kept`.
@@ -321,7 +389,10 @@ impl<C: Caller> Preparation<'_, C> {
         let is_whole =
             meaning == Meaning::Compose || self.is_checkout() || matches!(self.project, Project::Stored { .. });
         if self.options.prune && (is_whole || matches!(self.project, Project::Upload(_))) {
-            checks::check_profiles(stack, present)?;
+            // A selection leaves the services of other profiles running.
+            if self.options.selection.is_none() {
+                checks::check_profiles(stack, present)?;
+            }
         } else if is_whole {
             checks::note_orphans(stack, present, &mut self.notes);
         }
@@ -347,6 +418,7 @@ impl<C: Caller> Preparation<'_, C> {
             // An edit of one value must not bring new versions of all images.
             (Project::Stored { .. }, _) => Lookup::Changed,
             (_, Meaning::Compose) => Lookup::Policy,
+            (_, Meaning::Swarm) if self.options.is_unattended => Lookup::Changed,
             (_, Meaning::Swarm) => Lookup::Unfollowed,
         })
     }

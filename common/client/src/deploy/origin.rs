@@ -61,6 +61,7 @@ pub(super) fn facts(
         relocates: home.is_relocated,
         files: files.map(|mount| mount.bind.project_path.clone()).collect(),
         origin: own,
+        port_sites: Vec::new(),
     }
 }
 

@@ -33,7 +33,7 @@ pub struct Folder {
     pub profiles: Vec<String>,
     pub is_strict: bool,
     pub env: BTreeMap<String, String>,
-    /// The folder is a commit of the stack's repository, so nobody watches the deploy.
+    /// The folder is a commit of the stack's repository. `env` then has only the variables outside Git.
     pub is_checkout: bool,
 }
 
@@ -62,6 +62,10 @@ pub struct Options {
     pub lookup: Option<Lookup>,
     /// Overrides the `pull_policy` of all services.
     pub pull: Option<Pull>,
+    /// The images to look up in any case, by their names in the files.
+    pub refreshed: Vec<String>,
+    /// The leader deploys a commit that no user is waiting for.
+    pub is_unattended: bool,
     pub force_recreate: bool,
     /// [`Caller::locate`] chooses a new home, so the old one may be gone.
     pub replaces_home: bool,
@@ -75,6 +79,11 @@ pub struct Options {
     pub has_folder_name: bool,
     /// Whether somebody can answer questions. Otherwise, notes or the managers' warnings take their place.
     pub can_ask: bool,
+    pub starting: rswarm_types::stack::Starting,
+    /// A one-off job will take the place of the selected service, so the stack keeps its files.
+    pub is_run: bool,
+    /// `None` = the whole project.
+    pub selection: Option<super::Selection>,
 }
 
 /// The steps of a deploy that depend on the caller's machine. By default, a caller has no files and no logins, is not

@@ -10,6 +10,7 @@ use crate::project::Project;
 use crate::report::Report;
 use crate::tree::{Entry, Node, Position, Value};
 
+mod compose;
 pub mod write;
 
 /// Returns the file's text.
@@ -17,6 +18,32 @@ pub mod write;
 /// If `is_interpolated` is set, the variables have been replaced. The function then also reports all errors that a
 /// deployment would report. It doubles dollar signs, so that the text can be used as a compose file again.
 pub fn text(project: &Project, input: &crate::Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -> String {
+    let mut out = String::new();
+    write::mapping(&merged(project, input, is_interpolated, report), 0, &mut out);
+    out
+}
+
+/// Like [`text`], in the form that scripts expect from Compose.
+pub fn project_text(
+    project: &Project,
+    input: &crate::Input<'_>,
+    form: crate::ConfigForm<'_>,
+    report: &mut Report<'_>,
+) -> String {
+    let (mut tree, mut out) = (merged(project, input, form.is_interpolated, report), String::new());
+    if form.is_interpolated {
+        compose::normalise(&project.context(input), &mut tree, form.services, report);
+    }
+    if form.is_json {
+        compose::json(&tree, 0, &mut out);
+        out.push('\n');
+    } else {
+        write::mapping(&tree, 0, &mut out);
+    }
+    out
+}
+
+fn merged(project: &Project, input: &crate::Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -> Node {
     let context = project.context(input);
     let mut tree = project.tree.clone();
     if is_interpolated {
@@ -24,9 +51,7 @@ pub fn text(project: &Project, input: &crate::Input<'_>, is_interpolated: bool, 
         builds.iter().flat_map(|build| &build.errors).for_each(|error| report.warn(error.to_string()));
         lengthen(&context, &mut tree, report);
     }
-    let mut out = String::new();
-    write::mapping(&tree, 0, &mut out);
-    out
+    tree
 }
 
 fn lengthen(context: &Context<'_>, tree: &mut Node, report: &mut Report<'_>) {

@@ -132,6 +132,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
         pulls,
         warnings: Vec::new(),
         skipped: Vec::new(),
+        unset: Default::default(),
     }
 }
 

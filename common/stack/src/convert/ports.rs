@@ -3,6 +3,7 @@
 use rswarm_types::parse::parse_publish;
 use rswarm_types::parse::port::{parse_host_address, parse_protocol};
 use rswarm_types::sort::SortExt;
+use rswarm_types::spec::port_access::{PortRule, parse_port_allow, parse_port_site};
 use rswarm_types::spec::{PortConfig, PublishMode};
 
 use super::service::Origins;
@@ -111,4 +112,32 @@ fn number(path: &str, node: &Node, minimum: u16, report: &mut Report<'_>) -> Opt
         report.error(node.place, format!("{path} is {number}; must be {minimum}-65535"));
     }
     port
+}
+
+/// Reads `port_allow`: values of `--port-allow`, or a mapping from ports to their clients. An empty list admits nobody.
+pub fn port_allow(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<PortRule> {
+    let lists: Vec<(String, &Node)> = match &node.value {
+        Value::Map(entries) if !entries.is_empty() => {
+            entries.iter().map(|entry| (format!("{}=", entry.key), &entry.value)).collect()
+        }
+        _ => vec![(String::new(), node)],
+    };
+    let mut rules = Vec::new();
+    for (port, list) in lists {
+        let mut texts = report.one_or_more(path, list);
+        texts.extend(texts.is_empty().then(|| (list.place, "none".to_owned())));
+        for (place, text) in texts {
+            rules.extend(report.accept(path, place, parse_port_allow(&format!("{port}{text}"))).unwrap_or_default());
+        }
+    }
+    rules
+}
+
+/// Reads `port_site`.
+pub fn port_sites(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<String> {
+    if node.value == Value::List(Vec::new()) {
+        report.error(node.place, format!("{path} is empty; name a site, or '*' for all"));
+    }
+    let texts = report.one_or_more(path, node);
+    texts.into_iter().filter_map(|(place, text)| report.accept(path, place, parse_port_site(&text))).collect()
 }

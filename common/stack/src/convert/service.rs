@@ -7,7 +7,8 @@ use rswarm_types::host_access::is_usual_runtime;
 use rswarm_types::parse::choice::{AffinityWord, PreferWord};
 use rswarm_types::parse::format_duration;
 use rswarm_types::spec::{
-    Autoscale, Balance, Canary, EndpointSpec, LogDriver, Placement, Schedule, ServiceSpec, TaskSpec, parse_wait,
+    Autoscale, Balance, Canary, EndpointSpec, LogDriver, Placement, PortAccess, Schedule, ServiceSpec, TaskSpec,
+    parse_wait,
 };
 use rswarm_types::validate::{self, Violation};
 
@@ -102,7 +103,7 @@ pub fn service(
     rswarm_types::follow::set_auto_update(&mut spec.labels, own.auto_update.each_ref().map(Option::as_deref));
     spec.mode = deploy.mode;
     spec.autoscale = own.autoscale;
-    spec.endpoint = EndpointSpec { mode: deploy.endpoint, balance: own.balance, ..spec.endpoint };
+    spec.endpoint = EndpointSpec { mode: deploy.endpoint, balance: own.balance, access: own.access, ..spec.endpoint };
     spec.task.placement = Placement { volume_wait: own.volume_wait, ..deploy.placement };
     spec.task.resources = deploy.resources;
     spec.task.generic_resources = deploy.generic_resources;
@@ -116,6 +117,7 @@ pub fn service(
     spec.rollback = deploy.rollback;
     spec.canary = own.canary;
     spec.starts_in_parallel = own.starts_in_parallel;
+    spec.priority = own.priority;
     if own.is_stateful {
         // Other services use the name within the stack.
         spec.make_stateful(&entry.key);
@@ -168,6 +170,8 @@ struct Extension {
     schedule: Option<Schedule>,
     is_stateful: bool,
     starts_in_parallel: bool,
+    priority: rswarm_types::pressure::Priority,
+    access: PortAccess,
     /// Texts for the labels with domains.
     domains: Vec<String>,
     /// The schedule, the mode and the time zone.
@@ -176,7 +180,8 @@ struct Extension {
 
 /// Reads `{affinity: none|client-ip|cookie, prefer: any|local, volume_wait: DURATION|forever, progress_deadline: DURATION,
 /// schedule: TIMES, time_zone: ZONE, schedule_overlap: wait|replace, stateful: BOOL, domain: DOMAINS,
-/// drain: DURATION, autoscale: SETTINGS, canary: SETTINGS, parallel_start: BOOL}`.
+/// drain: DURATION, autoscale: SETTINGS, canary: SETTINGS, parallel_start: BOOL, port_allow: LISTS,
+/// port_site: SITES}`.
 fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) -> Extension {
     let mut own = Extension::default();
     let mut schedule = Schedule::default();
@@ -196,12 +201,15 @@ fn extension(path: &str, node: &Node, secrets: &Names, report: &mut Report<'_>) 
                 own.auto_update = keys.map(|key| report.text(&format!("{path}.{key}"), value.get(key)?));
             }
             "autoscale" => own.autoscale = autoscale::autoscale(&path, value, report),
+            "port_allow" => own.access.add(ports::port_allow(&path, value, report)),
+            "port_site" => own.access.sites = ports::port_sites(&path, value, report),
             "prefer" => own.balance.set_prefer(report.choice(&path, value).unwrap_or(PreferWord::Site)),
             "progress_deadline" => own.progress_deadline = report.duration(&path, value),
             "canary" => own.canary = canary::canary(&path, value, report),
             "schedule" => schedule.cron = report.text(&path, value).unwrap_or_default(),
             "schedule_overlap" => schedule.overlap = report.choice(&path, value).unwrap_or_default(),
             "parallel_start" => own.starts_in_parallel = report.boolean(&path, value).unwrap_or_default(),
+            "priority" => own.priority = report.choice(&path, value).unwrap_or_default(),
             "stateful" => own.is_stateful = report.boolean(&path, value).unwrap_or_default(),
             "time_zone" => schedule.time_zone = report.text(&path, value).unwrap_or_default(),
             "volume_wait" => {
@@ -335,6 +343,8 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "oom-score-adj" => &["oom_score_adj"],
         "endpoint-affinity" => &[EXTENSION, "affinity"],
         "endpoint-prefer" => &[EXTENSION, "prefer"],
+        "port-allow" => &[EXTENSION, "port_allow"],
+        "port-site" => &[EXTENSION, "port_site"],
         "publish" => &["ports"],
         "network" => &["networks"],
         "generic-resource" => &["deploy", "resources"],

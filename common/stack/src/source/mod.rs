@@ -120,6 +120,13 @@ pub fn load_with(name: &str, source: &StackSource, home: Option<Home>, uploads: 
     Ok((stack, kept))
 }
 
+/// Returns the variables of a source together with those in its files of variables.
+#[must_use]
+pub fn all_variables(source: &StackSource) -> BTreeMap<String, String> {
+    let read = |input: &Input<'_>| Ok(input.files.first().map(|first| crate::variables(input, &first.dir)));
+    with_input("stack", source, None, &Uploads::NONE, read).ok().flatten().unwrap_or_else(|| source.variables.clone())
+}
+
 fn with_input<T>(
     name: &str,
     source: &StackSource,

@@ -11,11 +11,11 @@ use crate::parse::ImageName;
 use crate::parse::csv::split_csv;
 use crate::parse::mount::driver_name;
 use crate::parse::ulimit::ULIMIT_NAMES;
-use crate::spec::PortRange;
+use crate::spec::{Clients, PortRange};
 use crate::validate::{self, CAPABILITIES};
 
 /// The flags of `rswarm stack allow`, without dashes.
-pub const KINDS: [&str; 15] = [
+pub const KINDS: [&str; 17] = [
     "bind",
     "cap",
     "config",
@@ -26,6 +26,8 @@ pub const KINDS: [&str; 15] = [
     "managers",
     "network",
     "port",
+    "port-allow",
+    "priority",
     "secret",
     "security-opt",
     "sysctl",
@@ -85,6 +87,15 @@ fn is_host_option(text: &str) -> bool {
 }
 
 impl super::AccessChange {
+    pub(crate) fn names_port_clients(&self) -> bool {
+        let Self::Allow { add, remove, .. } = self else { return false };
+        add.iter().chain(remove).any(|one| matches!(one, Allowed::PortClients(_)))
+    }
+
+    pub(crate) fn names_priority(&self) -> bool {
+        matches!(self, Self::Allow { add, remove, .. } if add.iter().chain(remove).any(|one| *one == Allowed::HighPriority))
+    }
+
     pub(crate) fn names_host_option(&self) -> bool {
         let Self::Allow { add, remove, .. } = self else { return false };
         add.iter().chain(remove).any(|one| matches!(one, Allowed::SecurityOption(text) if is_host_option(text)))
@@ -132,6 +143,9 @@ pub enum Allowed {
     Image(String),
     /// Tasks may run on managers.
     Managers,
+    /// Lists of published ports may admit these clients, although the cluster's default does not.
+    PortClients(Clients),
+    HighPriority,
 }
 
 impl Allowed {
@@ -151,6 +165,7 @@ impl Allowed {
                 (domain::check_name(value).ok().map(Self::Domain), "a name, or a wildcard such as *.example.org")
             }
             "port" => (ports(value), "PORT or FIRST-LAST, with ports 1-65535"),
+            "port-allow" => (value.parse().ok().map(Self::PortClients), "an IP address, a CIDR, private or any"),
             // The options may contain a password, so the message does not repeat them.
             "volume" => return volume(value).map_err(|problem| format!("invalid --volume: {problem}")),
             "bind" => (bind(value), "PATH or PATH:ro, with an absolute path without \"..\" and templates"),
@@ -175,6 +190,7 @@ impl Allowed {
                 (known.map(|name| Self::LogDriver(name.into())), "a log driver such as journald or syslog")
             }
             "image" => (image(value), "a repository without a tag, or a prefix that ends with \"/\", \"-\" or \"_\""),
+            "priority" => ((value == "high").then_some(Self::HighPriority), "high"),
             "managers" => (value.is_empty().then_some(Self::Managers), "no value"),
             _ => return Err(format!("unknown allowance {kind:?}\n       allowed: {}", KINDS.join(", "))),
         };
@@ -186,6 +202,7 @@ impl Allowed {
         match self {
             Self::Domain(_) => "domain",
             Self::Ports(_) => "port",
+            Self::PortClients(_) => "port-allow",
             Self::Volume { .. } => "volume",
             Self::Bind { .. } => "bind",
             Self::Capability(_) => "cap",
@@ -199,6 +216,7 @@ impl Allowed {
             Self::LogDriver(_) => "log-driver",
             Self::Image(_) => "image",
             Self::Managers => "managers",
+            Self::HighPriority => "priority",
         }
     }
 
@@ -224,7 +242,9 @@ impl Allowed {
             | Self::Config(text)
             | Self::LogDriver(text)
             | Self::Image(text) => text.clone(),
+            Self::PortClients(clients) => clients.to_string(),
             Self::Managers => String::new(),
+            Self::HighPriority => "high".into(),
         }
     }
 
@@ -269,6 +289,8 @@ impl Allowed {
             | Self::Network(_)
             | Self::Secret(_)
             | Self::Config(_)
+            | Self::PortClients(_)
+            | Self::HighPriority
             | Self::Image(_) => None,
         };
         danger.map(|danger| format!("{self} {danger}"))
@@ -448,6 +470,8 @@ mod tests {
             ("managers", ""),
             ("network proxy", "proxy"),
             ("port 80-80", "80"),
+            ("port-allow 10.1.2.3/8", "10.0.0.0/8"),
+            ("priority high", "high"),
             ("secret wildcard", "wildcard"),
             ("security-opt oom-score-adj=-0500", "oom-score-adj=-500"),
             ("sysctl net.core.somaxconn", "net.core.somaxconn"),

@@ -47,12 +47,12 @@ impl Fields {
         #[rustfmt::skip]
         let ServiceSpec {
             name: _, labels: _, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
-            is_stateful, starts_in_parallel, as_given: _, shows_uname: _,
+            is_stateful, starts_in_parallel, priority, as_given: _, shows_uname: _, compose: _, one_off: _,
         } = old;
         let has_same_settings = (mode, autoscale, update) == (&new.mode, &new.autoscale, &new.update)
             && (rollback, canary, endpoint) == (&new.rollback, &new.canary, &new.endpoint)
             && (depends_on, schedule, is_stateful) == (&new.depends_on, &new.schedule, &new.is_stateful)
-            && *starts_in_parallel == new.starts_in_parallel;
+            && (*starts_in_parallel, *priority) == (new.starts_in_parallel, new.priority);
         let has_same_task = *task == new.task;
         [(old, new), (new, old)].map(|(spec, other)| {
             let mut fields = if has_same_settings { Self::default() } else { Self::of_settings(spec) };
@@ -89,6 +89,8 @@ impl Fields {
         fields.show("Affinity", &spec.endpoint.balance.affinity());
         fields.show("Preferred tasks", &spec.endpoint.balance.prefer());
         fields.show("Ports", &joined(&spec.endpoint.ports));
+        fields.show("Allowed clients", &joined(&spec.endpoint.access.allow));
+        fields.show("Sites of ports", &joined(&spec.endpoint.access.sites));
         let dependencies = spec.depends_on.iter().map(|other| format!("{} ({})", other.service, other.condition));
         fields.show("Depends on", &joined(dependencies));
         if let Some(schedule) = &spec.schedule {
@@ -96,6 +98,7 @@ impl Fields {
             fields.show("Time zone", &schedule.time_zone);
             fields.show("Overlap", &schedule.overlap);
         }
+        fields.show("Priority", &spec.priority);
         fields.switch("Stateful", spec.is_stateful);
         fields.switch("Parallel start", spec.starts_in_parallel);
         fields
@@ -162,6 +165,10 @@ impl Fields {
         fields.show("Log entries kept", &spec.entries_kept());
         fields.show("Heartbeat period", &format_args!("{:?}", spec.heartbeat_period()));
         fields.show("Moves per hour", &spec.moves_per_hour);
+        fields.show("Allowed clients", &joined(&spec.traffic.port_allow));
+        fields.switch("Encryption between public addresses", spec.traffic.encrypts_public);
+        fields.show("Clean at", &spec.cleanup.clean_at.unwrap_or(crate::pressure::CleanupSpec::CLEAN_AT));
+        fields.show("Keep logs", &crate::parse::format_duration(spec.cleanup.log_age()));
         fields.switch("Autolock", spec.autolock);
         fields.hide("Unlock key", &cluster.unlock_key.map(|key| key.0));
         fields.show("Secret for alerts", &spec.notify.secret);

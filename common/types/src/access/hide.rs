@@ -63,7 +63,7 @@ fn hidden_service(service: &Service, hides_labels: bool) -> Service {
     let Service {
         id: _, meta: _, spec, previous, spec_version: _, revision: _, author: _, revisions, last_run: _,
         scalings: _, ports: _, vips: _, image_port: _, update, rebalance: _, removing: _, registry_auth,
-        skips_run: _, is_unchanged: _, login_registries: _, kept_addresses: _, image_watch: _,
+        skips_run: _, is_unchanged: _, login_registries: _, kept_addresses: _, image_watch: _, run_state: _,
     } = &mut shown;
     let earlier = revisions.iter_mut().map(|Revision { number: _, spec, replaced_at: _, was_up: _, author: _ }| spec);
     for spec in earlier.chain(previous).chain([spec]) {
@@ -123,7 +123,7 @@ fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
     #[rustfmt::skip]
     let ServiceSpec {
         name: _, labels, task, mode: _, autoscale: _, update: _, rollback: _, canary, endpoint: _, depends_on: _,
-        schedule: _, is_stateful: _, starts_in_parallel: _, as_given, shows_uname: _,
+        schedule: _, is_stateful: _, starts_in_parallel: _, priority: _, as_given, shows_uname: _, compose: _, one_off: _,
     } = &mut shown;
     #[rustfmt::skip]
     let TaskSpec {

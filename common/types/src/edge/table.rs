@@ -248,6 +248,8 @@ pub struct Backend {
     pub can_sleep: bool,
     /// The service's preference for near tasks. The default below feature level 5.
     pub balance: crate::spec::Balance,
+    /// The sites whose edges serve the route; empty = all.
+    pub sites: Vec<String>,
 }
 
 /// Protocol between the edge and a task.

@@ -26,6 +26,11 @@ pub enum TaskFailure<'a> {
 }
 
 impl<'a> TaskFailure<'a> {
+    /// Returns whether a task's error comes from its program, and not from a failed start.
+    pub fn is_exit(error: &str) -> bool {
+        error.starts_with(EXITED)
+    }
+
     /// Classifies a task's error.
     pub fn of(error: &'a str) -> Self {
         match error.strip_prefix(UNHEALTHY) {
@@ -128,6 +133,13 @@ pub const HELD: &str = "is held: ";
 /// [`StopReason::WaitsForBackup`].
 pub const WAITS_FOR_BACKUP: &str = "its stack is being backed up before the new version starts";
 
+/// The two texts of [`StopReason::ByUser`].
+pub const STOPPED_BY_USER: &str = "the service was stopped";
+pub const RESTARTED_BY_USER: &str = "the service was restarted";
+
+/// Start of [`StopReason::WaitsForImage`].
+pub const WAITS_FOR_IMAGE: &str = "runs until its node has the new image";
+
 /// The reason why the managers have stopped a task, or why a live task waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason<'a> {
@@ -149,6 +161,10 @@ pub enum StopReason<'a> {
     /// The task or its replacement does not start until the user acts.
     Held,
     WaitsForBackup,
+    /// An update replaces the task after a download.
+    WaitsForImage,
+    /// A user has stopped or restarted the service.
+    ByUser,
     Other,
 }
 
@@ -157,7 +173,9 @@ impl<'a> StopReason<'a> {
     pub fn of(reason: &'a str) -> Self {
         match reason {
             BY_UPDATE | BY_ROLLBACK => Self::Replaced,
+            STOPPED_BY_USER | RESTARTED_BY_USER => Self::ByUser,
             WAITS_FOR_BACKUP => Self::WaitsForBackup,
+            _ if reason.starts_with(WAITS_FOR_IMAGE) => Self::WaitsForImage,
             _ if reason.starts_with(HELD) => Self::Held,
             _ if reason.starts_with(FOR_VOLUME) => Self::Volume { is_drain: reason.contains(IS_DRAINED) },
             _ if reason.ends_with(WAITS_FOR_DATA) => Self::WaitsForData,

@@ -112,6 +112,7 @@ pub enum PreferWord {
 }
 
 choice!(PreferWord, "endpoint preference", { "any" => Self::Any, "site" => Self::Site, "local" => Self::Local });
+choice!(crate::pressure::Priority, "priority", { "high" => Self::High, "normal" => Self::Normal, "low" => Self::Low });
 
 #[cfg(test)]
 mod tests {

@@ -47,6 +47,8 @@ pub struct ClusterSpec {
     pub roots_counted: u64,
     pub edge: EdgeSpec,
     pub ui: UiSpec,
+    pub traffic: super::TrafficSpec,
+    pub cleanup: crate::pressure::CleanupSpec,
 }
 
 impl ClusterSpec {
@@ -124,6 +126,8 @@ impl Default for ClusterSpec {
             roots_counted: 0,
             edge: EdgeSpec::default(),
             ui: UiSpec::default(),
+            traffic: super::TrafficSpec::default(),
+            cleanup: crate::pressure::CleanupSpec::default(),
         }
     }
 }

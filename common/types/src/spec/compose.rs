@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{MountKind, NetworkAttachment, ServiceSpec, UpdateOrder};
+use super::{FailureAction, MountKind, NetworkAttachment, ServiceSpec, UpdateOrder};
 use crate::network::Addresses;
 use crate::standalone::wanted_addresses;
 use crate::task::Slot;
@@ -14,10 +14,56 @@ pub const ARCHIVE_ROOT: &str = "item";
 /// Paths of Docker's socket.
 pub const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
+/// The settings of a compose file that change no task.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ComposeService {
+    /// The service's name in the files; empty = [`ServiceSpec::name_in_stack`].
+    pub key: String,
+    /// Empty = Compose's default.
+    pub container_name: String,
+    /// The service restarts when a deploy replaces the tasks of one of these services.
+    pub restarts_with: Vec<String>,
+}
+
 impl ServiceSpec {
     #[must_use]
     pub fn is_compose(&self) -> bool {
         self.labels.contains_key(COMPOSE_LABEL)
+    }
+
+    /// Returns the service's name in the stack's files.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        self.compose.as_ref().map(|own| own.key.as_str()).filter(|key| !key.is_empty()).unwrap_or(self.name_in_stack())
+    }
+
+    /// Returns the name that Compose would give to the container in a slot, such as `shop-db-1`.
+    #[must_use]
+    pub fn container_name(&self, slot: Slot) -> String {
+        let given = self.compose.as_ref().map(|own| &own.container_name).filter(|name| !name.is_empty());
+        let start = format!("{}-{}", self.stack().unwrap_or_default(), self.key());
+        match (given, slot) {
+            (Some(name), Slot::Number(1)) => name.clone(),
+            _ if self.is_one_off() => format!("{start}-run-{}", self.name.rsplit('-').next().unwrap_or_default()),
+            (_, Slot::Number(number)) => format!("{start}-{number}"),
+            (_, Slot::Node(node)) => format!("{start}-{}", node.short()),
+        }
+    }
+
+    /// Returns the labels by which programs find the containers of a compose project.
+    #[must_use]
+    pub fn compose_labels(&self, slot: Slot) -> Vec<(String, String)> {
+        let Some(project) = self.stack().filter(|_| self.is_compose()) else { return Vec::new() };
+        let number = if let Slot::Number(number) = slot { number } else { 1 };
+        compose_labels(project, self.key(), number, self.is_one_off())
+    }
+
+    /// Returns whether a task that has never been healthy keeps running, because its first start may be slow. Users who
+    /// ask for a rollback or for overlapping tasks rely on the failure.
+    #[must_use]
+    pub fn may_start_slowly(&self) -> bool {
+        let rolls_back = self.update.is_some_and(|update| update.failure_action == FailureAction::Rollback);
+        self.is_compose() && !rolls_back && !self.has_overlapping_tasks()
     }
 
     /// Returns the constraint for the stack's home.
@@ -65,7 +111,8 @@ impl ServiceSpec {
     /// `None` if each task has its own, because two tasks could run at once.
     #[must_use]
     pub fn unnamed_prefix(&self, slot: Slot) -> Option<String> {
-        (self.is_compose() && !self.has_overlapping_tasks()).then(|| format!("{}.{slot}.", self.name))
+        let keeps_them = self.is_compose() && !self.has_overlapping_tasks() && !self.is_one_off();
+        keeps_them.then(|| format!("{}.{slot}.", self.name))
     }
 
     /// Returns whether the cluster records the service's unnamed volumes, and treats them like named ones.
@@ -110,6 +157,20 @@ impl ServiceSpec {
     pub fn has_fixed_address(&self) -> bool {
         self.task.networks.iter().any(|network| !self.fixed_addresses(network).is_empty())
     }
+}
+
+/// Returns Compose's labels for a container of this project and service.
+#[must_use]
+pub fn compose_labels(project: &str, key: &str, number: u64, is_one_off: bool) -> Vec<(String, String)> {
+    let labels = [
+        ("project", project),
+        ("service", key),
+        ("container-number", &number.to_string()),
+        ("oneoff", if is_one_off { "True" } else { "False" }),
+        // No file has this hash, so the stock Compose never reports that the project is up to date.
+        ("config-hash", "rswarm"),
+    ];
+    labels.map(|(name, value)| (format!("com.docker.compose.{name}"), value.to_owned())).into()
 }
 
 /// Returns the volume that stands for a folder of a project, such as `./data`.

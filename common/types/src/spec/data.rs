@@ -126,7 +126,17 @@ impl ServiceSpec {
             names.chain(spec.written_folders().map(|path| path.replace(SLOT, &slot.to_string()))).collect()
         };
         let own = written(self, own);
-        written(other, theirs).iter().any(|name| own.contains(name))
+        written(other, theirs).iter().any(|name| own.contains(name)) || self.shares_project_path(other)
+    }
+
+    /// Returns whether two services write one path of their project, whose folder may have been renamed in between.
+    fn shares_project_path(&self, other: &Self) -> bool {
+        let is_written = |mount: &&Mount| !mount.read_only && !mount.bind.project_path.is_empty();
+        let is_shared = |own: &Mount| {
+            let mut theirs = other.task.container.mounts.iter().filter(is_written);
+            theirs.any(|mount| mount.bind.project_path == own.bind.project_path && mount.source != own.source)
+        };
+        self.stack() == other.stack() && self.task.container.mounts.iter().filter(is_written).any(is_shared)
     }
 
     /// Returns how many tasks may run at once; for a global service, on one node.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::id::PayloadId;
+use crate::id::{NodeId, PayloadId};
 use crate::parse::ParseError;
 use crate::payload::PayloadKind;
 use crate::signal;
@@ -32,6 +32,16 @@ pub struct FileRef {
     pub is_archive: bool,
     /// The volume that starts with the archive's content. The archive is then not mounted.
     pub fills: String,
+    /// The file or folder from which the archive was made. Tasks on its node mount it in place of the archive.
+    pub original: Option<Original>,
+}
+
+/// A file or folder of a compose project on the stack's home.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Original {
+    pub node: NodeId,
+    pub path: String,
+    pub is_writable: bool,
 }
 
 /// Reaction of a service to a new version of a secret or config that it uses.
@@ -62,6 +72,7 @@ impl FileRef {
             on_update: OnUpdate::Restart,
             is_archive: false,
             fills: String::new(),
+            original: None,
         }
     }
 

@@ -6,28 +6,34 @@ pub mod cluster;
 mod compose;
 pub mod container;
 pub mod data;
+mod databases;
 pub mod file;
 pub mod network;
 pub mod node;
+mod one_off;
+pub mod port_access;
 pub mod service;
 
 pub use autoscale::{Autoscale, ScheduledMin};
 pub use canary::{Canary, CanaryTasks};
 pub use cluster::ClusterSpec;
 pub use compose::{
-    ARCHIVE_ROOT, COMPOSE_LABEL, DOCKER_SOCKETS, file_volume, folder_volume, is_project_volume, path_name, short_hash,
+    ARCHIVE_ROOT, COMPOSE_LABEL, ComposeService, DOCKER_SOCKETS, compose_labels, file_volume, folder_volume,
+    is_project_volume, path_name, short_hash,
 };
 pub use container::{
     ANONYMOUS_LABEL, BindOptions, ContainerSpec, Healthcheck, HostAddress, HostEntry, Mount, MountKind, Privileges,
     TmpfsOptions, Ulimit, VolumeOptions, no_entrypoint,
 };
 pub use data::{FOREVER, format_wait, parse_wait};
-pub use file::{FileRef, OnUpdate};
+pub use file::{FileRef, OnUpdate, Original};
 pub use network::{
     ENCRYPTED_OPTION, ICC_OPTION, Ipam, MASQUERADE_OPTION, MODE_OPTION, MTU_OPTION, MacvlanMode, MacvlanParent,
     NetworkDriver, NetworkSpec, PARENT_OPTION, SubnetSpec,
 };
 pub use node::{Availability, Control, NodeSpec, Role};
+pub use one_off::OneOff;
+pub use port_access::{Clients, PortAccess, PortRule, TrafficSpec};
 pub use service::{
     Balance, Dependency, DependencyCondition, EndpointMode, EndpointSpec, FailureAction, LogDriver, NetworkAttachment,
     Overlap, Placement, Platform, PortConfig, PortRange, Protocol, PublishMode, Resources, RestartCondition,
@@ -37,3 +43,5 @@ pub use service::{
 
 /// Label with the name of the stack that an object belongs to, as in Docker.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// Service label that contains the image as written in the stack's file.
+pub const IMAGE_LABEL: &str = "com.docker.stack.image";

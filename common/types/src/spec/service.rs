@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::autoscale::Autoscale;
 use super::canary::Canary;
 use super::container::ContainerSpec;
+use crate::constraint::go_arch;
 use crate::limits;
 use crate::task_state::TaskState;
 use crate::units::{Bytes, NanoCpus, Ratio};
@@ -35,6 +36,8 @@ pub struct ServiceSpec {
     pub is_stateful: bool,
     /// New replicas of a stateful service do not wait for each other.
     pub starts_in_parallel: bool,
+    /// A change restarts no task.
+    pub priority: crate::pressure::Priority,
     /// Original form of values that rswarm stores in another form, as a client of Docker's API sent them. Only that API
     /// reads this field, to return the same values. Empty = it returns rswarm's form.
     pub as_given: String,
@@ -42,6 +45,9 @@ pub struct ServiceSpec {
     /// that are created at feature level 3 or higher. Older services keep Go's spelling, which may be part of a
     /// volume's name.
     pub shows_uname: bool,
+    /// `None` if the service has Swarm's meaning, or only the defaults.
+    pub compose: Option<super::ComposeService>,
+    pub one_off: Option<super::OneOff>,
 }
 
 impl ServiceSpec {
@@ -300,6 +306,17 @@ pub struct Platform {
 }
 
 impl Platform {
+    /// Returns whether a node with this platform can run an image for one of `wanted`. An empty list and empty fields
+    /// match every node.
+    #[must_use]
+    pub fn runs(&self, wanted: &[Self]) -> bool {
+        let matches = |one: &str, other: &str| one.is_empty() || other.is_empty() || one.eq_ignore_ascii_case(other);
+        let fits = |image: &Self| {
+            matches(&image.os, &self.os) && matches(go_arch(&image.architecture), go_arch(&self.architecture))
+        };
+        wanted.is_empty() || wanted.iter().any(fits)
+    }
+
     /// Returns the architecture in the spelling of `uname`, as Docker shows it for nodes.
     #[must_use]
     pub fn machine(&self) -> &str {
@@ -453,6 +470,7 @@ pub struct EndpointSpec {
     pub mode: EndpointMode,
     pub balance: Balance,
     pub ports: Vec<PortConfig>,
+    pub access: super::PortAccess,
 }
 
 /// Transport protocol.

@@ -30,6 +30,12 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Vec<Violation> {
     super::edge::settings(&mut found, &spec.edge);
     super::ui::settings(&mut found, &spec.ui);
     super::notify::settings(&mut found, &spec.notify);
+    let entries_max = crate::spec::port_access::LIST_ENTRIES_MAX;
+    let percent = spec.cleanup.clean_at.unwrap_or(1);
+    found.check_value((1..=100).contains(&percent), "clean-at", percent, || "must be 1% to 99%, or off".into());
+    found.check(spec.traffic.port_allow.len() <= entries_max, "port-allow", || {
+        format!("a list can have {entries_max} entries; use larger subnets")
+    });
     for (field, port, allowed, other) in [
         ("data-path-port", spec.data_path_port, DATA_PATH_PORTS, spec.encrypted_port),
         ("encrypted-port", spec.encrypted_port, ENCRYPTED_PORTS, limits::CONTROL_PORT),

@@ -47,6 +47,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Vec<Violation> {
     attachments(&mut found, networks);
     balance(&mut found, &spec.endpoint);
     ports(&mut found, spec, is_host_network);
+    port_access(&mut found, &spec.endpoint);
     super::edge::domains(&mut found, spec);
     found.0
 }
@@ -197,6 +198,33 @@ fn ports(found: &mut Found, spec: &ServiceSpec, is_host_network: bool) {
         if let Some(other) = ports[..index].iter().find(|other| port.meets(other)) {
             found.add(format!("publish {port}"), format!("the service already publishes this port as {other}"));
         }
+    }
+}
+
+fn port_access(found: &mut Found, EndpointSpec { ports, access, .. }: &EndpointSpec) {
+    use crate::spec::port_access::{LIST_ENTRIES_MAX, SERVICE_ENTRIES_MAX, parse_port_site};
+    if access.allow.len().max(access.sites.len()) > SERVICE_ENTRIES_MAX {
+        return found
+            .add("port-allow".to_owned(), format!("a service can have {SERVICE_ENTRIES_MAX} entries and sites"));
+    }
+    for wrong in access.sites.iter().filter_map(|name| parse_port_site(name).err()) {
+        found.add(format!("port-site {:?}", wrong.value), wrong.problem);
+    }
+    let listed: std::collections::BTreeSet<u16> = access.allow.iter().map(|rule| rule.port).collect();
+    for number in listed {
+        let field = if number == 0 { "port-allow".to_owned() } else { format!("port-allow {number}") };
+        found.check(access.entries(number).count() <= LIST_ENTRIES_MAX, &field, || {
+            format!("a list can have {LIST_ENTRIES_MAX} entries; use larger subnets")
+        });
+        // A list for the wrong number would leave the port open.
+        let is_published = number == 0 || ports.is_empty() || ports.iter().any(|port| port.published == number);
+        found.check(is_published, &field, || match ports.iter().find(|port| port.target == number) {
+            Some(port) if port.published > 0 => {
+                format!("a list names the published port, which is {}", port.published)
+            }
+            Some(_) => "the number of the published port is chosen later; leave out the port, or choose it".into(),
+            None => format!("the service does not publish this port; to remove its list: --port-allow-rm {number}"),
+        });
     }
 }
 

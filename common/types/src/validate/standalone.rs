@@ -109,6 +109,7 @@ fn attachments(found: &mut Found, networks: &[NetworkAttachment]) {
 }
 
 fn ports(found: &mut Found, spec: &ServiceSpec) {
+    found.check(spec.endpoint.access.is_empty(), "port-allow", || "only services can have lists and sites".into());
     let ports = &spec.endpoint.ports;
     let without = spec.task.networks.iter().map(|network| network.target.as_str()).find(|target| is_exclusive(target));
     for port in ports {

@@ -45,7 +45,8 @@ impl Catalog {
         let (old, new) = (&previous.state, &self.snapshot.state.clone());
         let managers = self.managers.clone();
         self.follow_peers(new, &changed.nodes);
-        if (old.has_sites(), old.level()) != (new.has_sites(), new.level()) {
+        let ground = |state: &State| (state.has_sites(), state.has_far_nodes(), state.encrypts_public(), state.level());
+        if ground(old) != ground(new) {
             self.follow_peers(new, &new.nodes().map(|node| node.id).collect());
         }
         self.follow_views((old, new), changed, before);
@@ -195,10 +196,17 @@ impl Catalog {
             hint(*id, is);
             hint(*id, was.filter(|_| was != is));
         }
-        if changed.payloads {
-            for service in new.services().filter(|own| old.login_for(own, &own.spec) != new.login_for(own, &own.spec)) {
+        if changed.payloads || old.level() != new.level() {
+            let logins =
+                |state: &State, own: &Service| [state.login_for(own, &own.spec), state.fallback_login(own, &own.spec)];
+            for service in
+                new.services().filter(|own| old.level() != new.level() || logins(old, own) != logins(new, own))
+            {
                 new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
             }
+        }
+        for service in with_other_pins((old, new), changed) {
+            new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
         }
         for id in changed.services.iter().filter(|id| !has_same_tasks(old.service(**id), new.service(**id))) {
             new.tasks_of_service(*id).for_each(|task| hint(task.id, task.node));
@@ -248,6 +256,29 @@ impl Catalog {
     }
 }
 
+/// Returns the services whose constraints have gained a second node, or have lost it.
+fn with_other_pins<'a>((old, new): (&State, &'a State), changed: &Changed) -> Vec<&'a Arc<Service>> {
+    let differs = |id: &&NodeId| {
+        old.node(**id).zip(new.node(**id)).is_none_or(|(was, is)| {
+            let (before, now) = (&was.description, &is.description);
+            (&was.spec, &was.site, was.membership.role, was.status.address)
+                != (&is.spec, &is.site, is.membership.role, is.status.address)
+                || (&before.hostname, &before.platform, &before.engine_labels)
+                    != (&now.hostname, &now.platform, &now.engine_labels)
+        })
+    };
+    let nodes: Vec<&NodeId> = changed.nodes.iter().filter(differs).collect();
+    let has_turned = |service: &&Arc<Service>| {
+        let spec = &service.spec;
+        let matches = |state: &State, id: &NodeId| state.node(*id).is_some_and(|node| spec.allows(node));
+        let has_second = |state| rows::matching_nodes(state, spec).nth(1).is_some();
+        !spec.task.placement.constraints.is_empty()
+            && nodes.iter().any(|id| matches(old, id) != matches(new, id))
+            && has_second(old) != has_second(new)
+    };
+    if nodes.is_empty() { Vec::new() } else { new.services().filter(has_turned).collect() }
+}
+
 /// Returns whether [`rows::task`] gives the same rows for two versions of a service.
 fn has_same_tasks(old: Option<&Arc<Service>>, new: Option<&Arc<Service>>) -> bool {
     old.zip(new).is_some_and(|(old, new)| {
@@ -257,7 +288,17 @@ fn has_same_tasks(old: Option<&Arc<Service>>, new: Option<&Arc<Service>>) -> boo
             (Some(_), Some(_)) => old.meta.version == new.meta.version,
             (was, is) => was == is,
         };
+        // A change to one of these fields changes the image that nodes must download for an update.
+        let update = |service: &Service| {
+            let started = service.update.as_ref().map(|status| status.started);
+            (service.spec_version, started, service.removing)
+        };
         files.0 == files.1
+            && old.run_state.order == new.run_state.order
+            && update(old) == update(new)
+            && old.spec.task.placement == new.spec.task.placement
+            && old.spec.endpoint.access == new.spec.endpoint.access
+            && old.spec.priority == new.spec.priority
             && has_same_trial
             && old.ports == new.ports
             && (&old.registry_auth, &old.login_registries) == (&new.registry_auth, &new.login_registries)

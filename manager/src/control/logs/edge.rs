@@ -92,6 +92,8 @@ impl Reading {
                 follow: self.wanted.follow,
                 is_merged: true,
                 with_details: false,
+                has_history: false,
+                selection: Default::default(),
                 edge_domain: Some(self.wanted.name.clone()),
                 out,
             };

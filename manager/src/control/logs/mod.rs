@@ -12,6 +12,7 @@ use futures::stream::BoxStream;
 use rswarm_api::{Wire, pb};
 use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
+use rswarm_types::load::LoadQuestion;
 use rswarm_types::log::{self, Labelled};
 use rswarm_types::session::{LogBatch, LogSource};
 use rswarm_types::task::{Task, swarm_labels};
@@ -95,6 +96,8 @@ struct Reading {
     asked: BTreeMap<TaskId, Asked>,
     /// Details of newly requested tasks that the client has not received yet.
     details: Vec<LogBatch>,
+    /// Tasks whose logs the nodes have kept, and that were not requested yet.
+    former: Vec<(TaskId, NodeId)>,
 }
 
 impl ControlService {
@@ -103,6 +106,7 @@ impl ControlService {
     pub(super) async fn log_stream(&self, request: Request<pb::LogsRequest>) -> Result<LogStream, Status> {
         let permit = self.permit(&request, "Logs")?;
         let wanted = request.into_inner();
+        log::filter(&wanted.grep).map(drop).map_err(|why| Status::invalid_argument(format!("invalid grep: {why}")))?;
         let state = self.read().await?.state;
         let (target, stack) = match permit.service(&state, &wanted.name) {
             Ok(service) => (Target::Service(service.id), rules::stack_of_service(service)),
@@ -119,7 +123,14 @@ impl ControlService {
     }
 
     fn start_reading(&self, wanted: pb::LogsRequest, target: Target) -> LogStream {
-        let reading = Reading { service: self.clone(), wanted, target, asked: BTreeMap::new(), details: Vec::new() };
+        let reading = Reading {
+            service: self.clone(),
+            wanted,
+            target,
+            asked: BTreeMap::new(),
+            details: Vec::new(),
+            former: Vec::new(),
+        };
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let stop = self.core.stopping();
         self.core.tasks().spawn(async move {
@@ -140,6 +151,10 @@ impl ControlService {
 impl Reading {
     async fn run(mut self, out: &mpsc::Sender<Result<pb::StreamData, Status>>) {
         let consensus = self.service.core.consensus.clone();
+        let former = self.find_former().await;
+        if former != pb::StreamData::default() && out.send(Ok(former)).await.is_err() {
+            return;
+        }
         let mut news = consensus.watch();
         let (mut merge, mut taps) = (Merge::default(), JoinSet::new());
         let mut look_at = Instant::now();
@@ -191,6 +206,33 @@ impl Reading {
         }
     }
 
+    /// Asks the nodes for the tasks whose logs have outlived their records.
+    async fn find_former(&mut self) -> pb::StreamData {
+        let (core, wanted) = (&self.service.core, &self.wanted);
+        let state = core.consensus.local().state;
+        let Target::Service(id) = self.target else { return pb::StreamData::default() };
+        if !wanted.with_history || state.level() < level::PRESSURE_LEVEL {
+            return pb::StreamData::default();
+        }
+        let question = LoadQuestion { services: vec![id], is_of_logs: true, ..LoadQuestion::default() };
+        let (answers, missing) = crate::load::histories(core, &self.service.peers, &state, &question).await;
+        let (state, mut all) = (core.consensus.local().state, Vec::new());
+        for (node, history) in answers {
+            let is_recent = |log: &pb::LoggedTask| log.ended_at == 0 || log.ended_at >= wanted.since_ns / 1_000_000;
+            for logged in history.logs.into_iter().filter(is_recent) {
+                if let Some(task) = TaskId::from_pb(logged.task.clone()).ok().filter(|id| state.task(*id).is_none()) {
+                    self.former.push((task, node));
+                    all.push(pb::LoggedTask { node: node.to_pb(), ..logged });
+                }
+            }
+        }
+        // These nodes may never have had a task of the service, so this is a note and no failure.
+        let note =
+            format!("logs of removed tasks may be on nodes that do not answer: {}", crate::diagnose::shorten(&missing));
+        let is_gone = !missing.is_empty() && wanted.since_ns > 0;
+        pb::StreamData { former: all, is_gone, error: if is_gone { note } else { String::new() }, ..Default::default() }
+    }
+
     /// Requests the logs of new tasks, with one request per node. Returns whether more tasks may follow.
     fn ask(&mut self, state: &State, is_first: bool, merge: &mut Merge, taps: &mut JoinSet<()>) -> bool {
         let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
@@ -219,6 +261,11 @@ impl Reading {
             let alone = (!is_merged).then_some(task.id);
             nodes.entry((node, alone)).or_default().insert(task.id, source);
         }
+        let has_history = !self.former.is_empty();
+        for (task, node) in self.former.drain(..) {
+            let source = LogSource { task, tail: self.wanted.tail, since_ns: self.wanted.since_ns, known: 0 };
+            nodes.entry((node, None)).or_default().insert(task, source);
+        }
         self.asked.retain(|id, _| matches!(self.target, Target::Edges) || state.task(*id).is_some());
         for ((node, _), sources) in nodes {
             let (sender, receiver) = mpsc::channel(TAP_QUEUE);
@@ -240,6 +287,8 @@ impl Reading {
                     is_merged,
                     with_details,
                     edge_domain: None,
+                    has_history,
+                    selection: (self.wanted.grep.clone(), self.wanted.until_ns.filter(|_| !self.wanted.follow)),
                     out: sender,
                 }
                 .run()
@@ -274,6 +323,10 @@ impl Reading {
                 asked.is_early = true;
                 Verdict::AskAgain
             }
+            None if self.wanted.with_history && why.is_some() => problem(format!(
+                "incomplete log stream: an old log on node {name} could not be read: {}",
+                why.unwrap_or_default()
+            )),
             // No lines are missing: the task had no container yet, or its record has been removed since.
             _ => Verdict::Nothing,
         }

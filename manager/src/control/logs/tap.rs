@@ -38,6 +38,10 @@ pub struct Tap {
     pub with_details: bool,
     /// Set to read the access log of the node's edge; see [`StreamRequest::edge_domain`].
     pub edge_domain: Option<String>,
+    /// Some of the tasks have no record any more.
+    pub has_history: bool,
+    /// See [`StreamRequest::grep`] and [`StreamRequest::until_ns`].
+    pub selection: (String, Option<u64>),
     pub out: mpsc::Sender<Item>,
 }
 
@@ -135,7 +139,7 @@ impl Tap {
     fn look(&mut self) -> Option<End> {
         let state = self.core.consensus.local().state;
         // Removed tasks have no logs any more, so nothing is missing.
-        self.sources.retain(|task, _| self.edge_domain.is_some() || state.task(*task).is_some());
+        self.sources.retain(|task, _| self.edge_domain.is_some() || self.has_history || state.task(*task).is_some());
         if self.sources.is_empty() {
             return Some(End::Whole);
         }
@@ -171,6 +175,7 @@ impl Tap {
         let mut request =
             StreamRequest { id, follow: self.follow, with_details: self.with_details, ..StreamRequest::default() };
         request.edge_domain.clone_from(&self.edge_domain);
+        (request.grep, request.until_ns) = self.selection.clone();
         if self.is_merged {
             request.sources = self.sources.values().copied().collect();
         } else if let Some(only) = self.sources.values().next() {

@@ -203,6 +203,10 @@ impl Moment<'_> {
         let away = group.owner.into_iter().chain([moving.to]).find(|node| !is_ready(state, *node));
         match away {
             Some(node) => self.wait_for(node),
+            // A one-off job is never repeated, so the move lets it finish.
+            None if moving.is_drafted && has_one_off(state, self.group) => {
+                Next::Wait(Some(self.now.after(ONE_OFF_LOOK_PERIOD)))
+            }
             None if moving.is_drafted && moving.has_images => Next::Take(Step::Stop),
             None if moving.is_drafted => {
                 let node = state.node_name(moving.to);
@@ -349,6 +353,16 @@ fn is_ready(state: &State, node: NodeId) -> bool {
 /// A daemon that has announced its restart is neither ready nor down.
 fn is_down(state: &State, node: NodeId) -> bool {
     state.node(node).is_none_or(|node| matches!(node.status.state, NodeState::Down | NodeState::Disconnected))
+}
+
+/// Time between two checks whether the one-off jobs on a moving volume have ended.
+const ONE_OFF_LOOK_PERIOD: std::time::Duration = std::time::Duration::from_secs(1);
+
+fn has_one_off(state: &State, group: &VolumeGroup) -> bool {
+    let tasks = group.owner.into_iter().flat_map(|owner| state.tasks_on_node(owner));
+    tasks
+        .filter(|task| task.spec.is_one_off() && task.is_active())
+        .any(|task| task.spec.volume_names(task.service, task.slot).iter().any(|name| group.volumes.contains(name)))
 }
 
 #[cfg(test)]

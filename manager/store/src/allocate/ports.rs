@@ -51,7 +51,7 @@ impl Draft {
             self.check_port(service, port)?;
             let of_tunnels =
                 self.state.cluster().map(|cluster| (cluster.spec.encrypted_port, rswarm_types::spec::Protocol::Udp));
-            let is_reserved = rswarm_types::spec::cluster::is_reserved(port.published, self.state.has_sites());
+            let is_reserved = rswarm_types::spec::cluster::is_reserved(port.published, self.state.has_far_nodes());
             if is_reserved && of_tunnels == Some((port.published, port.protocol)) {
                 return Err(Refusal::Conflict(rswarm_types::spec::cluster::port_of_tunnels(port.published)));
             }

@@ -13,6 +13,16 @@ use rswarm_types::{ClusterId, NetworkId, Refusal};
 use crate::apply::Draft;
 use crate::state::State;
 
+impl State {
+    /// Returns the subnet that a new network would get, if it also had to avoid `others`.
+    ///
+    /// # Errors
+    /// If the address pools are full.
+    pub fn free_subnet(&self, family: Family, others: &[IpNet]) -> Result<IpNet, Refusal> {
+        Ok(Draft::scratch(self).cut_block_beside(family, others)?.subnet)
+    }
+}
+
 impl Draft {
     /// Returns the subnets of a new network, IPv4 first.
     pub(crate) fn first_blocks(&self, spec: &NetworkSpec) -> Result<Vec<SubnetBlock>, Refusal> {
@@ -32,7 +42,7 @@ impl Draft {
         Ok(blocks)
     }
 
-    fn named_block(&self, given: &SubnetSpec, others: &[SubnetBlock]) -> Result<SubnetBlock, Refusal> {
+    pub(crate) fn named_block(&self, given: &SubnetSpec, others: &[SubnetBlock]) -> Result<SubnetBlock, Refusal> {
         let subnet = given.subnet.trunc();
         let block = ipam::named_block(given)?;
         let other = self.state.overlapping(subnet).and_then(|network| self.state.network(network));
@@ -52,8 +62,14 @@ impl Draft {
     /// Returns the lowest free subnet in the address pools. If there is enough space, avoids addresses that nodes
     /// already use outside the cluster's networks.
     pub(crate) fn cut_block(&self, family: Family) -> Result<SubnetBlock, Refusal> {
+        self.cut_block_beside(family, &[])
+    }
+
+    /// Like [`Self::cut_block`], and also avoids the addresses of a host that is no node yet.
+    fn cut_block_beside(&self, family: Family, others: &[IpNet]) -> Result<SubnetBlock, Refusal> {
         let (pools, bits) = self.pools(family);
-        let taken = self.state.used_by_nodes(&pools);
+        let mut taken = self.state.used_by_nodes(&pools);
+        taken.extend(others.iter().filter(|other| pools.iter().any(|pool| overlap(*pool, **other))));
         // A node's route may cover a whole pool, which does not mean that all its addresses are in use. The second
         // attempt therefore ignores such routes, and the last one ignores everything that nodes use.
         let is_part = |net: &&IpNet| !pools.iter().any(|pool| net.contains(pool));

@@ -87,6 +87,7 @@ impl<'a> Compared<'a> {
             Body::SetSite(change) => self.node("node.update", change.node),
             Body::RemoveNode { node, .. } => self.node("node.remove", *node),
             Body::CreateNetwork { id, spec } => self.network("network.create", *id, &spec.name),
+            Body::MoveIngress(_) => self.network("network.update", self.after.ingress_network()?.id, "ingress"),
             Body::RemoveNetwork { id } => self.network("network.remove", *id, &id.to_string()),
             Body::CreatePayload(new) => self
                 .payload("create", new.id)
@@ -122,9 +123,13 @@ impl<'a> Compared<'a> {
                     StackVerb::AwaitRestores => "stack.restore",
                     StackVerb::SkipSavePoint => "stack.skip-backup",
                     StackVerb::Forget => "stack.forget",
+                    StackVerb::Stop => "stack.stop",
+                    StackVerb::Start => "stack.start",
+                    StackVerb::Restart => "stack.restart",
                 };
                 let home = edit.node.map(|node| field("Home", "", &self.after.node_name(node)));
-                let data = edit.names.iter().map(|name| field("Data", "", name));
+                let kind = if edit.verb.switches_services() { "Service" } else { "Data" };
+                let data = edit.names.iter().map(|name| field(kind, "", name));
                 changed(action, &edit.stack, Some(&edit.stack), data.chain(home).collect())
             }
             Body::Follow(change) => {
@@ -155,6 +160,8 @@ impl<'a> Compared<'a> {
                 changed("certificate.retry", &record.name, None, Vec::new())
             }
             Body::Volume(change) => self.volume(change)?,
+            // The node notes the pull itself.
+            Body::RecordPull(_) => return None,
             // Only managers and nodes propose these, and they name no author.
             Body::Init { .. }
             | Body::Tick

@@ -7,22 +7,25 @@ use std::sync::Arc;
 
 use rswarm_types::access::{Holder, Token};
 use rswarm_types::command::Answer;
-use rswarm_types::follow::{DEPLOY_TIME_MAX, Follow, FollowChange, FollowReport, FollowVerb, ImageReport, remember};
+use rswarm_types::follow::{
+    DEPLOY_TIME_MAX, Follow, FollowChange, FollowReport, FollowVerb, ImageReport, POSTPONEMENTS_MAX,
+    VARIABLES_BYTES_MAX, remember, short_commit,
+};
+use rswarm_types::history::{Deploy, DeployState};
+use rswarm_types::level::{COMMITS_LEVEL, TAGS_LEVEL};
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
+use rswarm_types::source::StackSource;
 use rswarm_types::spec::ServiceSpec;
-use rswarm_types::{Refusal, TimestampMs};
+use rswarm_types::{Refusal, ServiceId, TimestampMs};
 
+use super::history::Cause;
 use super::{Draft, check_version};
+use crate::State;
 
 impl Draft {
     fn follow_of(&self, stack: &str) -> Result<Follow, Refusal> {
-        let missing = || {
-            Refusal::Conflict(format!(
-                "stack {stack} follows no repository; start with: rswarm stack deploy --git URL {stack}"
-            ))
-        };
-        self.state.follow(stack).map(|known| Follow::clone(known)).ok_or_else(missing)
+        self.state.follow(stack).map(|known| Follow::clone(known)).ok_or_else(|| unfollowed(stack))
     }
 
     fn end_attempt(&mut self, follow: &mut Follow) {
@@ -59,21 +62,47 @@ impl Draft {
             let (spec, author) = (spec.clone().unwrap_or_default(), self.author.clone());
             let host_keys = self.state.follow(stack).map(|old| old.host_keys.clone()).unwrap_or_default();
             let proven = self.state.follow(stack).map(|old| old.replaced.first().unwrap_or(old));
+            let proven = proven.filter(|old| !old.is_dry_run());
             let replaced = proven.map(|old| Follow { attempt: None, once: None, ..old.clone() }).into_iter().collect();
-            let new = Follow { stack: stack.clone(), spec, author, owner, host_keys, replaced, ..Follow::default() };
+            let variables = proven.map(|old| old.variables.clone()).unwrap_or_default();
+            let new = Follow {
+                stack: stack.clone(),
+                spec,
+                author,
+                owner,
+                host_keys,
+                replaced,
+                variables,
+                ..Follow::default()
+            };
             for name in [&new.spec.credentials, &new.spec.webhook] {
                 self.state.secret_of_follow(&new, name, self.wall)?;
             }
             new
         } else {
-            self.follow_of(stack)?
+            let follow = self.follow_of(stack)?;
+            match follow.replaced.first().cloned() {
+                // Nobody has asked to deploy the repository of a dry run.
+                replaced if follow.is_dry_run() && *verb == FollowVerb::Sync => {
+                    replaced.ok_or_else(|| unfollowed(stack))?
+                }
+                _ => follow,
+            }
         };
         if *verb != FollowVerb::Poll {
             self.stop_following(stack);
-            let Follow { stack, spec, author, owner, host_keys, replaced, .. } = follow;
+            let Follow { stack, spec, author, owner, host_keys, replaced, reference, mut variables, .. } = follow;
+            variables.extend(once.iter().flat_map(|once| once.variables.clone()));
+            let size: usize = variables.iter().map(|(name, value)| name.len() + value.len()).sum();
+            if size > VARIABLES_BYTES_MAX && once.is_some() {
+                let limit = VARIABLES_BYTES_MAX >> 10;
+                return Err(Refusal::Conflict(format!(
+                    "the variables of stack {stack} would have more than {limit} KiB"
+                )));
+            }
             follow =
-                Follow { stack, spec, author, owner, host_keys, replaced, version: self.index, ..Follow::default() };
-            follow.once.clone_from(once);
+                Follow { stack, spec, author, owner, host_keys, replaced, reference, variables, ..Follow::default() };
+            (follow.version, follow.once) = (self.index, once.clone());
         }
         if *verb != FollowVerb::Stop {
             self.state.put_follow(Follow { asked: self.index, ..follow });
@@ -111,14 +140,25 @@ impl Draft {
             (Some(_), _) => return Err(Refusal::Conflict("another leader deploys this commit".into())),
             (None, _) => {}
         }
-        if follow.attempt.is_none() {
-            follow.once = None;
+        if !report.reference.is_empty() {
+            follow.reference.clone_from(&report.reference);
         }
         let why = [&*report.poll_error, &follow.refusal].concat();
+        let now = self.index;
+        if follow.is_dry_run() && follow.attempt.is_none() {
+            // For a new stack, the record stays only until the client has read the plan.
+            let (version, plan) = (follow.version, report.plan.clone());
+            let old = follow.replaced.pop().unwrap_or(Follow { pause: "it has only had a dry run".into(), ..follow });
+            // The leader polls once more, because a webhook may have come during the dry run.
+            self.state.put_follow(Follow { rejection: why, plan, version, answered: version, asked: now, ..old });
+            return Ok(Answer::Done);
+        }
         if let Some(old) = follow.replaced.pop_if(|_| !why.is_empty()) {
-            let now = self.index;
             self.state.put_follow(Follow { rejection: why, version: now, asked: now, answered: now, ..old });
             return Ok(Answer::Done);
+        }
+        if follow.attempt.is_none() {
+            follow.once = None;
         }
         self.state.put_follow(Follow {
             answered: follow.answered.max(report.answered),
@@ -129,7 +169,7 @@ impl Draft {
     }
 
     /// Returns the commit that this deploy brings, and records it in the same log entry. Empty for other deploys.
-    pub(super) fn take_commit(&mut self, stack: &str) -> Result<String, Refusal> {
+    pub(super) fn take_commit(&mut self, stack: &str, source: Option<&StackSource>) -> Result<String, Refusal> {
         let Some((follow, attempt)) = self
             .state
             .follow(stack)
@@ -138,6 +178,9 @@ impl Draft {
         else {
             return Ok(String::new());
         };
+        if follow.is_dry_run() {
+            return Err(Refusal::Conflict("a dry run deploys nothing".into()));
+        }
         let (holder, commit) =
             (Holder::Itself(self.state.rights_of_follow(follow, self.wall)?.grants), attempt.commit.clone());
         if self.state.token(attempt.token).is_none_or(|token| token.holder != holder) {
@@ -145,18 +188,21 @@ impl Draft {
         }
         // In a shared repository, most commits leave this stack as broken as it was.
         let now: Vec<_> = self.state.services_labelled_with_stack(stack).filter(|own| !own.removing).collect();
-        let last =
-            self.state.deploys_of(stack).into_iter().rfind(|old| old.origin == rswarm_types::history::Origin::Deploy);
+        let last = self.state.deploys_of(stack).into_iter().rfind(|old| old.brings_files());
         let failed = last.filter(|old| follow.failed.contains(&old.commit));
         if let Some(old) =
             failed.filter(|old| old.services.len() == now.len() && now.iter().all(|own| old.has(&own.spec)))
         {
             return Err(Refusal::Conflict(format!(
                 "it has the same services as commit {}, which has failed; to try again: rswarm stack sync {stack}",
-                rswarm_types::follow::short_commit(&old.commit)
+                short_commit(&old.commit)
             )));
         }
+        let mut variables =
+            source.filter(|_| self.state.level() >= COMMITS_LEVEL).map(|it| it.variables.clone()).unwrap_or_default();
+        variables.extend(follow.variables.clone());
         self.state.put_follow(Follow {
+            variables,
             commit: commit.clone(),
             refusal: String::new(),
             replaced: Vec::new(),
@@ -165,21 +211,66 @@ impl Draft {
         Ok(commit)
     }
 
-    pub(super) fn reject_commit(&mut self, stack: &str, commit: &str) {
-        if let Some(mut follow) = self.follow_of(stack).ok().filter(|_| !commit.is_empty()) {
-            remember(&mut follow.failed, commit);
-            self.state.put_follow(follow);
+    /// Stores the verdict on a commit. A dry run passes it on to the record that will return.
+    fn judge_commit(&mut self, stack: &str, commit: &str, judge: impl FnOnce(&mut Follow)) {
+        let Some(mut follow) = self.follow_of(stack).ok().filter(|_| !commit.is_empty()) else { return };
+        let is_dry_run = follow.is_dry_run();
+        match follow.replaced.first_mut().filter(|_| is_dry_run) {
+            Some(replaced) => judge(replaced),
+            None => judge(&mut follow),
         }
+        self.state.put_follow(follow);
+    }
+
+    pub(super) fn reject_commit(&mut self, stack: &str, commit: &str) {
+        self.judge_commit(stack, commit, |follow| remember(&mut follow.failed, commit));
+    }
+
+    /// Lets the leader deploy the newest commit again, after a rollback for which `commit` is not to blame.
+    pub(super) fn postpone_commit(&mut self, stack: &str, commit: &str, why: &str) {
+        let is_earlier_try = |old: &&Arc<Deploy>| old.commit == commit && old.state == DeployState::RolledBack;
+        if self.state.deploys_of(stack).into_iter().filter(is_earlier_try).count() >= POSTPONEMENTS_MAX {
+            return self.reject_commit(stack, commit);
+        }
+        self.judge_commit(stack, commit, |follow| {
+            // A later commit without a change to the stack has no entry of its own, so it needs another deploy too.
+            if follow.refusal.is_empty() {
+                follow.commit.clear();
+                follow.poll_error = format!("commit {} will be tried again: {why}", short_commit(commit));
+            }
+        });
+    }
+
+    /// Undoes [`reject_image`] after a rollback for which the image is not to blame.
+    pub(super) fn pardon_image(&mut self, before: &State, id: ServiceId) {
+        let (Some(old), Ok(mut service)) = (before.service(id), self.service(id)) else { return };
+        if service.image_watch != old.image_watch {
+            service.image_watch.clone_from(&old.image_watch);
+            self.put_service(service);
+        }
+    }
+
+    /// Gives a service, its peers and their migrations the image of a report. In a stack, that is a deploy.
+    fn update_image(&mut self, service: &Service, report: &ImageReport) -> Result<(), Refusal> {
+        let stack = service.spec.stack().filter(|_| self.state.level() >= TAGS_LEVEL);
+        let before = stack.map(|stack| self.present_entry(stack));
+        let members: Vec<&ServiceSpec> = before.iter().flat_map(Deploy::specs).map(|spec| &**spec).collect();
+        for old in service.spec.updated_along(&members).into_iter().chain([&*service.spec]) {
+            let mut spec = ServiceSpec { as_given: String::new(), ..old.clone() };
+            spec.task.container.image.clone_from(&report.available);
+            spec.task.placement.platforms.clone_from(&report.platforms);
+            self.change_service(self.state.find_service(&old.name)?.id, &Arc::new(spec), None, None)?;
+        }
+        let Some(before) = before else { return Ok(()) };
+        let latest = self.latest_entry(&before.stack).unwrap_or_default();
+        self.record(before, Cause::AutoUpdate, (latest.source.clone(), latest.commit.clone()))
     }
 
     pub(super) fn report_image(&mut self, report: &ImageReport) -> Result<Answer, Refusal> {
         let old = self.service(report.service)?;
         check_version("service", &old.spec.name, old.meta.version, report.version)?;
         if report.updates {
-            let mut spec = ServiceSpec { as_given: String::new(), ..ServiceSpec::clone(&old.spec) };
-            (spec.task.container.image, spec.task.placement.platforms) =
-                (report.available.clone(), report.platforms.clone());
-            self.change_service(old.id, &Arc::new(spec), None, None)?;
+            self.update_image(&old, report)?;
         }
         let mut service = self.service(old.id)?;
         let watch = Arc::make_mut(service.image_watch.get_or_insert_default());
@@ -192,6 +283,10 @@ impl Draft {
         self.put_service(service);
         Ok(Answer::Done)
     }
+}
+
+fn unfollowed(stack: &str) -> Refusal {
+    Refusal::Conflict(format!("stack {stack} follows no repository; start with: rswarm stack deploy --git URL {stack}"))
 }
 
 /// Remembers the digest that a rollback to `restored` gives up, so that no automatic update brings it back.

@@ -1,4 +1,4 @@
-//! Finds the domains that a change has opened, and keeps an automatic rollback from opening any.
+//! Finds the domains that a change has opened, and keeps an automatic rollback from opening domains and ports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use rswarm_types::edge::domain::{self, Domain};
 use rswarm_types::edge::guards::{self, Opened};
 use rswarm_types::level::ROLLBACK_LEVEL;
 use rswarm_types::service::Service;
+use rswarm_types::spec::PortConfig;
 
 use super::Draft;
 use crate::State;
@@ -40,6 +41,7 @@ impl Draft {
     /// Corrects the domains that an automatic rollback has restored, because nobody is there to read a warning.
     /// `before` is the state before the rollback.
     pub(super) fn keep_guards(&mut self, before: &State) {
+        self.keep_port_lists(before);
         let is_restored = |id: &ServiceId| domains(before.service(*id)) != domains(self.state.service(*id));
         let restored: Vec<ServiceId> = self.changed.services.iter().copied().filter(is_restored).collect();
         for id in restored {
@@ -59,6 +61,19 @@ impl Draft {
                 domain::add(labels, &opened.remedy);
             }
             self.put_service(service);
+        }
+    }
+
+    /// Keeps the lists and sites of a failed update, if the restored version would open one of its ports further.
+    fn keep_port_lists(&mut self, before: &State) {
+        for id in self.changed.services.clone() {
+            let (Some(failed), Ok(mut service)) = (before.service(id), self.service(id)) else { continue };
+            let (failed, restored) = (&failed.spec.endpoint, &service.spec.endpoint);
+            let widens = |port: &PortConfig| failed.is_widened_by(restored, port.published, before.port_allow());
+            if failed.access != restored.access && restored.ports.iter().any(widens) {
+                Arc::make_mut(&mut service.spec).endpoint.take_access_of(failed);
+                self.put_service(service);
+            }
         }
     }
 }

@@ -25,6 +25,8 @@ pub(super) enum Cause {
     Deploy,
     /// A deploy with `--rollback-on-failure`.
     WatchedDeploy,
+    /// An automatic update, which is watched if the history can hold it.
+    AutoUpdate,
     /// A rollback to the entry with this number.
     Rollback(u64),
 }
@@ -120,6 +122,7 @@ impl Draft {
         }
         let latest = self.latest_entry(&stack);
         (after.source, after.commit) = (source, commit);
+        after.is_auto_update = cause == Cause::AutoUpdate;
         if let Some(latest) = &latest {
             (before.source, before.commit) = (latest.source.clone(), latest.commit.clone());
         }
@@ -149,11 +152,11 @@ impl Draft {
         let previous = self.latest_entry(&stack).map_or(0, |entry| entry.number);
         (after.origin, after.state, after.restores) = match cause {
             Cause::Rollback(number) => (Origin::Rollback, DeployState::Unwatched, number),
-            Cause::WatchedDeploy if !is_unchanged || inherited.is_some() => {
+            Cause::WatchedDeploy | Cause::AutoUpdate if !is_unchanged || inherited.is_some() => {
                 (Origin::Deploy, DeployState::Watched, inherited.unwrap_or(previous))
             }
             // If the files only confirm what other commands have changed, this deploy has nothing to undo.
-            Cause::Deploy | Cause::WatchedDeploy => (Origin::Deploy, DeployState::Unwatched, 0),
+            Cause::Deploy | Cause::WatchedDeploy | Cause::AutoUpdate => (Origin::Deploy, DeployState::Unwatched, 0),
         };
         self.append(after);
         self.trim_history(&stack);
@@ -198,7 +201,7 @@ impl Draft {
         latest.number + 1
     }
 
-    fn latest_entry(&self, stack: &str) -> Option<Arc<Deploy>> {
+    pub(super) fn latest_entry(&self, stack: &str) -> Option<Arc<Deploy>> {
         self.state.deploys_of(stack).pop().cloned()
     }
 

@@ -13,9 +13,13 @@ pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &S
     #[rustfmt::skip]
     let ServiceSpec {
         name: _, labels: _, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
-        is_stateful, starts_in_parallel, as_given: _, shows_uname: _,
+        is_stateful, starts_in_parallel, priority, as_given: _, shows_uname: _, compose: _, one_off: _,
     } = new;
     copy_labels(target, old, new);
+    if old.endpoint.access != endpoint.access {
+        target.endpoint.take_access_of(endpoint);
+    }
+    copy(&mut target.priority, &old.priority, priority);
     copy_items(&mut target.depends_on, &old.depends_on, depends_on);
     let Placement { constraints, preferences, max_replicas_per_node, platforms: _, volume_wait } = &task.placement;
     let (placement, former) = (&mut target.task.placement, &old.task.placement);

@@ -21,12 +21,14 @@ mod reconcile;
 mod replica_addresses;
 mod report;
 mod revisions;
+mod run_state;
 mod save_points;
 mod service;
 mod service_data;
 mod stack;
 mod stack_record;
 mod stack_rollback;
+mod tag_records;
 mod task;
 mod volume;
 
@@ -309,6 +311,8 @@ impl Draft {
             Body::Follow(change) => self.change_follow(change),
             Body::ReportFollow(report) => self.report_follow(report),
             Body::ReportImage(report) => self.report_image(report),
+            Body::MoveIngress(subnet) => self.move_ingress(*subnet).map(Answer::Network),
+            Body::RecordPull(pull) => Ok(self.record_pull(pull)),
             Body::RemoveStack { name } => self.remove_stack(name),
             Body::RollBackStack(rollback) => self.roll_back_stack(rollback),
             Body::EndDeploy { stack, number, index, failure } => {

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use rswarm_types::conflict::{NameInUse, NetworkInUse};
 use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::network::{Addresses, Network};
-use rswarm_types::spec::{NetworkDriver, NetworkSpec};
+use rswarm_types::node::Node;
+use rswarm_types::spec::{NetworkDriver, NetworkSpec, SubnetSpec};
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, Refusal, ServiceId};
 
@@ -141,6 +143,38 @@ impl Draft {
 
     fn is_network_held(&self, id: NetworkId) -> bool {
         self.state.addresses(id).any(|(_, holder)| !holder.is_network())
+    }
+
+    /// Gives the ingress network another subnet. Only hosts have its addresses, so no task restarts.
+    pub(super) fn move_ingress(&mut self, subnet: IpNet) -> Result<NetworkId, Refusal> {
+        let old = self.state.ingress_network().ok_or_else(|| Refusal::not_found("network", "ingress"))?;
+        let mut network = Network::clone(old);
+        let holders = self.state.tasks().filter(|task| !task.ingress.is_empty());
+        let holders: Vec<Task> =
+            holders.map(|task| Task { ingress: Addresses::default(), ..Task::clone(task) }).collect();
+        holders.iter().for_each(|task| self.put_task(task.clone()));
+        for node in self.state.nodes().cloned().collect::<Vec<_>>() {
+            self.put_node(Node { ingress: Addresses::default(), ..Node::clone(&node) });
+        }
+        let is_other_version = |other: IpNet| other.addr().is_ipv4() != subnet.addr().is_ipv4();
+        if network.blocks.iter().all(|block| is_other_version(block.subnet)) {
+            return Err(Refusal::invalid("subnet", format!("\"{subnet}\": the network does not use this IP version")));
+        }
+        // Without a subnet in its spec, the network grows when it is full.
+        network.spec.ipam.subnets.retain(|given| is_other_version(given.subnet));
+        network.blocks.retain(|block| is_other_version(block.subnet));
+        self.put_network(network.clone());
+        network.blocks.push(self.named_block(&SubnetSpec::from(subnet), &[])?);
+        network.blocks.sort_by_key(|block| block.gateway.is_ipv6());
+        self.touch(&mut network.meta);
+        let id = network.id;
+        self.put_network(network);
+        self.give_nodes_ingress_addresses()?;
+        for task in holders.into_iter().filter(|task| !task.status.sandbox_gone) {
+            let ingress = self.next_addresses(id)?;
+            self.put_task(Task { ingress, ..task });
+        }
+        Ok(id)
     }
 
     fn give_nodes_ingress_addresses(&mut self) -> Result<(), Refusal> {

@@ -106,6 +106,7 @@ impl Draft {
             node.public_address = Some(address).filter(|address| !address.is_unspecified());
         }
         node.seen_address = change.seen_address.or(node.seen_address);
+        node.doubt = change.doubt.or(node.doubt).filter(|_| !change.is_proved);
         self.put_node(node);
         Ok(Answer::Done)
     }
@@ -251,7 +252,11 @@ impl Draft {
     fn understood(&self, description: &NodeDescription) -> NodeDescription {
         let mut known = NodeDescription { volumes: None, ..description.clone() };
         known.symptoms.truncate(if self.state.level() < level::SYMPTOMS_LEVEL { 0 } else { SYMPTOMS_MAX });
-        known.site_paths.truncate(if self.state.has_sites() { self.state.nodes.len() } else { 0 });
+        known.pressure.limit();
+        if self.state.level() < level::PRESSURE_LEVEL {
+            known.pressure = Default::default();
+        }
+        known.site_paths.truncate(if self.state.has_far_nodes() { self.state.nodes.len() } else { 0 });
         if self.state.level() < 4 {
             known.ports_max = 0;
         }

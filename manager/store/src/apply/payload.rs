@@ -11,6 +11,7 @@ use rswarm_types::message::USED_BY;
 use rswarm_types::payload::{Content, Payload, PayloadKind, Version};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{FileRef, OnUpdate, STACK_LABEL, ServiceSpec};
+use rswarm_types::stack::ListedService;
 use rswarm_types::task::Task;
 use rswarm_types::{PayloadId, Refusal, ServiceId};
 use sha2::{Digest as _, Sha256};
@@ -108,7 +109,7 @@ impl Draft {
         let payload = self.payload(id)?;
         check_version(&payload.spec.kind.to_string(), &payload.spec.name, payload.meta.version, version)?;
         self.change_payload(payload, labels, content, is_deploy)?;
-        self.follow(id)?;
+        self.follow(id, &[])?;
         Ok(Answer::Payload { id, latest: self.payload(id)?.latest() })
     }
 
@@ -155,11 +156,14 @@ impl Draft {
 
     /// Updates the services that use this secret or config to its latest version, except for files with
     /// `OnUpdate::Keep`.
-    fn follow(&mut self, id: PayloadId) -> Result<(), Refusal> {
+    fn follow(&mut self, id: PayloadId, spared: &[ListedService]) -> Result<(), Refusal> {
         let latest = self.payload(id)?.latest();
         let lags = |file: &FileRef| file.id == id && file.version != latest && file.on_update != OnUpdate::Keep;
-        let is_behind =
-            |service: &&Arc<Service>| !service.removing && service.spec.task.container.files.iter().any(lags);
+        let is_behind = |service: &&Arc<Service>| {
+            // A new version would run a one-off job again.
+            let is_spared = service.spec.is_one_off() || spared.iter().any(|own| own.name == service.spec.name);
+            !service.removing && !is_spared && service.spec.task.container.files.iter().any(lags)
+        };
         let behind: Vec<(ServiceId, Arc<ServiceSpec>)> = self
             .state
             .services_with_payload(id)
@@ -251,8 +255,9 @@ impl Draft {
     }
 
     /// Updates services that still use an old version after a stack deploy, such as services outside the stack.
-    pub(super) fn follow_all(&mut self, updated: &[PayloadId]) -> Result<(), Refusal> {
-        updated.iter().try_for_each(|id| self.follow(*id))
+    /// The `spared` services get the new version with their own next deploy.
+    pub(super) fn follow_all(&mut self, updated: &[PayloadId], spared: &[ListedService]) -> Result<(), Refusal> {
+        updated.iter().try_for_each(|id| self.follow(*id, spared))
     }
 
     /// Fills in the id, name and version of the secret or config behind each file of a service.

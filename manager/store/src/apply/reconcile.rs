@@ -32,6 +32,7 @@ impl Draft {
             Change::SetRebalance { service, version, rebalance } => {
                 self.set_rebalance(*service, *version, rebalance);
             }
+            Change::RemoveOneOff { service } => self.remove_one_off(*service),
             Change::ForgetService { service } => self.forget_service(*service),
             Change::ForgetNetwork { network } => self.forget_network(*network),
             Change::Volume(change) => drop(self.change_volume(change)),

@@ -1,7 +1,7 @@
 //! Applies the task statuses that agents report. States only move forward, and an agent can only report its own tasks,
 //! in its latest session.
 
-use rswarm_types::level::{HEALING_LEVEL, RECORD_LEVEL};
+use rswarm_types::level::{FETCH_LEVEL, HEALING_LEVEL, RECORD_LEVEL};
 use rswarm_types::limits::{FAULT_THRESHOLD, FAULT_WINDOW_MS};
 use rswarm_types::service_data::IMAGE_VOLUMES_MAX;
 use rswarm_types::task::{Slot, Task, TaskStatus};
@@ -36,7 +36,10 @@ impl Draft {
             reported
         };
         let image_volumes = source.image_volumes.iter().take(IMAGE_VOLUMES_MAX).cloned().collect();
-        let reported = &TaskStatus { image_port, image_volumes, ..reported.clone() };
+        // A restarted daemon has forgotten the download, but still has the image.
+        let fetch =
+            reported.fetch.clone().or_else(|| task.status.fetch.clone()).filter(|_| self.state.level() >= FETCH_LEVEL);
+        let reported = &TaskStatus { image_port, image_volumes, fetch, ..reported.clone() };
         let known = &task.status;
         if known.state.agent_may_report(reported.state) {
             let mut status = reported.clone();

@@ -198,6 +198,9 @@ impl Draft {
             None => Err(Refusal::Conflict("no former spec is known".into())),
         };
         self.keep_guards(&before);
+        if before.lacked_images([&service.spec].into_iter()) {
+            self.pardon_image(&before, id);
+        }
         match (outcome, self.service(id)) {
             // Drop the failed spec, so that a later rollback cannot return to it.
             (Ok(_), Ok(changed)) => self.put_service(Service { previous: None, ..changed }),

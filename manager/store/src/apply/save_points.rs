@@ -26,8 +26,14 @@ impl Draft {
         for id in self.changed.services.clone() {
             let Some(spec) = self.state.service(id).map(|service| &service.spec) else { continue };
             let Some(stack) = self.state.stack_of(spec).filter(|stack| !stack.backup.is_empty()) else { continue };
-            let running = before.service_named(&spec.name).map(|old| &old.spec.task.container.image);
-            let image = running.or(before.data_of(spec).map(|data| &data.image));
+            // A one-off job with a new image is often that image's migration.
+            let name = if before.service(id).is_some() { &spec.name } else { spec.name_in_files() };
+            let running = before.service_named(name).map(|old| &old.spec.task.container.image);
+            let known = || before.data_of_stack(&stack.name).into_iter().find(|data| data.service == name);
+            let image = running.or_else(|| known().map(|data| &data.image));
+            if spec.is_one_off() && (image.is_none() || before.service(id).is_some()) {
+                continue;
+            }
             if image != Some(&spec.task.container.image) && !before.data_of_stack(&stack.name).is_empty() {
                 self.open_save_point(before, stack.clone());
             }

@@ -15,7 +15,10 @@ use rswarm_types::message::UpdateResult;
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
-use rswarm_types::spec::{EndpointSpec, NetworkDriver, OnUpdate, PublishMode, ServiceMode, ServiceSpec, TaskSpec};
+use rswarm_types::spec::{
+    EndpointSpec, FileRef, NetworkDriver, OnUpdate, PublishMode, ServiceMode, ServiceSpec, TaskSpec,
+};
+use rswarm_types::tag::TagSource;
 use rswarm_types::{Refusal, ServiceId, TimestampMs};
 
 use super::replica_addresses::keeps_addresses;
@@ -30,11 +33,11 @@ pub(super) enum Wanted<'a> {
 
 /// Returns whether both specs result in identical tasks, so that no task needs to be replaced.
 ///
-/// Ignores the service's labels, mode, update settings and load balancing. Also ignores the placement, because tasks
+/// Ignores the service's labels, mode, update settings, load balancing and lists of ports. Also ignores the placement, because tasks
 /// stay on nodes that still match, and versions of secrets and configs that running containers receive in place.
 pub fn makes_same_tasks(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     let made_of = |spec: &'_ ServiceSpec| {
-        let EndpointSpec { mode, balance: _, ports } = spec.endpoint.clone();
+        let EndpointSpec { mode, balance: _, ports, access: _ } = spec.endpoint.clone();
         let TaskSpec {
             mut container,
             resources,
@@ -96,6 +99,8 @@ impl Draft {
         let ports = self.published_ports(id, &spec, &[])?;
         let vips = self.virtual_ips(&spec, &[])?;
         let has_login = !auth.0.is_empty() && self.state.level() >= TEAMS_LEVEL;
+        let image_watch = self.former_watch(&spec);
+        self.record_tag(&spec, TagSource::Given);
         self.put_service(Service {
             id,
             login_registries: has_login.then(|| spec.registry()).into_iter().collect(),
@@ -114,11 +119,12 @@ impl Draft {
             vips,
             kept_addresses: Vec::new(),
             image_port: 0,
-            image_watch: None,
+            image_watch,
             update: None,
             rebalance: None,
             removing: false,
             registry_auth: auth.clone(),
+            run_state: Default::default(),
         });
         Ok(Answer::Service { id, version: self.index })
     }
@@ -194,9 +200,16 @@ impl Draft {
     pub(super) fn resume(&mut self, id: ServiceId) -> Result<(), Refusal> {
         let service = self.service(id)?;
         let Some(status) = &service.update else { return Ok(()) };
+        let lacks_image = |task: &Arc<rswarm_types::task::Task>| {
+            matches!(self.state.image_wait(task), Some(crate::ImageWait::Failed(_)))
+        };
         let (state, message) = match status.state {
             UpdateState::Paused => (UpdateState::Updating, "update resumed"),
             UpdateState::RollbackPaused => (UpdateState::RollbackStarted, "rollback resumed"),
+            // With the failure action `continue`, slots without the image have kept their old tasks.
+            UpdateState::Completed if self.state.tasks_of_service(id).any(lacks_image) => {
+                (UpdateState::Updating, "update resumed")
+            }
             _ => return Ok(()),
         };
         // Failures before the pause no longer count.
@@ -225,6 +238,13 @@ impl Draft {
         let mut service = self.service(id)?;
         let spec = with_uname(self.state.settled(&self.resolved(spec)?), service.spec.shows_uname);
         let spec = with_number(spec, Some(&service.spec));
+        let spec = if rollback.is_some() { self.with_restored_files(spec) } else { spec };
+        if service.spec.is_one_off() != spec.is_one_off() {
+            return Err(Refusal::Conflict(format!(
+                "only the command run makes or changes one-off jobs: {}",
+                spec.name
+            )));
+        }
         if *service.spec == *spec {
             return Ok(false);
         }
@@ -252,6 +272,10 @@ impl Draft {
         if rollback.is_some() && self.state.level() >= rswarm_types::level::SOURCES_LEVEL {
             super::follow::reject_image(&mut service, &spec);
         }
+        if service.spec.task.container.image != spec.task.container.image {
+            self.record_tag(&spec, if rollback.is_some() { TagSource::Rollback } else { TagSource::Given });
+        }
+        self.remember_ports(&service.spec, Some(&spec));
         if !makes_same_tasks(&service.spec, &spec) {
             let rejected = self.rejected_versions(&service);
             if self.state.level() >= 2 {
@@ -269,11 +293,12 @@ impl Draft {
             // starts now.
             let is_forced = service.spec.task.force_update != spec.task.force_update && !is_restored;
             service.last_run = if spec.schedule.is_some() && is_forced { self.wall } else { TimestampMs(0) };
-            let has_tasks = is_on_demand || self.state.tasks_of_service(id).any(|task| task.is_live());
+            let has_tasks =
+                is_on_demand && !service.is_stopped() || self.state.tasks_of_service(id).any(|task| task.is_live());
             // The failed version may have left no live task, but its rollback still needs a status.
             let is_watched = has_tasks || is_restored && service.has_open_update();
             // Jobs have no rolling update: the new version starts a new run.
-            service.update = (is_watched && !spec.mode.is_job()).then(|| self.started_update(rollback, rejected));
+            service.update = (is_watched && !spec.mode.is_job()).then(|| self.started_update(id, rollback, rejected));
             service.update.iter_mut().for_each(|status| self.begin_trial(id, &spec, is_on_demand, status));
             self.stop_rejected(&service);
         } else if service.canary().is_some() && spec.canary.is_none() {
@@ -307,6 +332,18 @@ impl Draft {
         Ok(true)
     }
 
+    /// Lets a rollback mount the archives of the files that a later deploy has changed, in place of their originals.
+    fn with_restored_files(&self, mut spec: Arc<ServiceSpec>) -> Arc<ServiceSpec> {
+        let is_outdated = |file: &FileRef| {
+            file.original.is_some() && self.state.payload(file.id).is_some_and(|own| own.latest() != file.version)
+        };
+        if spec.task.container.files.iter().any(is_outdated) {
+            let files = &mut Arc::make_mut(&mut spec).task.container.files;
+            files.iter_mut().filter(|file| is_outdated(file)).for_each(|file| file.original = None);
+        }
+        spec
+    }
+
     /// Returns whether the service counts as running even without tasks, because a request would start one.
     pub(super) fn runs_on_demand(&self, service: &Service) -> bool {
         self.state.level() >= SLEEP_LEVEL && service.spec.can_sleep()
@@ -338,7 +375,18 @@ impl Draft {
         }
     }
 
-    fn started_update(&self, rollback: Option<&str>, rejected: Vec<u64>) -> UpdateStatus {
+    /// Returns the number of a service's slots that have a node. Those that a running update has cost their node count
+    /// too, or each further version that fits nowhere would stop another task.
+    fn placed_slots(&self, id: ServiceId) -> Option<u64> {
+        let status = self.state.service(id).and_then(|service| service.update.as_ref());
+        let unfinished = status.filter(|own| matches!(own.state, UpdateState::Updating | UpdateState::RollbackStarted));
+        let placed = self.state.tasks_of_service(id).filter(|task| task.is_live() && !task.is_unplaced());
+        let slots: std::collections::BTreeSet<_> = placed.map(|task| task.slot).collect();
+        let count = unfinished.and_then(|own| own.placed).unwrap_or(0).max(slots.len() as u64);
+        (self.state.level() >= rswarm_types::level::PRESSURE_LEVEL).then_some(count)
+    }
+
+    fn started_update(&self, id: ServiceId, rollback: Option<&str>, rejected: Vec<u64>) -> UpdateStatus {
         let (state, message) = match rollback {
             Some(reason) => (UpdateState::RollbackStarted, reason),
             None => (UpdateState::Updating, "update in progress"),
@@ -353,6 +401,7 @@ impl Draft {
             failures: Vec::new(),
             trial: None,
             rejected,
+            placed: self.placed_slots(id),
         }
     }
 
@@ -363,6 +412,8 @@ impl Draft {
         if self.is_unproven(&service) {
             self.abandon_entries(&service);
         }
+        self.record_removal(&service);
+        self.remember_ports(&service.spec, None);
         service.removing = true;
         self.touch(&mut service.meta);
         self.put_service(service);

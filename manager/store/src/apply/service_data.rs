@@ -22,6 +22,9 @@ impl Draft {
         if !has_data || !has_started(task) || self.state.level() < RECORD_LEVEL {
             return;
         }
+        if task.spec.is_one_off() {
+            return self.note_written_folders(&task.spec);
+        }
         let is_news = self.state.task(task.id).is_none_or(|old| !has_started(old) || old.has_run() != task.has_run());
         // A restarted task of an earlier version must not undo what the present one has recorded.
         let is_current = self.state.service(task.service).is_some_and(|own| own.spec_version == task.spec_version);
@@ -106,7 +109,11 @@ impl Draft {
 
     /// Gives a new service the record of a removed one with the same image, as after a rename with `--prune`.
     pub(super) fn inherit_data(&mut self, spec: &ServiceSpec) {
-        let Some(stack) = self.state.stack_of(spec).filter(|_| self.state.data_of(spec).is_none()) else { return };
+        let Some(stack) =
+            self.state.stack_of(spec).filter(|_| self.state.data_of(spec).is_none() && !spec.is_one_off())
+        else {
+            return;
+        };
         let mut former = self.state.data_of_stack(&stack.name);
         former.retain(|old| {
             old.program.split(' ').next() == Some(spec.image_name())
@@ -143,7 +150,7 @@ impl Draft {
     pub(super) fn accept_data(&mut self, name: &str, values: &[String], has_new_mounts: bool) {
         let Some(service) = self.state.service_named(name).cloned() else { return };
         let spec = &service.spec;
-        if values.is_empty() && self.state.data_of(spec).is_none() {
+        if spec.is_one_off() || values.is_empty() && self.state.data_of(spec).is_none() {
             return;
         }
         let mut data = self.own_data(spec);
@@ -173,7 +180,10 @@ impl Draft {
             if path.is_declared && data.image != spec.task.container.image {
                 needed.push(Consent::new(&path.mount.target, Risk::OtherImage, &spec.task.container.image));
             }
-            if path.kind == DataKind::Temporary {
+            // The consent to a change of this data must not silence its finding after a rollback.
+            let stays =
+                !spec.keeps_unnamed_volumes() && spec.mount_at(&path.mount.target).is_none_or(Mount::is_anonymous);
+            if path.kind == DataKind::Temporary && stays {
                 needed.push(Consent::new(&path.mount.target, Risk::Temporary, ""));
             }
         }

@@ -11,6 +11,7 @@ use rswarm_types::network::Network;
 use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
 use rswarm_types::spec::STACK_LABEL;
+use rswarm_types::stack::Meaning;
 use rswarm_types::{Refusal, ServiceId};
 
 use super::Draft;
@@ -41,10 +42,15 @@ impl Draft {
         for new in &stack.services {
             self.accept_data(&new.spec.name, &stack.accept_data, true);
         }
+        self.record_look_ups(stack);
         self.touch_stack(&stack.name);
         self.abandon_before(&mut before, &unproven);
         self.deploy_policies(stack)?;
-        let files = (stack.source.clone(), self.take_commit(&stack.name)?);
+        // The files of `run` may have further settings, which the stack does not keep.
+        if stack.is_run() && before.is_like(&self.present_entry(&stack.name)) {
+            return Ok(Answer::Stack(outcomes));
+        }
+        let files = (stack.source.clone(), self.take_commit(&stack.name, stack.source.as_deref())?);
         self.record(before, if stack.rolls_back_on_failure { Cause::WatchedDeploy } else { Cause::Deploy }, files)?;
         Ok(Answer::Stack(outcomes))
     }
@@ -67,9 +73,8 @@ impl Draft {
     ) -> Result<Vec<StackOutcome>, Refusal> {
         let mut outcomes = Vec::new();
         if stack.prune {
-            let is_listed = |service: &Service| stack.services.iter().any(|s| s.spec.name == service.spec.name);
             for service in self.services_of_stack(&stack.name) {
-                if !is_listed(&service) {
+                if !stack.lists(&service.spec.name) {
                     self.remove_service(service.id)?;
                     outcomes.push(StackOutcome::ServiceRemoved { name: service.spec.name.clone(), id: service.id });
                 }
@@ -140,7 +145,8 @@ impl Draft {
                 }
             });
         }
-        self.follow_all(&updated)?;
+        self.follow_all(&updated, &stack.others)?;
+        self.switch_deployed(stack, &outcomes)?;
         self.check_fixed_addresses(&stack.name)?;
         Ok(outcomes)
     }
@@ -157,7 +163,8 @@ impl Draft {
     }
 
     pub(super) fn remove_stack(&mut self, name: &str) -> Result<Answer, Refusal> {
-        let services = self.services_of_stack(name);
+        let services: Vec<Arc<Service>> =
+            self.state.services_labelled_with_stack(name).filter(|own| !own.removing).cloned().collect();
         let is_ours = |network: &&Arc<Network>| !network.removing && is_of_stack(&network.spec.labels, name);
         let networks: Vec<Network> = self.state.networks().filter(is_ours).map(|n| n.as_ref().clone()).collect();
         let is_own = |payload: &&Arc<Payload>| is_of_stack(&payload.spec.labels, name);
@@ -176,14 +183,19 @@ impl Draft {
             let (kind, name) = (payload.spec.kind, payload.spec.name.clone());
             outcomes.push(StackOutcome::Payload { kind, name, id: payload.id, fate: Fate::Removed });
         }
+        // As in Compose, a network that other projects use outlives its own project.
+        let is_project = self.state.stack(name).is_some_and(|stack| stack.meaning == Meaning::Compose);
         for network in networks {
-            self.remove_network(network.id)?;
+            match self.remove_network(network.id) {
+                Err(Refusal::Conflict(_)) if is_project => continue,
+                removed => removed?,
+            }
             outcomes.push(StackOutcome::NetworkRemoved { name: network.spec.name, id: network.id });
         }
         Ok(Answer::Stack(outcomes))
     }
 
     pub(super) fn services_of_stack(&self, name: &str) -> Vec<Service> {
-        self.state.services_labelled_with_stack(name).filter(|s| !s.removing).map(|s| s.as_ref().clone()).collect()
+        self.state.members(name).into_iter().map(|s| s.as_ref().clone()).collect()
     }
 }

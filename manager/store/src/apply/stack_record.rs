@@ -8,6 +8,7 @@ use rswarm_types::history::Deploy;
 use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt;
+use rswarm_types::spec::port_access::LeftAccess;
 use rswarm_types::spec::{COMPOSE_LABEL, Mount, ServiceSpec};
 use rswarm_types::stack::{
     FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, StackEdit, StackRecord, StackVerb,
@@ -40,16 +41,28 @@ impl Draft {
         for mount in specs.iter().flat_map(|spec| &spec.task.container.mounts) {
             note_folder(&mut stack, mount, files.contains(&mount.bind.project_path), relocates);
         }
-        stack.services = specs.iter().map(|spec| listed(spec)).collect();
+        stack.services = specs.iter().filter(|spec| !spec.is_one_off()).map(|spec| listed(spec)).collect();
+        stack.services.extend(change.others.iter().cloned());
+        if specs.iter().any(|spec| spec.is_compose()) {
+            stack.stays_together |= self.state.stack(&stack.name).is_none();
+            stack.meaning = Meaning::Compose;
+        }
         if let Some(project) = &change.project {
+            if !project.port_sites.is_empty() {
+                stack.port_sites.clone_from(&project.port_sites);
+            }
             // A deploy from another copy, as in CI, must not hide a later rename of the folder with the data.
             let is_copy = stack.origin.as_ref().is_some_and(|old| !old.is_same_folder(&project.origin));
             if !is_copy || relocates || stack.folders.iter().all(|folder| !folder.is_written) {
                 stack.origin = Some(project.origin.clone());
             }
         }
-        stack.without_backup.clone_from(&change.without_backup);
+        let keeps_backups = change.is_run() && self.state.stack(&stack.name).is_some();
+        if !keeps_backups {
+            stack.without_backup.clone_from(&change.without_backup);
+        }
         match change.backup.as_str() {
+            _ if keeps_backups => {}
             "" if self.state.stack(&stack.name).is_none() => {
                 let default = self.state.backup_targets().find(|target| target.is_default);
                 stack.backup = default.map(|target| target.name.clone()).unwrap_or_default();
@@ -97,6 +110,9 @@ impl Draft {
             StackVerb::AwaitRestores => stack.restoring.clone_from(&edit.names),
             StackVerb::SkipSavePoint => stack.save_points.retain(|point| !point.backups.is_empty()),
             StackVerb::Forget => stack = self.forget_stack(&stack)?,
+            StackVerb::Stop | StackVerb::Start | StackVerb::Restart => {
+                return self.switch_services(edit).map(|()| Answer::Done);
+            }
         }
         self.put_stack(stack);
         Ok(Answer::Done)
@@ -119,6 +135,7 @@ impl Draft {
         for service in &services {
             self.state.service_data.remove(service);
         }
+        self.forget_tags(name);
         Ok(StackRecord { name: name.clone(), ..StackRecord::default() })
     }
 
@@ -205,6 +222,36 @@ impl Draft {
             .unwrap_or_else(|| StackRecord { name: name.to_owned(), ..StackRecord::default() })
     }
 
+    /// Remembers the lists of a service that is removed, or of the ports and domains that its `next` version lacks. Docker's client
+    /// renames a service by removing it first.
+    pub(super) fn remember_ports(&mut self, spec: &ServiceSpec, next: Option<&ServiceSpec>) {
+        /// Maximum number of entries that a stack remembers.
+        const LEFT_MAX: usize = 100;
+        let Some(stack) = spec.stack().filter(|_| !spec.is_one_off()).and_then(|name| self.state.stack(name)) else {
+            return;
+        };
+        if stack.left_ports.is_empty() && spec.endpoint.access.is_empty() {
+            return;
+        }
+        let (mut stack, mut own) = (stack.clone(), LeftAccess::of(spec));
+        // The present service knows better than what is left of earlier ones.
+        for left in &mut stack.left_ports {
+            left.endpoint.ports.retain(|port| !spec.endpoint.publishes(port.published));
+            left.domains.retain(|name| !own.domains.contains(name));
+        }
+        if let Some(next) = next {
+            own.endpoint.ports.retain(|port| !next.endpoint.publishes(port.published));
+            let staying = LeftAccess::of(next).domains;
+            own.domains.retain(|name| !staying.contains(name));
+        }
+        stack.left_ports.extend((!own.endpoint.access.is_empty()).then_some(own));
+        stack
+            .left_ports
+            .retain(|left| !left.domains.is_empty() || left.endpoint.ports.iter().any(|port| port.published > 0));
+        stack.left_ports.drain(..stack.left_ports.len().saturating_sub(LEFT_MAX));
+        self.put_stack(stack);
+    }
+
     /// Has [`Self::refresh_stacks`] look at a stack at the end of this entry.
     pub(super) fn touch_stack(&mut self, name: &str) {
         if !name.is_empty() && self.state.level() >= RECORD_LEVEL {
@@ -222,7 +269,7 @@ impl Draft {
         // Waiting services may go on now. A plan lists the changed services, so a new wait marks none.
         let is_saved = old.open_save_point().is_some() && stack.open_save_point().is_none();
         if is_saved || !old.restoring.is_empty() && stack.restoring.is_empty() {
-            self.changed.services.extend(self.state.members(&stack.name).iter().map(|service| service.id));
+            self.changed.services.extend(self.state.users_of_data(&stack.name).map(|service| service.id));
         }
         self.touch_stack(&stack.name);
         self.state.put_stack(stack);
@@ -271,6 +318,8 @@ impl Draft {
             .flat_map(|kind| self.state.locations_with_prefix(format!("{}_{kind}.", stack.name)));
         stack.uses_home
             || !stack.folders.is_empty()
+            || !stack.port_sites.is_empty()
+            || !stack.left_ports.is_empty()
             || !self.state.data_of_stack(&stack.name).is_empty()
             || self.state.services_labelled_with_stack(&stack.name).next().is_some()
             || stack.meaning == Meaning::Compose && volumes.next().is_some()
@@ -281,7 +330,9 @@ impl Draft {
         if stack.folders.is_empty() {
             return;
         }
-        let (data, members) = (self.state.data_of_stack(&stack.name), self.state.members(&stack.name));
+        let data = self.state.data_of_stack(&stack.name);
+        let members: Vec<_> =
+            self.state.services_labelled_with_stack(&stack.name).filter(|own| !own.removing).collect();
         stack.folders.retain_mut(|folder| {
             let is_own = |mount: &Mount| mount.bind.project_path == folder.path || mount.source == folder.source;
             let is_mounted = members.iter().flat_map(|own| &own.spec.task.container.mounts).any(is_own);
@@ -292,6 +343,17 @@ impl Draft {
             // Without paths, nothing is refused.
             self.manage_folders(stack, &[]).unwrap_or_default();
         }
+    }
+
+    /// Marks the folders that a one-off job writes. It has no record of data from which they could follow.
+    pub(super) fn note_written_folders(&mut self, spec: &ServiceSpec) {
+        let Some(mut stack) = self.state.stack_of(spec).cloned() else { return };
+        let written = || spec.task.container.mounts.iter().filter(|mount| !mount.read_only);
+        for folder in stack.folders.iter_mut().filter(|it| written().any(|mount| mount.bind.project_path == it.path)) {
+            folder.is_written = true;
+            stack.uses_home |= folder.state != FolderState::Volume;
+        }
+        self.put_stack(stack);
     }
 
     /// Points the recorded paths to the present places of their folders.

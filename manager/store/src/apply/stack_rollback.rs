@@ -56,7 +56,14 @@ impl Draft {
             self.state.put_deploy(ended(DeployState::Succeeded, String::new()));
             return;
         }
-        self.reject_commit(stack, &deploy.commit);
+        let former = self.state.deploy(stack, deploy.restores);
+        let is_new = |spec: &&Arc<ServiceSpec>| !former.is_some_and(|former| former.has(spec));
+        let lacked_images = self.state.lacked_images(deploy.specs().filter(is_new));
+        match (deploy.is_auto_update, lacked_images) {
+            (true, _) => {}
+            (false, true) => self.postpone_commit(stack, &deploy.commit, &printable(failure)),
+            (false, false) => self.reject_commit(stack, &deploy.commit),
+        }
         let (failure, before, changed) = (printable(failure), self.state.clone(), self.changed.clone());
         self.state.put_deploy(ended(DeployState::RolledBack, failure.clone()));
         let result = match before.deploy(stack, deploy.restores).map(|target| self.with_later_changes(target)) {
@@ -70,6 +77,9 @@ impl Draft {
                 }),
             None => Err(Refusal::Conflict("it has no earlier deploy".into())),
         };
+        if lacked_images {
+            self.services_of_stack(stack).iter().for_each(|service| self.pardon_image(&before, service.id));
+        }
         if let Err(refusal) = result {
             (self.state, self.changed) = (before, changed);
             let why = printable(refusal.to_string().lines().next().unwrap_or_default());

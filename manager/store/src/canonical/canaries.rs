@@ -22,7 +22,8 @@ impl Canonical for CanaryTasks {
 
 impl Canonical for UpdateStatus {
     fn write(&self, out: &mut Vec<u8>) {
-        let Self { state, message, started, last_slot, started_at, completed_at, failures, trial, rejected } = self;
+        let Self { state, message, started, last_slot, started_at, completed_at, failures, trial, rejected, placed } =
+            self;
         state.write(out);
         message.write(out);
         [started, last_slot, started_at, completed_at].into_iter().for_each(|time| time.write(out));
@@ -32,6 +33,10 @@ impl Canonical for UpdateStatus {
             "canaries".write(out);
             trial.write(out);
             rejected.write(out);
+        }
+        if let Some(placed) = placed {
+            "placed".write(out);
+            placed.write(out);
         }
     }
 }

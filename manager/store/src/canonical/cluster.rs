@@ -8,7 +8,8 @@ use rswarm_types::node::Symptom;
 use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
-use rswarm_types::site::{PathState, SitePath};
+use rswarm_types::pressure::{CleanupSpec, MemoryKill, Pressure, Priority, Resource, Shortage};
+use rswarm_types::site::{Doubt, PathState, SitePath};
 use rswarm_types::spec::{Availability, ClusterSpec, Control, NodeSpec, Platform, Role};
 use rswarm_types::volume::{HeldVolume, VolumeLocation};
 
@@ -18,6 +19,9 @@ unit_enums! {
     Role { Worker = 0, Manager = 1 }
     Availability { Active = 0, Pause = 1, Drain = 2 }
     Control { None = 0, Read = 1, Full = 2 }
+    Priority { Normal = 0, Low = 1, High = 2 }
+    Resource { Memory = 0, Disk = 1, Inodes = 2, Processes = 3 }
+    Doubt { Unchecked = 0, Unproved = 1 }
     PathState { Direct = 0, Relayed = 1, Unreachable = 2 }
     NodeState { Unknown = 0, Down = 1, Ready = 2, Disconnected = 3 }
 }
@@ -29,7 +33,8 @@ records! {
     JoinTokens { worker, manager }
     ClusterSpec {
         name, labels, address_pools, subnet_bits, data_path_port, encrypted_port, cert_expiry, task_history_limit,
-        snapshot_interval, heartbeat, moves_per_hour, autolock, notify, entries_kept, roots_counted, edge, ui,
+        snapshot_interval, heartbeat, moves_per_hour, autolock, notify, entries_kept, roots_counted, edge, ui;;;
+        traffic, cleanup
     }
     GossipKey { id, secret }
     GossipKeys { keys, primary, changed }
@@ -41,9 +46,13 @@ records! {
         hostname, platform, cpus, memory, engine_version, engine_labels, data_path_address, control_address,
         addresses, port_problems, feature_range, tunnel_keys, is_leaving, manager_trouble,
         volume_plugins, images, generic_resources, devices, roots, path_mtu, former, network, edge, ports_max;
-        volumes;; symptoms, site_paths
+        volumes;; symptoms, site_paths, pressure
     }
     Symptom { service, task, port }
+    Pressure { shortages, kills, tightness }
+    Shortage { resource, is_exhausted, largest, growing }
+    MemoryKill { service, task, is_at_limit }
+    CleanupSpec { clean_at, keep_logs }
     SitePath { site, state }
     HeldVolume { name, stack, storage, containers, covered }
     VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered;;; stack, storage }
@@ -56,7 +65,7 @@ records! {
     Membership { role, member, is_voter, raft_lost }
     Node {
         id, meta, spec, description, status, membership, number, ingress, admitted, session_epoch, boot_id, key_hash;
-        public_address, seen_address;; site
+        public_address, seen_address, doubt;; site
     }
     RetiredNumber { number, until }
 }

@@ -3,7 +3,7 @@
 use rswarm_types::command::NetworkSpecWithId;
 use rswarm_types::follow::{Attempt, Follow, GitOption, GitSpec, ImageWatch, OneDeploy};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin};
-use rswarm_types::source::StackSource;
+use rswarm_types::source::{StackSource, TrackedPath};
 
 use super::Canonical;
 
@@ -17,16 +17,17 @@ records! {
     DeployedService { spec, auth }
     Deploy {
         stack, number, index, started, at, author, origin, restores, state, reason, services, networks, changes;
-        source;; commit
+        source; is_auto_update; commit
     }
-    StackSource { folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home;;; edited }
+    StackSource { folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home;;; edited, tracked }
+    TrackedPath { path, target, accepted, latest }
     GitSpec { url, every, credentials, webhook, files, env_files, profiles, flags }
     Attempt { commit, token }
     Follow {
         stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
-        answered, spec, replaced, rejection; once
+        answered, spec, replaced, rejection; once;; reference, plan, variables
     }
-    OneDeploy { accept_data, backup }
+    OneDeploy { accept_data, backup;; is_dry_run; variables }
     ImageWatch { rejected, spec_version, checked, available, error }
 }
 

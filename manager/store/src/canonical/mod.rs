@@ -95,6 +95,7 @@ mod canaries;
 mod cluster;
 mod edge;
 mod history;
+mod images;
 mod networks;
 mod payloads;
 mod services;
@@ -145,6 +146,12 @@ impl<T: Canonical> Canonical for Option<T> {
 }
 
 impl<T: Canonical> Canonical for Arc<T> {
+    fn write(&self, out: &mut Vec<u8>) {
+        T::write(self, out);
+    }
+}
+
+impl<T: Canonical> Canonical for Box<T> {
     fn write(&self, out: &mut Vec<u8>) {
         T::write(self, out);
     }

@@ -23,8 +23,8 @@ records! {
     KeptAddresses { slot, network, addresses }
     Attachment { network, addresses, aliases }
     TaskStatus {
-        state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port;;;
-        image_volumes
+        state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port;
+        fetch;; image_volumes
     }
     Home { node, at, sources }
     RestartHistory { service, slot, spec_version, attempts, times, failures, full_nodes, home, succeeded_at, failed_at }
@@ -90,6 +90,7 @@ impl Canonical for WithSpec<'_, Service> {
             registry_auth,
             login_registries,
             image_watch,
+            run_state,
         } = self.0;
         id.write(out);
         meta.write(out);
@@ -135,6 +136,14 @@ impl Canonical for WithSpec<'_, Service> {
         }
         if *skips_run {
             "skips_run".write(out);
+        }
+        if *run_state != Default::default() {
+            let rswarm_types::service::RunState { is_stopped, restarted, order } = run_state;
+            "run_state".write(out);
+            is_stopped.write(out);
+            restarted.write(out);
+            order.signal.write(out);
+            order.grace.write(out);
         }
     }
 }

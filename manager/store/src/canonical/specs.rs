@@ -5,11 +5,11 @@ use rswarm_types::host_access::HostAccess;
 use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{
-    Balance, BindOptions, ContainerSpec, Dependency, DependencyCondition, EndpointMode, EndpointSpec, FailureAction,
-    FileRef, Healthcheck, HostAddress, HostEntry, LogDriver, Mount, MountKind, NetworkAttachment, OnUpdate, Overlap,
-    Placement, PortConfig, PortRange, Privileges, Protocol, PublishMode, Resources, RestartCondition, RestartPolicy,
-    Schedule, ServiceMode, ServiceSpec, SpreadPreference, TaskSpec, TmpfsOptions, Ulimit, UpdateConfig, UpdateOrder,
-    VolumeOptions,
+    Balance, BindOptions, Clients, ComposeService, ContainerSpec, Dependency, DependencyCondition, EndpointMode,
+    EndpointSpec, FailureAction, FileRef, Healthcheck, HostAddress, HostEntry, LogDriver, Mount, MountKind,
+    NetworkAttachment, OnUpdate, OneOff, Original, Overlap, Placement, PortAccess, PortConfig, PortRange, PortRule,
+    Privileges, Protocol, PublishMode, Resources, RestartCondition, RestartPolicy, Schedule, ServiceMode, ServiceSpec,
+    SpreadPreference, TaskSpec, TmpfsOptions, TrafficSpec, Ulimit, UpdateConfig, UpdateOrder, VolumeOptions,
 };
 
 use super::Canonical;
@@ -42,7 +42,7 @@ records! {
         stop_signal, stop_grace, healthcheck, mounts, hosts, dns, init, sysctls, cap_add, cap_drop, ulimits,
         oom_score_adj, files, devices;;; host
     }
-    FileRef { kind, source, id, version, target, uid, gid, mode, on_update;; is_archive; fills }
+    FileRef { kind, source, id, version, target, uid, gid, mode, on_update; original; is_archive; fills }
     DiskLimit { measure, disk, value }
     HostAccess {
         privileged, device_rules, shares_pid, shares_ipc, shares_uts, shares_cgroups, shared_memory, domain, cpu_shares,
@@ -61,15 +61,22 @@ records! {
     PortRange { first, last }
     PortConfig { protocol, target, published, mode, address, range }
     Balance { by_client, prefers_local;; ignores_sites }
-    EndpointSpec { mode, balance, ports }
+    EndpointSpec { mode, balance, ports;;; access }
+    PortAccess { allow, sites }
+    PortRule { port, clients }
+    rswarm_types::spec::port_access::LeftAccess { service, domains, endpoint }
+    TrafficSpec { port_allow, encrypts_public }
     Dependency { service, condition }
     Schedule { cron, time_zone, overlap }
     ScheduledMin { cron, min }
     Autoscale { min, max, cpu, requests, active, at, time_zone, idle }
     ServiceSpec {
         name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname;
-        autoscale, canary; starts_in_parallel
+        autoscale, canary, compose, one_off; starts_in_parallel; priority
     }
+    ComposeService { key, container_name, restarts_with }
+    OneOff { service, is_removed_at_end, is_attached }
+    Original { node, path, is_writable }
 }
 
 impl Canonical for HostAddress {
@@ -109,5 +116,11 @@ impl Canonical for ServiceMode {
             }
             Self::GlobalJob => out.push(3),
         }
+    }
+}
+
+impl Canonical for Clients {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.to_string().write(out);
     }
 }

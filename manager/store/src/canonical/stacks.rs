@@ -16,7 +16,8 @@ unit_enums! {
 
 records! {
     StackRecord {
-        name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring
+        name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;;
+        stays_together; port_sites, left_ports
     }
     ProjectOrigin { host, folder, identity }
     ListedService { name, image_name }

@@ -11,6 +11,7 @@ use rswarm_types::level::TEAMS_LEVEL;
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::{Role, ServiceSpec};
+use rswarm_types::task::Slot;
 use rswarm_types::volume::{BackupSettings, Hook, VolumePolicy, VolumeSettings};
 
 use super::owners::{services_of, services_outside, stack_of_service};
@@ -40,6 +41,7 @@ pub fn needs_workers(state: &State, stack: &str) -> bool {
 impl Findings<'_> {
     /// Checks a created or updated service. `auth` is the registry login that the command brings.
     pub fn changed_service(&mut self, before: &State, service: &Service, auth: Option<&RegistryAuth>) {
+        self.container_name(before, service);
         let (state, stack, spec) = (self.state, self.stack, &*service.spec);
         let (object, login_of) = (format!("service {}", spec.name), kept_login(before, service, auth));
         self.review(&object, |review| {
@@ -56,6 +58,18 @@ impl Findings<'_> {
             }
         });
         self.revisions(service, login_of.as_deref());
+    }
+
+    /// Refuses a new name that another stack's container could have, because admins enter containers by their names.
+    fn container_name(&mut self, before: &State, service: &Service) {
+        let name_of = |spec: &ServiceSpec| spec.is_compose().then(|| spec.container_name(Slot::Number(1)));
+        let old = before.service(service.id).and_then(|old| name_of(&old.spec));
+        let Some(name) = name_of(&service.spec).filter(|name| old.as_ref() != Some(name)) else { return };
+        let is_claimed = |other: &str| name.strip_prefix(other).is_some_and(|rest| rest.starts_with(['-', '_']));
+        if self.state.stacks().any(|other| other.name.len() > self.stack.len() && is_claimed(&other.name)) {
+            let problem = format!("its container's name {name} belongs to another stack");
+            self.refuse(&format!("service {}", service.spec.name), &problem, "choose another name");
+        }
     }
 
     /// Checks the services that get a new version of a secret or config, except those in `listed`. Their updates can

@@ -79,6 +79,12 @@ pub fn prepare(state: &State, stack: &str, spec: &mut ServiceSpec) {
     // Docker's API shows this text in place of the real settings, and an admin's client sends what it was shown back
     // with each update. The text could thus add a bind mount to an admin's `docker service scale`.
     spec.as_given.clear();
+    // An admin's `exec NAME` must not lead into a container whose deployer has chosen another stack's name.
+    if let Some(own) = &mut spec.compose
+        && !own.container_name.strip_prefix(stack).is_some_and(|rest| rest.starts_with(['_', '-']))
+    {
+        own.container_name.clear();
+    }
     let placement = &mut spec.task.placement;
     let has_role = [Role::Worker, Role::Manager].into_iter().any(|role| confine::is_limited_to(placement, role));
     if needs_workers(state, stack) && !has_role {
@@ -167,13 +173,23 @@ impl Deployer<'_> {
             Body::DeployStack(change) => self.change(Some(&change.name), &|findings| self.deploy(findings, change)),
             Body::Follow(change)
                 if change.verb == rswarm_types::follow::FollowVerb::Sync
-                    && before.follow(&change.stack).is_some_and(|own| before.is_of_admin(own)) =>
+                    && before.follow(&change.stack).is_some_and(|own| {
+                        // A sync ends a dry run, and uses the record that returns.
+                        before.is_of_admin(own.replaced.first().filter(|_| own.is_dry_run()).unwrap_or(own))
+                    }) =>
             {
                 Err(Refusal::Denied("only admins can sync a stack that is deployed with an admin's rights".into()))
             }
             Body::Follow(change) => self.change(Some(&change.stack), &|_| {}),
             Body::RemoveStack { name } => self.change(Some(name), &|findings| self.removals(findings)),
             Body::RollBackStack(rollback) => self.change(Some(&rollback.name), &|findings| self.rollback(findings)),
+            Body::EditStack(edit) if edit.verb.switches_services() => self.change(Some(&edit.stack), &|findings| {
+                for name in edit.names.iter().filter(|name| {
+                    before.service_named(name).is_none_or(|own| stack_of_service(own) != Some(&edit.stack))
+                }) {
+                    findings.refuse(&format!("service {name}"), "its name lacks the stack's prefix", "ask an admin");
+                }
+            }),
             Body::Note(_) => Ok(()),
             Body::Init { .. }
             | Body::Tick
@@ -195,6 +211,8 @@ impl Deployer<'_> {
             | Body::SetSite(_)
             | Body::ReportFollow(_)
             | Body::ReportImage(_)
+            | Body::RecordPull(_)
+            | Body::MoveIngress(_)
             | Body::SetNodeState { .. }
             | Body::SetMembership { .. }
             | Body::Reconcile(_)

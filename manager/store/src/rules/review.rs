@@ -95,6 +95,7 @@ impl<'a> Findings<'a> {
     /// Reviews an object with `look`, and then everything that the object names.
     pub fn review(&mut self, object: &str, look: impl FnOnce(&mut Review<'_>)) {
         let mut review = Review::new(self.stack, allowed(self.state, self.stack));
+        review.port_allow = self.state.port_allow();
         look(&mut review);
         self.complete(object, review);
     }

@@ -6,11 +6,15 @@ use std::sync::Arc;
 use crate::common::{Cell, port, spec, spec_on};
 use rswarm_store::State;
 use rswarm_types::command::{Answer, Body, Change, NetworkSpecWithId, NewPayload, Record, StackChange, StackService};
+use rswarm_types::follow::{AUTO_UPDATE_LABEL, ImageReport};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin, StackRollback};
 use rswarm_types::limits::{DEPLOYS_KEPT, PAYLOAD_VERSIONS_KEPT};
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::service::{RegistryAuth, Service};
-use rswarm_types::spec::{FileRef, NetworkSpec, OnUpdate, STACK_LABEL, ServiceMode, ServiceSpec};
+use rswarm_types::spec::{
+    Dependency, DependencyCondition, FileRef, IMAGE_LABEL, NetworkSpec, OnUpdate, STACK_LABEL, ServiceMode, ServiceSpec,
+};
+use rswarm_types::tag::{TagRecord, TagSource};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{DrainPolicy, VolumePolicy, VolumeSettings};
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TaskId};
@@ -489,4 +493,70 @@ fn a_failed_deploy_keeps_the_login_of_a_domain_that_it_gave_to_another_service()
     }
     end(&mut cell, 2, "it crashed");
     assert_eq!(domain::of_labels(&named(&cell, "web").spec.labels)[0].own.allow.len(), 1);
+}
+
+fn digest(digit: char) -> String {
+    format!("sha256:{}", String::from(digit).repeat(64))
+}
+
+/// Returns a service that runs a version of the tag `app:1`.
+fn pinned(name: &str, digit: char) -> ServiceSpec {
+    let mut spec = service(name, &format!("app:1@{}", digest(digit)));
+    spec.labels.insert(IMAGE_LABEL.into(), "app:1".into());
+    spec
+}
+
+#[test]
+fn the_records_of_a_tag_follow_deploys_pulls_and_rollbacks() {
+    let mut cell = Cell::new();
+    let record = |cell: &Cell| cell.state.tags_of_stack("shop")[0].clone();
+    for digit in ['a', 'b'] {
+        deploy_with(&mut cell, vec![pinned("web", digit)], |change| change.looked_up = vec!["web".into()]);
+        assert_eq!((record(&cell).digest, record(&cell).source), (digest(digit), TagSource::Registry));
+    }
+    let pull = TagRecord { name: record(&cell).name, digest: digest('c'), ..TagRecord::default() };
+    cell.run(Body::RecordPull(Box::new(pull.clone()))).unwrap();
+    let pulled_at = cell.state.pulled_tag(&pull.name).unwrap().index;
+    assert!(record(&cell).index < pulled_at);
+
+    roll_back(&mut cell, 0).unwrap();
+    assert_eq!((record(&cell).digest, record(&cell).source), (digest('a'), TagSource::Rollback));
+    assert!(record(&cell).index > pulled_at, "the next up must not undo the rollback");
+    let restored = State::from_records(cell.state.records()).unwrap();
+    assert!(restored.tag_records().eq(cell.state.tag_records()));
+}
+
+#[test]
+fn an_automatic_update_is_a_deploy_with_the_services_migration() {
+    let mut cell = Cell::new();
+    let mut web = pinned("web", 'a');
+    web.labels.insert(AUTO_UPDATE_LABEL.into(), "0 4 * * *".into());
+    web.depends_on = vec![Dependency { service: "migrate".into(), condition: DependencyCondition::Completed }];
+    let peer = ServiceSpec { name: "peer".into(), ..web.clone() };
+    let mode = ServiceMode::ReplicatedJob { max_concurrent: 1, completions: 1 };
+    deploy_with(
+        &mut cell,
+        vec![web, peer, ServiceSpec { mode, ..pinned("migrate", 'a') }, pinned("worker", 'a')],
+        |_| {},
+    );
+    let images = |cell: &Cell| {
+        ["web", "peer", "migrate", "worker"].map(|name| named(cell, name).spec.task.container.image.clone())
+    };
+    let [old, new] = ['a', 'b'].map(|digit| pinned("web", digit).task.container.image);
+
+    let web = named(&cell, "web");
+    let report = ImageReport {
+        service: web.id,
+        version: web.meta.version,
+        available: new.clone(),
+        updates: true,
+        ..Default::default()
+    };
+    cell.run(Body::ReportImage(Box::new(report))).unwrap();
+    assert_eq!(images(&cell), [&*new, &new, &new, &old]);
+    assert!(cell.state.deploy("shop", 2).unwrap().is_auto_update);
+
+    end(&mut cell, 2, "it crashed");
+    assert_eq!(images(&cell), [&*old; 4]);
+    assert_eq!(named(&cell, "web").image_watch.as_ref().unwrap().rejected, [digest('b')]);
 }

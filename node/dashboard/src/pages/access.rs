@@ -19,7 +19,7 @@ const RECENT_ENTRIES: u64 = 8;
 
 /// The kinds of allowances with their titles, and what deployers may use without one. A kind without such a text has a
 /// row only if the stack has an allowance.
-pub const KINDS: [(&str, &str, &str); 15] = [
+pub const KINDS: [(&str, &str, &str); 17] = [
     ("domain", "Domains", "None"),
     ("port", "Ports", "Automatically chosen ones"),
     ("network", "Networks", "Its own"),
@@ -28,6 +28,8 @@ pub const KINDS: [(&str, &str, &str); 15] = [
     ("config", "Configs", "Its own"),
     ("bind", "Host folders", "None"),
     ("managers", "Nodes", "Workers, if the cluster has any"),
+    ("port-allow", "Clients of ports", ""),
+    ("priority", "Priority", ""),
     ("image", "Local images", ""),
     ("cap", "Capabilities", ""),
     ("device", "Devices", ""),

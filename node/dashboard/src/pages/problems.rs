@@ -12,6 +12,7 @@ use rswarm_types::TimestampMs;
 use rswarm_types::examination::DiskProbe;
 use rswarm_types::message::{Summary, TaskFailure, bare_error};
 use rswarm_types::node::NodeState;
+use rswarm_types::pressure::Resource;
 use rswarm_types::sort::SortExt as _;
 use rswarm_types::task::{FAILURES_MIN, Task};
 use rswarm_types::task_state::TaskState;
@@ -117,7 +118,10 @@ pub fn of_node(mirror: &Mirror, row: &NodeRow, load: Option<&pb::NodeLoad>) -> V
     let node = &row.view.node;
     let mut problems = Vec::new();
     if node.status.state == NodeState::Ready {
-        problems.extend(load.and_then(|load| of_disk(&node.display_name(), load)));
+        // A shortage comes as a finding, which also names the largest consumer.
+        let is_reported =
+            [Resource::Disk, Resource::Inodes].iter().any(|own| node.description.pressure.shortage(*own).is_some());
+        problems.extend(load.filter(|_| !is_reported).and_then(|load| of_disk(&node.display_name(), load)));
         problems.extend(status::of_manager(&row.view).map(|words| Problem::new(false, words, Text::default())));
         for problem in &node.description.port_problems {
             let (name, port, protocol) = (node.display_name(), problem.port, problem.protocol);
@@ -311,6 +315,7 @@ fn is_live(mirror: &Mirror, finding: &pb::Finding, knows_disks: bool) -> bool {
         "folder-left-behind" | "port-closed" | "requests-failing" | "secret-outdated" | "volume-options" => true,
         "route-refused" | "domain-certificate-missing" | "edge-port-taken" | "edge-error" => true,
         "image-check-failed" | "image-outdated" | "site-unreachable" => true,
+        "inodes-low" | "memory-low" | "processes-low" | "memory-kill" => true,
         "data-replaced" | "task-held" | "volume-unnamed" => true,
         code => code.starts_with("update-") || code.starts_with("git-") || finding.check == "volumes",
     }

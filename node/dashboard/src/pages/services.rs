@@ -134,6 +134,7 @@ pub fn stack_badge(services: &[&Listed<'_>]) -> Badge {
         0 if services.iter().any(|listed| is_updating(listed.0)) => {
             Badge::new(Tone::Accent, "Updating").with_icon("refresh")
         }
+        0 if services.iter().all(|listed| listed.0.service.is_stopped()) => Badge::new(Tone::Neutral, "Stopped"),
         0 if worst == Tone::Accent => Badge::new(Tone::Accent, "Starting"),
         0 => Badge::new(Tone::Ok, "Healthy"),
         problems => Badge::new(worst, count(problems as u64, "problem")).with_icon("warning"),
@@ -237,6 +238,7 @@ pub fn condition(scene: &Scene<'_>, view: &ServiceView) -> Condition {
     };
     let lack = shortage.as_ref().map(|badge| badge.tone).unwrap_or_default();
     let badge = match (service.update.as_ref().map(|update| update.state), shortage, trouble) {
+        _ if service.is_stopped() => Badge::new(Tone::Neutral, if view.running > 0 { "Stopping" } else { "Stopped" }),
         (Some(UpdateState::Updating), ..) if service.canary().is_some() => {
             Badge::new(Tone::Accent, "Trying canaries").with_icon("pulse")
         }

@@ -6,9 +6,10 @@ use rswarm_api::pb;
 use rswarm_client::history::{self, History};
 use rswarm_client::human::capital;
 use rswarm_client::plan::Entry;
+use rswarm_client::source::Following;
 use rswarm_types::Bytes;
 use rswarm_types::command::Fate;
-use rswarm_types::follow::{Follow, short_commit};
+use rswarm_types::follow::short_commit;
 use rswarm_types::history::{Deploy, DeployState};
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::SortExt as _;
@@ -27,9 +28,8 @@ use crate::view::{Badge, Blank, Fact, Later, Rows, Tone, href, href_with, text};
 const HISTORY: Call<String, History> =
     Call::new("stack history", 5, |daemon, stack: String| Box::pin(async move { daemon.stack_history(&stack).await }));
 
-const FOLLOW: Call<String, Option<Follow>> = Call::new("stack follow", 3, |daemon, stack: String| {
-    Box::pin(async move { Ok(daemon.follow_of(&stack).await?.0) })
-});
+const FOLLOW: Call<String, Option<Following>> =
+    Call::new("stack follow", 3, |daemon, stack: String| Box::pin(async move { daemon.follow_of(&stack).await }));
 
 #[derive(Debug, Serialize)]
 pub struct View {
@@ -42,6 +42,8 @@ pub struct View {
     logs: String,
     /// Absent if the caller may not change the stack.
     deploy: Option<String>,
+    can_stop: bool,
+    can_start: bool,
     services: Rows<services::Row>,
     load: Later<Charts>,
     objects: Vec<Objects>,
@@ -113,7 +115,9 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         .filter(|finding| finding.object == object)
         .map(|finding| capital(&finding.problem))
         .collect();
-    if members.is_empty() && objects.is_empty() && problems.is_empty() {
+    let follow =
+        mirror.can_change_stack(name).then(|| scene.ask(&FOLLOW, name.to_owned()).get().cloned()).flatten().flatten();
+    if members.is_empty() && objects.is_empty() && problems.is_empty() && follow.is_none() {
         return Err(Blank::not_found("stack", name));
     }
     let all: Vec<Listed<'_>> = members.iter().map(|view| (*view, condition(scene, view))).collect();
@@ -131,21 +135,28 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         let known = scene.ask_for_version(&HISTORY, name.to_owned(), version);
         known.show(|known| known.deploys.iter().rev().map(deployed).collect())
     };
-    let follow =
-        mirror.can_change_stack(name).then(|| scene.ask(&FOLLOW, name.to_owned()).get().cloned()).flatten().flatten();
     let mut facts = services::totals(&all);
-    facts.extend(follow.iter().map(|own| Fact {
+    facts.extend(follow.iter().map(|Following { record, running, .. }| Fact {
         icon: "refresh",
-        text: text(format!("Follows {} ", own.spec.url)).code(short_commit(&own.commit)),
+        text: match short_commit(running) {
+            "" => text(format!("Follows {}, and runs none of its commits", record.spec.url)),
+            commit => text(format!("Follows {}, and runs ", record.spec.url)).code(commit),
+        },
     }));
+    let can_switch = |is_stopped: bool| {
+        let mut services = members.iter().map(|view| &view.service).filter(|service| !service.spec.is_one_off());
+        mirror.can_change_stack(name) && services.any(|service| service.is_stopped() == is_stopped)
+    };
     Ok(View {
-        follow: follow.map(|own| own.notes + &own.refusal),
+        follow: follow.map(|own| own.record.notes + &own.record.refusal),
         problems,
         name: name.to_owned(),
         badge: services::stack_badge(&all),
         facts,
         logs: href_with("logs", &[("stack", name)]),
         deploy: mirror.can_change_stack(name).then(|| href_with("deploy", &[("stack", name)])),
+        can_stop: can_switch(false),
+        can_start: can_switch(true),
         services: services::table(scene, &all, load.get()),
         load: load.show(|load| chart::charts(load, &measures(has_domains, reserved))),
         objects,

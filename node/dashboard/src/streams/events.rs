@@ -32,6 +32,11 @@ impl Event {
     pub fn note(id: String, at: u64, tone: Tone, words: String) -> Self {
         Self { id, at, shape: "waiting", tone, text: text(words) }
     }
+
+    /// Returns an entry of a node's history.
+    pub fn incident(id: String, at: u64, words: String) -> Self {
+        Self { id, at, shape: "failed", tone: Tone::Fault, text: text(one_line(&words)) }
+    }
 }
 
 /// The states of tasks that have been told. The cluster has no events for tasks, so they come from the mirror.

@@ -103,6 +103,7 @@ impl Following {
         if !matches!(shared.subject, Subject::Domain(_)) {
             self.readers.spawn(watch_tasks(shared.clone()));
             self.readers.spawn(watch_events(shared.clone()));
+            self.readers.spawn(tell_incidents(shared.clone()));
         }
         // Most logs arrive within this time, so that the tab does not first say that there are no lines.
         sleep(CHANGE_GAP).await;
@@ -153,7 +154,7 @@ impl Shared {
 
     async fn call(&self, name: &str, tail: usize) -> Result<Streaming<pb::StreamData>, Status> {
         let (name, tail, since_ns) = (name.to_owned(), Some(tail as u64), self.since_ns);
-        let request = pb::LogsRequest { name, follow: true, tail, since_ns, ..Default::default() };
+        let request = pb::LogsRequest { name, follow: true, tail, since_ns, with_history: true, ..Default::default() };
         let is_of_edges = matches!(self.subject, Subject::Domain(_));
         let call =
             self.context.daemon.read(request, move |mut c, r| if is_of_edges { c.edge_logs(r) } else { c.logs(r) });
@@ -249,6 +250,26 @@ async fn watch_tasks(shared: Arc<Shared>) -> Result<(), Status> {
             return Ok(());
         }
     }
+}
+
+/// Tells the kills and failures that the nodes remember, also those of tasks whose records are gone.
+async fn tell_incidents(shared: Arc<Shared>) -> Result<(), Status> {
+    let Subject::Services(services) = &shared.subject else { return Ok(()) };
+    for service in services {
+        let request = pb::IncidentsRequest { since: shared.since_ns / NS_PER_MS, service: service.clone() };
+        let call = shared.context.daemon.read(request, |mut c, r| c.list_incidents(r));
+        match timeout(DAEMON_TIMEOUT, call).await.unwrap_or_else(|_| Err(too_slow())) {
+            Ok(list) => {
+                for pb::Incident { at, count, topic, text, .. } in list.incidents {
+                    let again = if count > 1 { format!(" ({count} times from here on)") } else { String::new() };
+                    shared.tell(Event::incident(format!("{at} {topic}"), at, text + &again));
+                }
+            }
+            Err(status) if status.code() == tonic::Code::Unimplemented => {}
+            Err(status) => shared.note(Tone::Warning, format!("Cannot read the nodes' history: {}", explain(&status))),
+        }
+    }
+    Ok(())
 }
 
 /// Retries by itself, so that the lines do not depend on the events.

@@ -13,6 +13,8 @@ async function edit(tab) {
   await rswarm("stack deploy --detach -c - wiki", `${FILE}secrets: {key: {content: ${PLANTED[0]}}}`);
   await tab.go("/stacks/wiki");
   await tab.act("stack-variable", "Variable…", { Name: "TITLE", Value: "Second" });
+  // The pull comes first, because its dialog offers the tags that the server has heard of so far.
+  await tab.act("stack-pull", "Pull…");
   await tab.act("stack-image", "Image…", { Image: `library/${BUSYBOX}` });
   await tab.click("Edit…");
   const field = tab.page.locator("#file-text");
@@ -27,6 +29,11 @@ async function edit(tab) {
   await tab.shows(/Theirs[\s\S]*Mine[\s\S]*Deploy 1 change/, ".plan");
   await tab.runs(() => tab.click("Deploy 1 change"));
   await prints("stack source wiki", /Mine/);
+  await tab.go("/stacks/wiki");
+  await tab.act("stack-stop", "Stop…");
+  await tab.shows("Stopped");
+  await tab.act("stack-start", "Start…");
+  await tab.shows("Stop…");
   await rswarm("stack rm wiki");
 }
 
@@ -55,7 +62,10 @@ export async function repository(port, file) {
 
 /** @param {Tab} tab */
 async function git(tab) {
-  await rswarm(`stack deploy --git ${await repository(9418, FILE)} docs`);
+  await tab.go("/services", "From Git…");
+  const url = await repository(9418, FILE);
+  await tab.act("stack-follow", "From Git…", { Stack: "docs", "Repository (URL#BRANCH:FOLDER)": url });
+  await prints("stack history docs", /succeeded/);
   await rswarm("service scale --detach docs_app=0");
   await tab.go("/stacks/docs", "Follows", "drift");
   await tab.look("stack-git");

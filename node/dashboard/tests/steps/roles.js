@@ -124,8 +124,14 @@ function requests(stack) {
     "stack.deploy": [stack, { compose: ["a.yml"], files: [["a.yml", btoa(compose("other"))]] }],
     "stack.image": [stack, { service: "other", image: BUSYBOX }],
     "stack.variable": [stack, { name: "PASSWORD", value: "new" }],
+    "stack.pull": [stack, { image: BUSYBOX }],
     "stack.rollback": [stack, { to: 1 }],
-    ...alike("stack", "sync unfollow remove", [stack]),
+    "stack.stop": [stack],
+    "stack.start": [stack],
+    "stack.sync": [stack],
+    "stack.unfollow": [stack],
+    "stack.follow": [stack, { url: "git://127.0.0.1/none.git" }],
+    "stack.remove": [stack],
   };
 }
 
@@ -188,7 +194,7 @@ async function matrix(tab) {
         const { preview, outcome } = await until(`the preview of ${request.action} is current`, async () => {
           const preview = await post(tab, "/api/preview", request);
           const outcome = await post(tab, "/api/run", { ...request, basis: preview.dialog.basis });
-          const isBehind = /since the preview|invalid service "other"/.test(
+          const isBehind = /since the preview|invalid service "other"|no service to start/.test(
             outcome.error ?? outcome.dialog.refusal ?? "",
           );
           return isBehind ? null : { preview, outcome };

@@ -1,3 +1,4 @@
+import { actionButton } from "../actions.js";
 import { h } from "../dom.js";
 import { query } from "../router.js";
 import {
@@ -24,7 +25,10 @@ import {
 export const page = {
   title: () => "Services",
   draw(view) {
-    const deploy = view.can_deploy && linkButton("/deploy", "Deploy a stack", "deploy", "primary");
+    const deploy = view.can_deploy && [
+      actionButton({ action: "stack.follow", object: "", label: "From Git…", icon: "refresh" }),
+      linkButton("/deploy", "Deploy a stack", "deploy", "primary"),
+    ];
     if (!view.has_services) {
       const text = view.can_deploy ? "Deploy a compose file, or create a service." : "Your stacks have no services.";
       const first = view.can_deploy && [deploy, command("rswarm service create --name web --publish 8080:80 nginx")];

@@ -15,11 +15,15 @@ export const page = {
   draw(view) {
     const actions = [
       linkButton(view.logs, "Logs", "logs"),
+      view.can_stop && actionButton({ action: "stack.stop", object: view.name, label: "Stop…", icon: "pause" }),
+      view.can_start && actionButton({ action: "stack.start", object: view.name, label: "Start…", icon: "play" }),
       view.deploy && actionButton({ action: "stack.remove", object: view.name, label: "Remove…", icon: "trash" }),
       view.deploy &&
         view.follow === null && [
           actionButton({ action: "stack.image", object: view.name, label: "Image…", icon: "edit" }),
           actionButton({ action: "stack.variable", object: view.name, label: "Variable…", icon: "edit" }),
+          actionButton({ action: "stack.pull", object: view.name, label: "Pull…", icon: "refresh" }),
+          actionButton({ action: "stack.follow", object: view.name, label: "Git…", icon: "deploy" }),
         ],
       view.follow !== null && [
         actionButton({ action: "stack.unfollow", object: view.name, label: "Unfollow…", icon: "pause" }),

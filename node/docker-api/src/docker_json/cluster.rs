@@ -13,6 +13,10 @@ pub fn cluster(cluster: &Cluster) -> Object {
     let shown = Object::new()
         .with("Name", &spec.name)
         .with("Labels", &spec.labels)
+        .with_some("PortAllow", &spec.traffic.port_allow.iter().map(ToString::to_string).collect::<Vec<_>>())
+        .with_some("CleanAt", spec.cleanup.clean_at)
+        .with_some("KeepLogs", spec.cleanup.keep_logs.map(rswarm_types::parse::format_duration))
+        .with_some("EncryptPublic", spec.traffic.encrypts_public.then_some(true))
         .with(
             "Orchestration",
             Object::new()

@@ -8,7 +8,7 @@ use rswarm_types::spec::{PortConfig, PublishMode};
 
 use super::mount_point::MountPoint;
 use super::standalone::{endpoint, nowhere};
-use super::{container_id, image_name, is_id_of};
+use super::{container_id, find_image, image_name, is_id_of};
 use crate::filters::Filters;
 use crate::json::{Json, Object, list};
 
@@ -67,8 +67,8 @@ impl Listed {
     }
 
     /// Returns whether the container matches the filters. `before` and `since` depend on other containers and are not
-    /// checked here.
-    pub fn passes(&self, filters: &Filters) -> bool {
+    /// checked here. `ancestor` can name one of `images`.
+    pub fn passes(&self, filters: &Filters, images: &[pb::Image]) -> bool {
         let c = &self.container;
         let is_mounted =
             |wanted: &str| self.mounts.iter().any(|m| m.mount.source == wanted || m.mount.target == wanted);
@@ -82,13 +82,18 @@ impl Listed {
         let is_network = |joined: &pb::JoinedNetwork, text: &str| {
             NetworkId::from_pb(joined.id.clone()).is_ok_and(|id| has_id(&id.to_string(), text))
         };
+        let is_image = |text: &str| {
+            image_name(text) == image_name(&c.image)
+                || has_id(&c.image_id, text)
+                || find_image(images, text).is_some_and(|image| image.id == c.image_id)
+        };
         filters.any("id", |value| is_id_of(&c.id, value))
-            && filters.any("name", |pattern| fits_container(pattern, &c.name))
+            && filters.any("name", |pattern| self.names().any(|name| fits_container(pattern, name)))
             && filters.labels("label", &c.labels)
             && filters.equals("status", &c.state)
             && filters.equals("health", &c.health)
             && filters.equals("service", &c.service)
-            && filters.any("ancestor", |value| image_name(value) == image_name(&c.image) || has_id(&c.image_id, value))
+            && filters.any("ancestor", is_image)
             && filters.any("exited", |value| c.exit_code.is_some_and(|code| value == code.to_string()))
             && filters.any("volume", is_mounted)
             && filters.any("network", |value| {
@@ -102,6 +107,11 @@ impl Listed {
             && filters.any("is-task", |value| matches!(value, "true" | "1") != c.service.is_empty())
     }
 
+    /// Returns the container's names. Docker's clients show the first one.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        [&self.container.compose_name, &self.container.name].into_iter().filter(|name| !name.is_empty())
+    }
+
     /// Returns the container in Docker's format. `image` is the id of its image, if known.
     pub fn shown(&self, image: &str) -> Json {
         let container = &self.container;
@@ -113,9 +123,10 @@ impl Listed {
         let networks = container.networks.iter().fold(Object::new(), |all, name| all.with(name.clone(), place(name)));
         let mounts = self.mounts.iter().filter(|mount| mount.is_listed() || !container.service.is_empty());
         let first = container.networks.first().map_or("default", String::as_str);
+        let host = Object::new().with("NetworkMode", first).with_some("Annotations", &container.annotations);
         let shown = Object::new()
             .with("Id", container_id(&container.id))
-            .with("Names", list([&container.name], |name| format!("/{name}")))
+            .with("Names", list(self.names(), |name| format!("/{name}")))
             .with("Image", image_name(&container.image))
             .with("ImageID", image)
             .with("Command", &container.command)
@@ -124,7 +135,11 @@ impl Listed {
             .with("Labels", &container.labels)
             .with("State", &container.state)
             .with("Status", &container.status)
-            .with("HostConfig", Object::new().with("NetworkMode", first))
+            .with("HostConfig", host)
+            .with(
+                "Health",
+                Object::new().with("Status", &container.health).with("FailingStreak", container.failed_checks),
+            )
             .with("NetworkSettings", Object::new().with("Networks", networks))
             .with("Mounts", list(mounts, MountPoint::shown));
         match container.size_whole {

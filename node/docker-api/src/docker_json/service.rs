@@ -124,6 +124,7 @@ pub(super) fn spec(spec: &ServiceSpec, defaults: Defaults) -> Object {
         .with_some("RollbackConfig", config(&spec.rollback))
         .with("EndpointSpec", endpoint_spec(spec))
         .with_some("Autoscale", spec.autoscale.as_ref().map(ToString::to_string))
+        .with_some("Priority", (!spec.priority.is_empty()).then(|| spec.priority.to_string()))
         .with_some("Stateful", spec.is_stateful)
         .with_some("ParallelStart", spec.starts_in_parallel)
         .with_some(
@@ -271,12 +272,14 @@ fn update_config(config: &UpdateConfig) -> Object {
 }
 
 fn endpoint_spec(spec: &ServiceSpec) -> Object {
-    let EndpointSpec { mode, balance, ports: published } = &spec.endpoint;
+    let EndpointSpec { mode, balance, ports: published, access } = &spec.endpoint;
     Object::new()
         .with("Mode", mode.to_string())
         .with_some("Affinity", balance.by_client.then(|| balance.affinity()))
         .with_some("Prefer", (balance.prefers_local || balance.ignores_sites).then(|| balance.prefer()))
         .with_some("Ports", ports(published, &PortNames::of(spec)))
+        .with_some("PortAllow", &access.allow.iter().map(ToString::to_string).collect::<Vec<_>>())
+        .with_some("PortSites", &access.sites)
 }
 
 fn rebalance(rebalance: &Rebalance) -> Object {

@@ -248,7 +248,7 @@ fn network_settings(
         if joined.name == "bridge" {
             default = shown.clone();
         }
-        networks = networks.with(joined.name.clone(), shown);
+        networks = networks.with(joined.name.clone(), shown.with("DNSNames", dns_names(joined, record)));
     }
     let exclusive = record.spec.task.networks.iter().filter(|n| is_exclusive(&n.target));
     let networks = exclusive.fold(networks, |all, network| match network.target.as_str() {
@@ -269,6 +269,21 @@ fn network_settings(
         .into_iter()
         .fold(settings, |all, name| all.with(name, default.get(name).cloned().unwrap_or_else(|| nothing(name))));
     Ok(settings.with("Networks", networks))
+}
+
+/// Returns the names by which other containers on a network find this one. The default network has no DNS.
+fn dns_names(joined: &pb::JoinedNetwork, record: &Standalone) -> Json {
+    if joined.name == "bridge" {
+        return Json::Null;
+    }
+    let short_id = record.id.to_string().chars().take(rswarm_types::id::SHORT_ID_LENGTH).collect();
+    let mut names = vec![record.name().to_owned()];
+    for name in joined.aliases.iter().cloned().chain([short_id]) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    Json::from(&names)
 }
 
 pub(super) fn endpoint(joined: &pb::JoinedNetwork) -> Result<Object, WireError> {

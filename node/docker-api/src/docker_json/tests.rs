@@ -60,7 +60,7 @@ fn golden_service() -> ServiceView {
         }),
         ..Default::default()
     };
-    ServiceView::read(pb::ServiceView { service: Some(service), running: 2, desired: 3, completed: 0 }).unwrap()
+    ServiceView::read(pb::ServiceView { service: Some(service), running: 2, desired: 3, ..Default::default() }).unwrap()
 }
 
 /// Returns an IPv4 and an IPv6 address on the ingress network.

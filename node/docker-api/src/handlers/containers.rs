@@ -13,7 +13,7 @@ use rswarm_types::host_access::HostAccess;
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::signal;
 use rswarm_types::sort::SortExt;
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{COMPOSE_LABEL, ServiceSpec};
 use rswarm_types::standalone::Standalone;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
@@ -120,6 +120,29 @@ pub fn facts(details: &pb::ContainerDetails) -> (String, bool) {
     (id, container.is_some_and(|container| container.tty))
 }
 
+/// Returns whether a container is a task of a compose project.
+fn is_of_project(details: &pb::ContainerDetails) -> bool {
+    details
+        .record
+        .as_ref()
+        .and_then(|record| record.spec.as_ref())
+        .is_some_and(|spec| spec.labels.contains_key(COMPOSE_LABEL))
+}
+
+/// Stops the service of a project's container that runs, so that the cluster does not replace what the client kills.
+/// Returns `false` for other containers, and for those of a service with replicas.
+async fn kill_service(engine: &Engine, name: &str, details: &pb::ContainerDetails) -> Result<bool, ApiError> {
+    if !is_of_project(details) || details.state != "running" {
+        return Ok(false);
+    }
+    let stop = Some(pb::StopOrder { signal: "SIGKILL".into(), grace: Some(0) });
+    let request = pb::StopContainerRequest { name: name.to_owned(), stop };
+    match engine.daemon.node(request, |mut c, r| async move { c.stop_container(r).await }).await {
+        Err(status) if status.code() == Code::AlreadyExists => Ok(false),
+        stopped => stopped.map(|_| true).map_err(|status| missing(name, status)),
+    }
+}
+
 /// Returns the id of the container's image.
 fn image_of(details: &pb::ContainerDetails) -> String {
     let record = details.record.as_ref();
@@ -139,6 +162,13 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
         return Err(ApiError::invalid(format!("invalid port filter \"{text}\"; allowed: PORT[-PORT][/PROTOCOL]")));
     }
     let mut containers = all(engine, asked.is("size")).await?;
+    // Scripts expect one container for each slot of a project, which has Compose's name.
+    containers.retain(|Listed { container: own, .. }| {
+        own.service.is_empty()
+            || own.pid > 0
+            || !own.compose_name.is_empty()
+            || crate::compose::project_of(&own.labels).is_none()
+    });
     crate::compose::add_tasks(engine, &filters, &mut containers).await?;
     let bound = |key: &str| -> Result<Option<u64>, ApiError> {
         let Some(name) = filters.values(key).last() else { return Ok(None) };
@@ -150,10 +180,11 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
     let limit = asked.option("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
     // As in Docker, a limit or a status filter also includes containers that are not running.
     let is_all = asked.is("all") || limit.is_some() || filters.has("status");
+    let images = images::all(engine).await?;
     containers.retain(|listed| {
         let at = listed.container.created_at;
         (is_all || matches!(listed.container.state.as_str(), "running" | "paused" | "restarting"))
-            && listed.passes(&filters)
+            && listed.passes(&filters, &images)
             && before.is_none_or(|bound| at < bound)
             && since.is_none_or(|bound| at > bound)
     });
@@ -162,7 +193,6 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
         b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id))
     });
     containers.truncate(limit.unwrap_or(usize::MAX));
-    let images = images::all(engine).await?;
     let image_of = |listed: &Listed| find_image(&images, &listed.container.image).map_or("", |image| image.id.as_str());
     Ok(json(StatusCode::OK, &Json::List(containers.iter().map(|listed| listed.shown(image_of(listed))).collect())))
 }
@@ -175,7 +205,11 @@ pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Res
     // The image may have been removed.
     let image = engine.daemon.node(image, |mut c, r| async move { c.inspect_image(r).await }).await;
     let image = image.map(|image| image.config).unwrap_or_default();
+    let listed = if is_of_project(&details) { all(engine, false).await? } else { Vec::new() };
+    let named = listed.iter().map(|it| &it.container).find(|own| own.id == id && !own.compose_name.is_empty());
     let shown = docker_json::standalone(details, &image)?.changing(&["Id"], container_id);
+    let shown =
+        shown.changing(&["Name"], |name| named.map_or_else(|| name.to_owned(), |own| format!("/{}", own.compose_name)));
     let modes = ["NetworkMode", "PidMode", "IpcMode"];
     let shown = modes.into_iter().fold(shown, |shown, mode| shown.changing(&["HostConfig", mode], with_container_id));
     // Clients in Go treat the task's `ID` and the container's `Id` as the same field, and keep the last value. They
@@ -295,12 +329,16 @@ fn not_made(status: Status, spec: &ServiceSpec) -> ApiError {
 }
 
 pub async fn start(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
-    let details = details(engine, name).await?;
-    if details.state == "paused" {
-        return Err(ApiError::conflict("cannot start a paused container, try unpause instead"));
-    }
     if !asked.option("checkpoint").is_empty() {
         return Err(ApiError::not_yet("checkpoints are not supported"));
+    }
+    let Some(details) = if_found(details(engine, name).await)? else {
+        let request = pb::StartContainerRequest { name: name.to_owned(), is_attached: false };
+        let started = engine.daemon.node(request, |mut c, r| async move { c.start_container(r).await }).await;
+        return started.map(|_| empty(StatusCode::NO_CONTENT)).map_err(|status| missing(name, status));
+    };
+    if details.state == "paused" {
+        return Err(ApiError::conflict("cannot start a paused container, try unpause instead"));
     }
     let (id, _) = facts(&details);
     let waiting = engine.sessions.take_waiting(&id);
@@ -322,6 +360,14 @@ pub async fn start(engine: &Engine, asked: &Request, name: &str) -> Result<Respo
     }
     tell(waiting);
     Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// Returns `None` for a name without a container here. The daemon can still know it as a service of a compose project.
+fn if_found(details: Result<pb::ContainerDetails, ApiError>) -> Result<Option<pb::ContainerDetails>, ApiError> {
+    match details {
+        Err(refused) if refused.code == StatusCode::NOT_FOUND => Ok(None),
+        found => found.map(Some),
+    }
 }
 
 /// Tells clients that attached before the start that the container runs.
@@ -371,7 +417,11 @@ fn stop_request(asked: &Request, name: &str) -> pb::StopContainerRequest {
 }
 
 pub async fn stop(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
-    if !matches!(started_details(engine, name).await?.state.as_str(), "running" | "paused" | "restarting") {
+    // The cluster would replace a project's container that has just ended.
+    let stays_ended = |found: pb::ContainerDetails| {
+        !is_of_project(&found) && !matches!(found.state.as_str(), "running" | "paused" | "restarting")
+    };
+    if if_found(started_details(engine, name).await)?.is_some_and(stays_ended) {
         return Ok(empty(StatusCode::NOT_MODIFIED));
     }
     let request = stop_request(asked, name);
@@ -389,6 +439,13 @@ pub async fn restart(engine: &Engine, asked: &Request, name: &str) -> Result<Res
 
 pub async fn kill(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
     let signal = if asked.option("signal").is_empty() { "KILL" } else { asked.option("signal") };
+    let is_fatal = signal::number(signal).is_ok_and(|number| number == 9);
+    if is_fatal
+        && let Some(found) = if_found(details_here(engine, name).await)?
+        && kill_service(engine, name, &found).await?
+    {
+        return Ok(empty(StatusCode::NO_CONTENT));
+    }
     let request = pb::KillContainerRequest { name: name.to_owned(), signal: signal.to_owned() };
     let done = engine.daemon.node(request, |mut c, r| async move { c.kill_container(r).await }).await;
     done.map_err(|status| match missing(name, status) {
@@ -397,7 +454,7 @@ pub async fn kill(engine: &Engine, asked: &Request, name: &str) -> Result<Respon
         }
         refused => refused,
     })?;
-    if signal::number(signal).is_ok_and(|number| number == 9) {
+    if is_fatal {
         let request = pb::WaitContainerRequest { name: name.to_owned(), is_any: true, ..Default::default() };
         // Clients often inspect the container right after this response. Ignore errors: the container may have been
         // removed, or may not exit in time.
@@ -436,7 +493,11 @@ pub async fn remove(engine: &Engine, asked: &Request, name: &str) -> Result<Resp
     if asked.is("link") {
         return remove_link(engine, name).await;
     }
-    let (id, _) = facts(&details(engine, name).await?);
+    let found = details(engine, name).await?;
+    let (id, _) = facts(&found);
+    if asked.is("force") {
+        kill_service(engine, &id, &found).await?;
+    }
     let request = pb::RemoveContainerRequest { name: id.clone(), force: asked.is("force"), volumes: asked.is("v") };
     let done = engine.daemon.node(request, |mut c, r| async move { c.remove_container(r).await }).await;
     done.map_err(|status| match Reason::of(&status) {

@@ -16,6 +16,10 @@ use crate::time::moment;
 /// Filter keys that clients may use, although rswarm has no events for these objects.
 const NOTHING_HAPPENS_TO: [&str; 2] = ["daemon", "plugin"];
 
+/// Media types that a client can ask for, and the text before each event.
+const FORMATS: [(&str, &str); 3] =
+    [("application/jsonl", ""), ("application/x-ndjson", ""), ("application/json-seq", "\x1e")];
+
 /// Parses the time in an option of the request.
 pub fn at(asked: &Request, key: &str) -> Result<u64, ApiError> {
     let text = asked.option(key);
@@ -50,7 +54,10 @@ pub async fn events(engine: &Engine, asked: &Request) -> Result<Response, ApiErr
     }
     let request = pb::EventsRequest { since, until };
     let listener = EventStream::new(&engine.daemon, request);
-    let lines = stream::unfold((listener, filters), |(mut listener, filters)| async move {
+    let accepted = asked.headers.get(http::header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let format = FORMATS.into_iter().find(|(media_type, _)| accepted.contains(media_type));
+    let (media_type, prefix) = format.unwrap_or(("application/json", ""));
+    let lines = stream::unfold((listener, filters), move |(mut listener, filters)| async move {
         loop {
             let (scope, happened) = match listener.next().await {
                 Ok(next) => next?,
@@ -58,10 +65,11 @@ pub async fn events(engine: &Engine, asked: &Request) -> Result<Response, ApiErr
                 Err(_) => return None,
             };
             if is_wanted(&happened, scope, &filters) {
-                let line = Json::from(event(&with_container_ids(happened), scope, true)).compact() + "\n";
+                let text = Json::from(event(&with_container_ids(happened), scope, true)).compact();
+                let line = format!("{prefix}{text}\n");
                 return Some((Ok(Bytes::from(line)), (listener, filters)));
             }
         }
     });
-    Ok(streamed("application/json", lines))
+    Ok(streamed(media_type, lines))
 }

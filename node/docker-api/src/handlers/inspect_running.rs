@@ -122,6 +122,7 @@ fn shown(id: &str, name: &str, before: &pb::ContainerUsage, now: &pb::ContainerU
     Object::new()
         .with("id", container_id(id))
         .with("name", format!("/{name}"))
+        .with("os_type", "linux")
         .with("read", at(now))
         .with("preread", at(before))
         .with("num_procs", 0u64)

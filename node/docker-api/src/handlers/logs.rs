@@ -75,6 +75,8 @@ fn read(asked: &Request, name: String, is_framed: bool) -> Result<(LogOptions, p
         return Err(ApiError::invalid("Bad parameters: you must choose at least one stream"));
     }
     let request = pb::LogsRequest {
+        with_history: false,
+        grep: String::new(),
         name,
         // If `until` is in the past, all lines already exist.
         follow: asked.is("follow") && (options.until == 0 || options.until > now_ns()),

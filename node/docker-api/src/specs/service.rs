@@ -72,7 +72,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     #[rustfmt::skip]
     let ServiceSpec {
         name: _, labels: _, task, mode: _, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
-        is_stateful, starts_in_parallel, as_given: _, shows_uname: _,
+        is_stateful, starts_in_parallel, priority, as_given: _, shows_uname: _, compose, one_off,
     } = now;
     #[rustfmt::skip]
     let TaskSpec {
@@ -99,12 +99,14 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     } = privileges;
     #[rustfmt::skip]
     let EndpointSpec {
-        mode: _, balance, ports,
+        mode: _, balance, ports, access,
     } = endpoint;
     spec.autoscale.clone_from(autoscale);
     spec.depends_on.clone_from(depends_on);
+    (spec.compose, spec.one_off) = (compose.clone(), one_off.clone());
     spec.canary.clone_from(canary);
     spec.is_stateful = *is_stateful;
+    spec.priority = *priority;
     spec.starts_in_parallel = *starts_in_parallel;
     let container = &mut spec.task.container;
     container.devices.clone_from(devices);
@@ -119,6 +121,8 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     }
     spec.schedule = schedule.clone().filter(|_| spec.mode.is_job());
     spec.endpoint.balance = *balance;
+    spec.endpoint.access.clone_from(access);
+    spec.endpoint.renumber_lists(ports);
     for port in &mut spec.endpoint.ports {
         let same = ports.iter().find(|old| PortConfig { address: None, ..**old } == *port);
         let PortConfig { protocol: _, target: _, published: _, mode: _, address, range: _ } = port;
@@ -153,8 +157,9 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
                 on_update,
                 is_archive,
                 fills,
+                original,
             } = old;
-            (file.is_archive, file.fills) = (*is_archive, fills.clone());
+            (file.is_archive, file.fills, file.original) = (*is_archive, fills.clone(), original.clone());
             (file.version, file.on_update) = (*version, on_update.clone());
         }
     }

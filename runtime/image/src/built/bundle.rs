@@ -113,7 +113,7 @@ impl ImageStore {
         reference: &Reference,
         auth: Option<&RegistryAuth>,
     ) -> Result<Vec<u8>, ImageError> {
-        let source = Source::new(&self.inner.policy, reference, auth, Purpose::Resolve, None);
+        let source = Source::new(&self.inner, reference, auth, Purpose::Resolve, None);
         Ok(source.named(&|_| {}).await?.bytes)
     }
 
@@ -128,7 +128,7 @@ impl ImageStore {
         config: &Blob,
     ) -> Result<Vec<u8>, ImageError> {
         let _activity = self.begin().await;
-        let source = Source::new(&self.inner.policy, reference, auth, Purpose::Resolve, None);
+        let source = Source::new(&self.inner, reference, auth, Purpose::Resolve, None);
         self.bring_blob(&source, &config.descriptor(), &|_| {}).await?;
         self.inner.folders.read(config.digest)
     }
@@ -146,7 +146,7 @@ impl ImageStore {
     ) -> Result<Layer, ImageError> {
         let activity = self.begin().await;
         self.check_room(blob.size).map_err(|source| ImageError::NoRoom { reference: reference.familiar(), source })?;
-        let source = Source::new(&self.inner.policy, reference, auth, Purpose::Resolve, None);
+        let source = Source::new(&self.inner, reference, auth, Purpose::Resolve, None);
         self.collect_later();
         self.bring_blob(&source, &blob.descriptor(), &progress).await?;
         let (store, held, digest) = (self.clone(), Arc::clone(&activity), blob.digest);

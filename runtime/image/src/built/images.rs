@@ -83,7 +83,7 @@ impl ImageStore {
         // An existing image keeps its manifest, because services may refer to it by that digest.
         let known = self.inner.index.by_id(new.id).filter(|known| self.inner.image(known).is_ok());
         let Record { id, manifest, index, layers, created, .. } = known.unwrap_or(new);
-        self.inner.commit(Arrived {
+        self.inner.commit_built(Arrived {
             id,
             manifest,
             index,

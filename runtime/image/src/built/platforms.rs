@@ -57,6 +57,7 @@ impl ImageStore {
         let record = self.main_image(ids).and_then(|id| self.inner.index.by_id(id));
         let mut record = record.ok_or_else(|| ImageError::PlatformMissing(tags.join(", ")))?;
         tags.iter().for_each(|tag| self.inner.give_name(&mut record, tag.clone(), Some(Origin::Here)));
+        record.note_build(tags);
         record.platforms.extend(tags.iter().map(|tag| (tag.clone(), ids.to_vec())));
         self.inner.index.put(record, &self.inner.folders)
     }

@@ -7,7 +7,7 @@ use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 use crate::digest::{Digest, Hasher};
 use crate::error::ImageError;
 
-pub(crate) const BUFFER: usize = 1 << 20;
+const BUFFER: usize = 1 << 20;
 
 /// A partly downloaded blob: the unfinished file, and the digest of its content so far.
 pub(crate) struct Arriving {

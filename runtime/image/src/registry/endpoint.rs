@@ -10,6 +10,7 @@ use crate::limits::{CONNECT_TIMEOUT_MS, READ_TIMEOUT_MS};
 use crate::registry::error::RegistryError;
 use crate::registry::hosts::{self, HostSettings};
 use crate::registry::policy::{RegistryPolicy, is_loopback};
+use crate::registry::proxy::PROXIES;
 use crate::registry::token::Challenge;
 use crate::registry::trust::Trust;
 
@@ -23,6 +24,8 @@ pub(crate) struct Endpoint {
     /// URL of the registry API, e.g. `http://10.0.0.1:5000/v2`.
     pub api: String,
     pub http: reqwest::Client,
+    /// Has no limit for the time until the answer, which includes sending the whole body.
+    pub uploads: reqwest::Client,
     /// Response to the first request: whether the server supports the protocol, and how it wants clients to
     /// authenticate.
     pub greeting: (StatusCode, Option<Challenge>),
@@ -36,7 +39,7 @@ impl Endpoint {
         let own: Vec<HostSettings> = own.into_iter().filter(|settings| settings.is_of(host)).collect();
         let is_insecure = policy.is_insecure(registry).await || own.iter().any(|settings| settings.is_insecure);
         let trust = Trust::read(&policy.certificates, registry)?.with_hosts(&own)?;
-        let http = client(registry, trust, is_insecure)?;
+        let http = clients(registry, trust, is_insecure)?;
         let at = async |scheme| {
             let base = format!("{scheme}://{host}");
             Self::greeted(registry, http.clone(), format!("{base}/v2"), base).await
@@ -58,14 +61,19 @@ impl Endpoint {
     pub(crate) async fn mirror(settings: &HostSettings) -> Result<Self, RegistryError> {
         let name = settings.name();
         let trust = Trust::default().with_hosts(std::slice::from_ref(settings))?;
-        let http = client(&name, trust, settings.is_insecure || is_loopback(&name))?;
+        let http = clients(&name, trust, settings.is_insecure || is_loopback(&name))?;
         let base = settings.url.origin().ascii_serialization();
         Self::greeted(&name, http, settings.api(), base).await
     }
 
-    async fn greeted(registry: &str, http: reqwest::Client, api: String, base: String) -> Result<Self, RegistryError> {
+    async fn greeted(
+        registry: &str,
+        [http, uploads]: [reqwest::Client; 2],
+        api: String,
+        base: String,
+    ) -> Result<Self, RegistryError> {
         let greeting = greet(&http, &api).await.map_err(|error| RegistryError::from_http(registry, &error))?;
-        Ok(Self { registry: registry.to_owned(), base, api, http, greeting })
+        Ok(Self { registry: registry.to_owned(), base, api, http, uploads, greeting })
     }
 
     /// Returns whether a URL from the registry may be used. A registry with HTTPS may not redirect to plain HTTP.
@@ -90,20 +98,21 @@ impl Endpoint {
     }
 }
 
-/// Creates an HTTP client. The server does not have to be a registry.
-pub(crate) fn client(registry: &str, trust: Trust, is_insecure: bool) -> Result<reqwest::Client, RegistryError> {
+/// Creates [`Endpoint::http`] and [`Endpoint::uploads`]. The server does not have to be a registry.
+pub(crate) fn clients(registry: &str, trust: Trust, is_insecure: bool) -> Result<[reqwest::Client; 2], RegistryError> {
     let tls = trust
         .into_client(is_insecure)
         .map_err(|error| RegistryError::Certificate { registry: registry.to_owned(), reason: error.to_string() })?;
-    let mut builder = reqwest::Client::builder()
-        .user_agent(USER_AGENT)
-        .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
-        .read_timeout(Duration::from_millis(READ_TIMEOUT_MS))
-        .tls_backend_preconfigured(tls);
-    if is_loopback(registry) {
-        builder = builder.no_proxy();
-    }
-    builder.build().map_err(|error| RegistryError::from_http(registry, &error))
+    let builder = || {
+        reqwest::Client::builder()
+            .user_agent(USER_AGENT)
+            .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
+            .proxy(reqwest::Proxy::custom(|url| PROXIES.of(url).cloned()))
+            .tls_backend_preconfigured(tls.clone())
+    };
+    let failed = |error| RegistryError::from_http(registry, &error);
+    let http = builder().read_timeout(Duration::from_millis(READ_TIMEOUT_MS)).build().map_err(failed)?;
+    Ok([http, builder().build().map_err(failed)?])
 }
 
 async fn greet(http: &reqwest::Client, api: &str) -> Result<(StatusCode, Option<Challenge>), reqwest::Error> {

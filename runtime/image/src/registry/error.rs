@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use rustls::CertificateError;
 
 use crate::digest::Digest;
+use crate::registry::proxy::PROXIES;
 
 /// A request to a registry failed.
 #[derive(Debug, thiserror::Error)]
@@ -15,6 +16,11 @@ pub enum RegistryError {
     /// The registry requires a login.
     #[error("registry {registry} wants authentication for \"{reference}\": run rswarm login {registry}")]
     LoginNeeded { reference: String, registry: String },
+    /// The registry hides whether the repository exists, as Docker Hub does.
+    #[error(
+        "image \"{reference}\" does not exist at registry {registry}, or needs a login with access to it: check the name, or run rswarm login {registry}"
+    )]
+    OutOfScope { reference: String, registry: String },
     /// The registry rejected the credentials.
     #[error("registry {registry} rejected the credentials{}: run rswarm login {registry}", explain(answer))]
     LoginRefused { registry: String, answer: String },
@@ -97,9 +103,39 @@ impl RegistryError {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
-            Self::Answer { status, .. } => *status == 429 || *status >= 500,
+            Self::Answer { status, .. } => matches!(status, 408 | 429 | 500..),
             _ => false,
         }
+    }
+
+    /// Returns whether another login may help.
+    #[must_use]
+    pub fn lacks_login(&self) -> bool {
+        matches!(
+            self,
+            Self::LoginNeeded { .. } | Self::OutOfScope { .. } | Self::LoginRefused { .. } | Self::Denied { .. }
+        )
+    }
+
+    /// Returns the message for a service, which never has the login of `rswarm login` on its node.
+    #[must_use]
+    pub fn for_service(&self) -> String {
+        let problem = match self {
+            Self::LoginNeeded { reference, registry } => {
+                format!("registry {registry} wants authentication for \"{reference}\"")
+            }
+            Self::OutOfScope { reference, registry } => {
+                format!(
+                    "image \"{reference}\" does not exist at registry {registry}, or needs a login with access to it"
+                )
+            }
+            Self::LoginRefused { registry, answer } => {
+                format!("registry {registry} rejected the credentials{}", explain(answer))
+            }
+            Self::Denied { .. } => self.to_string(),
+            _ => return self.to_string(),
+        };
+        format!("{problem}: log in and add --with-registry-auth, or store a login with rswarm login --stack")
     }
 
     /// Returns whether the registry rejected the request because of too many requests.
@@ -116,6 +152,11 @@ impl RegistryError {
 
     pub(crate) fn from_http(registry: &str, error: &reqwest::Error) -> Self {
         let (registry, is_timeout) = (registry.to_owned(), error.is_timeout());
+        let proxy = error.url().and_then(|url| PROXIES.name_for(url));
+        let unreachable = |registry, reason: &str| match &proxy {
+            Some(proxy) => Self::Unreachable { registry, reason: format!("{reason}, through the proxy {proxy}") },
+            None => Self::Unreachable { registry, reason: reason.to_owned() },
+        };
         let error: &(dyn std::error::Error + 'static) = error;
         let (mut innermost, mut refused, mut tls) = (error, false, None);
         let mut next = Some(error);
@@ -132,9 +173,9 @@ impl RegistryError {
             Some(rustls::Error::InvalidMessage(_)) => Self::PlainHttp { registry },
             Some(rustls::Error::InvalidCertificate(reason)) => Self::Certificate { registry, reason: distrust(reason) },
             Some(rustls::Error::AlertReceived(alert)) => Self::Unwelcome { registry, alert: format!("{alert:?}") },
-            _ if refused => Self::Unreachable { registry, reason: "connection refused".to_owned() },
-            _ if is_timeout => Self::Unreachable { registry, reason: "timed out".to_owned() },
-            _ => Self::Unreachable { registry, reason: innermost.to_string() },
+            _ if refused => unreachable(registry, "connection refused"),
+            _ if is_timeout => unreachable(registry, "timed out"),
+            _ => unreachable(registry, &innermost.to_string()),
         }
     }
 }
@@ -159,6 +200,10 @@ pub(crate) struct Asking {
 }
 
 impl Asking {
+    pub(crate) fn out_of_scope(&self) -> RegistryError {
+        RegistryError::OutOfScope { reference: self.reference.clone(), registry: self.registry.clone() }
+    }
+
     /// Converts the status and body of a response to an error.
     pub(crate) fn refused(&self, status: u16, body: &[u8], retry_after_s: Option<u64>) -> RegistryError {
         let answer = words(body);

@@ -2,12 +2,14 @@
 //! distribution specification.
 
 pub(crate) mod arriving;
+pub(crate) mod documents;
 pub(crate) mod endpoint;
 pub(crate) mod error;
 pub(crate) mod hosts;
 pub(crate) mod hub;
 pub(crate) mod identity;
 pub(crate) mod policy;
+pub(crate) mod proxy;
 pub(crate) mod pull;
 pub(crate) mod push;
 pub(crate) mod retry;
@@ -18,18 +20,21 @@ pub(crate) mod token;
 pub(crate) mod trust;
 
 use std::path::Path;
+use std::time::Duration;
 
 use futures::TryStreamExt as _;
-use reqwest::header::{ACCEPT, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderValue, LOCATION, RANGE};
+use reqwest::header::{
+    ACCEPT, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderValue, LOCATION, RANGE, WWW_AUTHENTICATE,
+};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
 use crate::auth::RegistryAuth;
 use crate::digest::Digest;
 use crate::error::ImageError;
-use crate::limits::{ANSWER_MAX, JSON_MAX, PROGRESS_STEP};
+use crate::limits::{ANSWER_MAX, JSON_MAX, PROGRESS_STEP, READ_TIMEOUT_MS, UPLOAD_ANSWER_TIMEOUT_MS};
 use crate::manifest::{ACCEPTED, Descriptor};
 use crate::reference::Reference;
-use crate::registry::arriving::{Arriving, BUFFER};
+use crate::registry::arriving::Arriving;
 use crate::registry::endpoint::{Endpoint, retry_after};
 use crate::registry::error::{Asking, RegistryError};
 use crate::registry::hosts::HostSettings;
@@ -39,6 +44,8 @@ use crate::registry::token::{Pass, Passes, Scope};
 
 /// Maximum number of new tokens for one request. A token can expire while other requests are waiting for it.
 const RENEWALS_MAX: u32 = 2;
+/// Size of the pieces of an upload, in bytes. An upload has stalled if none is sent within [`READ_TIMEOUT_MS`].
+const UPLOAD_PIECE: usize = 128 << 10;
 
 /// Reason for accessing a repository, which decides the required permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +60,8 @@ pub(crate) enum Purpose {
 pub(crate) struct Session {
     pub(crate) endpoint: Endpoint,
     passes: Passes,
+    /// Tokens for a registry to which this one redirects. They never come from a password.
+    guest: Passes,
     /// URL of the repository, e.g. `https://host/v2/library/nginx`.
     pub(crate) repository: String,
     /// Query for mirrors that names the original registry: `?ns=docker.io`.
@@ -123,6 +132,7 @@ impl Session {
         patience: Patience,
     ) -> Self {
         Self {
+            guest: Passes::new(&endpoint, None, Scope::Named(self::scope(reference, Purpose::Pull))),
             passes: Passes::new(&endpoint, auth, scope),
             repository: format!("{}/{}", endpoint.api, reference.repository()),
             query: String::new(),
@@ -151,6 +161,16 @@ impl Session {
         url: &str,
         dress: impl Fn(RequestBuilder) -> RequestBuilder,
     ) -> Result<Response, RegistryError> {
+        self.send_with(&self.endpoint.http, method, url, dress).await
+    }
+
+    async fn send_with(
+        &self,
+        http: &reqwest::Client,
+        method: Method,
+        url: &str,
+        dress: impl Fn(RequestBuilder) -> RequestBuilder,
+    ) -> Result<Response, RegistryError> {
         let mut renewals = 0;
         loop {
             let pass = match self.passes.current(&self.endpoint).await {
@@ -161,10 +181,14 @@ impl Session {
             };
             // The registry can redirect uploads to other servers, which must not see our credentials.
             let shown = if is_same_origin(url, &self.endpoint.base) { &pass } else { &Pass::Nothing };
-            let request = shown.show(dress(self.endpoint.http.request(method.clone(), url)));
+            let request = shown.show(dress(http.request(method.clone(), url)));
             let answer = request.send().await.map_err(|error| self.endpoint.failed(&error))?;
             // Accept authentication challenges only from the registry itself, because the answer contains the password.
             let is_own = is_same_origin(answer.url().as_str(), &self.endpoint.base);
+            let is_redirected = !is_own && is_same_origin(url, &self.endpoint.base);
+            if is_redirected && matches!(method, Method::GET | Method::HEAD) {
+                return self.send_as_guest(method, answer, dress).await;
+            }
             let is_refused = answer.status() == StatusCode::UNAUTHORIZED && is_own && renewals < RENEWALS_MAX;
             if !is_refused || !self.passes.renew(&pass, &answer).await {
                 return Ok(answer);
@@ -173,9 +197,36 @@ impl Session {
         }
     }
 
+    /// Repeats a request that a redirect has led to another registry, which wants a token even for public images.
+    async fn send_as_guest(
+        &self,
+        method: Method,
+        mut answer: Response,
+        dress: impl Fn(RequestBuilder) -> RequestBuilder,
+    ) -> Result<Response, RegistryError> {
+        let (url, mut pass) = (answer.url().clone(), Pass::Nothing);
+        for _ in 0..RENEWALS_MAX {
+            let asks = answer.status() == StatusCode::UNAUTHORIZED && answer.url().origin() == url.origin();
+            if !asks || !self.endpoint.may_lead_to(&url) || !self.guest.renew(&pass, &answer).await {
+                break;
+            }
+            pass = match self.guest.current(&self.endpoint).await {
+                Err(RegistryError::LoginRefused { .. }) => break,
+                other => other?,
+            };
+            let request = pass.show(dress(self.endpoint.http.request(method.clone(), url.clone())));
+            answer = request.send().await.map_err(|error| self.endpoint.failed(&error))?;
+        }
+        Ok(answer)
+    }
+
     /// Converts an unexpected response to an error.
     pub(crate) async fn refusal(&self, answer: Response) -> RegistryError {
         let (status, wait) = (answer.status(), retry_after(answer.headers()));
+        let mut challenges = answer.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
+        if status == StatusCode::UNAUTHORIZED && challenges.any(|text| text.contains("insufficient_scope")) {
+            return self.asking.out_of_scope();
+        }
         let body = self.endpoint.body(answer, ANSWER_MAX).await.unwrap_or_default();
         self.asking.refused(status.as_u16(), &body, wait)
     }
@@ -189,16 +240,19 @@ impl Session {
         self.retry(report, || self.manifest_once(selector)).await
     }
 
-    /// Returns the digest of a tag, with a request that does not count as a pull.
-    pub(crate) async fn digest(&self, tag: &str) -> Result<Digest, RegistryError> {
-        let url = format!("{}/manifests/{tag}{}", self.repository, self.query);
+    /// Returns the digest of a tag, or confirms a digest, with a request that does not count as a pull.
+    pub(crate) async fn digest(&self, selector: &str) -> Result<Digest, RegistryError> {
+        self.retry(&|_| {}, || self.digest_once(selector)).await
+    }
+
+    async fn digest_once(&self, selector: &str) -> Result<Digest, RegistryError> {
+        let url = format!("{}/manifests/{selector}{}", self.repository, self.query);
         let answer = self.send(Method::HEAD, &url, |request| request.header(ACCEPT, ACCEPTED)).await?;
-        if !answer.status().is_success() {
-            return Err(self.refusal(answer).await);
-        }
-        match claimed_digest(&answer) {
-            Some(digest) => Ok(digest),
-            None => Ok(self.manifest_once(tag).await?.digest),
+        match (answer.status(), selector.parse().ok().or_else(|| claimed_digest(&answer))) {
+            (StatusCode::TOO_MANY_REQUESTS, _) => Err(self.refusal(answer).await),
+            (status, Some(digest)) if status.is_success() => Ok(digest),
+            // Some registries lack HEAD or its header, and only the answer to GET explains an error.
+            _ => Ok(self.manifest_once(selector).await?.digest),
         }
     }
 
@@ -368,7 +422,7 @@ impl Session {
             let (blob, sent) = (blob.to_owned(), sent.clone());
             let opened = async move {
                 let file = tokio::fs::File::open(blob).await?;
-                Ok::<_, std::io::Error>(tokio_util::io::ReaderStream::with_capacity(file, BUFFER))
+                Ok::<_, std::io::Error>(tokio_util::io::ReaderStream::with_capacity(file, UPLOAD_PIECE))
             };
             let mut done = 0;
             let chunks = futures::stream::once(opened).try_flatten().inspect_ok(move |chunk| {
@@ -380,15 +434,30 @@ impl Session {
                 .header(CONTENT_LENGTH, size)
                 .body(reqwest::Body::wrap_stream(chunks))
         };
-        let mut put = std::pin::pin!(self.send(Method::PUT, place.as_str(), with_body));
+        let mut put = std::pin::pin!(self.send_with(&self.endpoint.uploads, Method::PUT, place.as_str(), with_body));
+        let (mut done, mut reported) = (0, 0);
         let answer = loop {
+            let patience_ms = if done < size { READ_TIMEOUT_MS } else { UPLOAD_ANSWER_TIMEOUT_MS };
             tokio::select! {
-                // Cancel safe: both futures continue in the next iteration.
+                // Cancel safe: the request and the channel continue in the next iteration.
                 answer = &mut put => break answer?,
-                Ok(()) = progress.changed() => report(News::Moved(*progress.borrow_and_update())),
+                Ok(()) = progress.changed() => done = *progress.borrow_and_update(),
+                () = tokio::time::sleep(Duration::from_millis(patience_ms)) => {
+                    let reason = format!("the upload has made no progress for {} s", patience_ms / 1_000);
+                    return Err(RegistryError::Unreachable { registry: self.endpoint.registry.clone(), reason });
+                }
+            }
+            if done.abs_diff(reported) >= PROGRESS_STEP || done == size {
+                reported = done;
+                report(News::Moved(done));
             }
         };
-        if answer.status().is_success() { Ok(()) } else { Err(self.refusal(answer).await) }
+        if answer.status().is_success() {
+            return Ok(());
+        }
+        let (status, refusal) = (answer.status().as_u16(), self.refusal(answer));
+        let refusal = tokio::time::timeout(Duration::from_millis(READ_TIMEOUT_MS), refusal).await;
+        Err(refusal.unwrap_or_else(|_| self.asking.refused(status, b"", None)))
     }
 
     /// Returns the URL for the next request of an upload.

@@ -43,7 +43,7 @@ impl Resolved {
 }
 
 impl ImageStore {
-    /// Asks the registry for the digest and the platforms of an image. Only the image's config is stored.
+    /// Asks the registry for the digest and the platforms of an image. An unchanged image only costs a HEAD request.
     ///
     /// # Errors
     ///
@@ -56,8 +56,8 @@ impl ImageStore {
     pub async fn resolve(&self, reference: &str, auth: Option<&RegistryAuth>) -> Result<Resolved, ImageError> {
         let reference = Reference::parse(reference)?;
         let silent = |_| {};
-        let source = Source::new(&self.inner.policy, &reference, auth, Purpose::Resolve, None);
-        let fetched = source.named(&silent).await?;
+        let source = Source::new(&self.inner, &reference, auth, Purpose::Resolve, None);
+        let fetched = source.manifest(source.digest().await?, &silent).await?;
         let activity = self.begin().await;
         let platforms = self.platforms(&source, &fetched).await;
         self.end(activity).await;
@@ -67,6 +67,19 @@ impl ImageStore {
         Ok(Resolved { reference: short.to_owned(), digest: fetched.digest.to_string(), platforms })
     }
 
+    /// Returns the platforms in the stored index of a pulled image. Without an index, returns that of the image itself.
+    /// This call blocks.
+    #[must_use]
+    pub fn platforms_of(&self, reference: &str, digest: Digest) -> Vec<(String, String)> {
+        match self.inner.folders.read(digest).map(|bytes| manifest::parse(&bytes)) {
+            Ok(Ok(Document::Index(entries))) => {
+                let stated: Vec<Platform> = entries.into_iter().filter_map(|entry| entry.platform).collect();
+                places(&stated)
+            }
+            _ => self.get(reference).map(|image| (image.config.os, image.config.arch)).into_iter().collect(),
+        }
+    }
+
     /// Asks for the digest of a tag with a HEAD request.
     ///
     /// # Errors
@@ -74,7 +87,7 @@ impl ImageStore {
     /// If the name is not valid, or if the registry is unreachable or refuses the request.
     pub async fn digest_of_tag(&self, reference: &str, auth: Option<&RegistryAuth>) -> Result<String, ImageError> {
         let reference = Reference::parse(reference)?;
-        Ok(Source::new(&self.inner.policy, &reference, auth, Purpose::Resolve, None).digest().await?.to_string())
+        Ok(Source::new(&self.inner, &reference, auth, Purpose::Resolve, None).digest().await?.to_string())
     }
 
     /// Pulls an image (`name[:tag][@digest]`) and unpacks it.
@@ -115,8 +128,9 @@ impl ImageStore {
         progress: impl Fn(PullProgress) + Send + Sync,
     ) -> Result<Image, ImageError> {
         let parsed = Reference::parse(reference)?;
-        self.pull_from(reference, &Source::new(&self.inner.policy, &parsed, auth, Purpose::Pull, neighbours), &progress)
-            .await
+        let mut source = Source::new(&self.inner, &parsed, auth, Purpose::Pull, neighbours);
+        source.asked = reference;
+        self.pull_from(reference, &source, &progress).await
     }
 
     /// Copies the image with this manifest digest from other nodes. It gets no name, and no registry is asked.
@@ -168,8 +182,8 @@ impl ImageStore {
         report: Report<'_>,
     ) -> Result<Image, ImageError> {
         let parsed = Reference::parse(reference)?;
-        let mut source = Source::new(&self.inner.policy, &parsed, None, Purpose::Pull, Some(neighbours));
-        source.is_copy = true;
+        let mut source = Source::new(&self.inner, &parsed, None, Purpose::Pull, Some(neighbours));
+        (source.is_copy, source.asked) = (true, reference);
         self.pull_from(reference, &source, report).await.map_err(|error| match error {
             ImageError::Registry(_) => {
                 ImageError::Download { url: reference.to_owned(), reason: "the transfer failed".into() }
@@ -192,7 +206,7 @@ impl ImageStore {
         progress: impl Fn(PullProgress) + Send + Sync,
     ) -> Result<Image, ImageError> {
         let parsed = Reference::parse(reference)?;
-        let mut source = Source::new(&self.inner.policy, &parsed, auth, Purpose::Pull, None);
+        let mut source = Source::new(&self.inner, &parsed, auth, Purpose::Pull, None);
         source.foreign = Some(Machine::of(platform));
         self.pull_from(reference, &source, &progress).await
     }
@@ -302,9 +316,13 @@ impl ImageStore {
         let _slot = self.inner.downloads.acquire().await.expect("the semaphore is never closed");
         tell(PullStep::Downloading { done: 0, total: blob.size });
         let partial = folders.partial(blob.digest);
+        let download = self.inner.offers.download(source.asked, blob.digest);
         let told = |news| {
             tell(match news {
-                News::Moved(done) => PullStep::Downloading { done, total: blob.size },
+                News::Moved(done) => {
+                    download.note_progress();
+                    PullStep::Downloading { done, total: blob.size }
+                }
                 News::Retrying(why) => PullStep::Retrying(why),
             });
         };

@@ -1,26 +1,31 @@
 //! Downloads the parts of an image from other nodes if possible, and otherwise from mirrors or the registry.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
 use crate::auth::RegistryAuth;
 use crate::digest::Digest;
 use crate::error::ImageError;
+use crate::limits::TAG_TIMEOUT_MS;
 use crate::manifest::Descriptor;
-use crate::neighbours::{self, Neighbours};
+use crate::neighbours::{self, NeighbourError, Neighbours};
 use crate::platform::Machine;
 use crate::reference::Reference;
 use crate::registry::error::RegistryError;
 use crate::registry::hosts::{self, HostSettings};
-use crate::registry::policy::RegistryPolicy;
 use crate::registry::{Fetched, Purpose, Report, Session};
+use crate::store::Inner;
 use crate::store::names::Origin;
 
 /// All sources for an image.
 pub(crate) struct Source<'a> {
-    pub policy: &'a RegistryPolicy,
+    store: &'a Arc<Inner>,
+    /// The image's name as other nodes ask for it.
+    pub asked: &'a str,
     pub reference: &'a Reference,
     pub auth: Option<&'a RegistryAuth>,
     pub purpose: Purpose,
@@ -29,8 +34,10 @@ pub(crate) struct Source<'a> {
     pub foreign: Option<Machine>,
     /// Set if the image is in no registry, so that only other nodes are asked.
     pub is_copy: bool,
-    /// Set when no other node has the image, so that the other nodes are not asked for each further part.
+    /// Set when the other nodes cannot help with this image, so that they are not asked for each further part.
     is_alone: AtomicBool,
+    /// Set if another node has said what the image's name means.
+    is_named_by_neighbour: AtomicBool,
     /// Connection to the registry, opened on first use.
     session: OnceCell<Session>,
     /// Mirrors of the registry, without unreachable ones.
@@ -44,7 +51,7 @@ struct Mirror {
 
 impl<'a> Source<'a> {
     pub fn new(
-        policy: &'a RegistryPolicy,
+        store: &'a Arc<Inner>,
         reference: &'a Reference,
         auth: Option<&'a RegistryAuth>,
         purpose: Purpose,
@@ -52,7 +59,20 @@ impl<'a> Source<'a> {
     ) -> Self {
         let is_alone = AtomicBool::new(neighbours.is_none());
         let (session, mirrors) = (OnceCell::new(), OnceCell::new());
-        Self { policy, reference, auth, purpose, neighbours, foreign: None, is_copy: false, is_alone, session, mirrors }
+        Self {
+            store,
+            asked: "",
+            reference,
+            auth,
+            purpose,
+            neighbours,
+            foreign: None,
+            is_copy: false,
+            is_alone,
+            is_named_by_neighbour: AtomicBool::new(false),
+            session,
+            mirrors,
+        }
     }
 
     async fn mirrors(&self) -> Result<&[Mirror], RegistryError> {
@@ -63,7 +83,7 @@ impl<'a> Source<'a> {
         let open = async || {
             let registry = self.reference.registry();
             let mut mirrors = Vec::new();
-            for settings in hosts::read(&self.policy.certificates, registry)? {
+            for settings in hosts::read(&self.store.policy.certificates, registry)? {
                 if settings.is_last || settings.is_of(registry) {
                     continue;
                 }
@@ -96,10 +116,10 @@ impl<'a> Source<'a> {
     async fn registry(&self, report: Report<'_>) -> Result<&Session, RegistryError> {
         let open = async || {
             let registry = self.reference.registry();
-            let mut settings = hosts::read(&self.policy.certificates, registry)?;
+            let mut settings = hosts::read(&self.store.policy.certificates, registry)?;
             match settings.pop().filter(|last| !last.is_of(registry)) {
                 Some(other) => Session::open_instead(&other, self.reference, self.purpose, report).await,
-                None => Session::open(self.policy, self.reference, self.auth, self.purpose, report).await,
+                None => Session::open(&self.store.policy, self.reference, self.auth, self.purpose, report).await,
             }
         };
         self.session.get_or_try_init(open).await
@@ -118,7 +138,11 @@ impl<'a> Source<'a> {
     /// Returns how the image's name came to this node, after [`Source::named`]. `None`: another node had the name, and
     /// may have got it in any way.
     pub fn origin(&self) -> Option<Origin> {
-        if self.is_copy { Some(Origin::Copy) } else { self.neighbours().is_none().then_some(Origin::Registry) }
+        if self.is_copy {
+            Some(Origin::Copy)
+        } else {
+            (!self.is_named_by_neighbour.load(Ordering::Relaxed)).then_some(Origin::Registry)
+        }
     }
 
     fn neighbours(&self) -> Option<&'a dyn Neighbours> {
@@ -127,43 +151,73 @@ impl<'a> Source<'a> {
 
     /// Downloads the manifest or index for the image's name.
     pub async fn named(&self, report: Report<'_>) -> Result<Fetched, RegistryError> {
+        if let Some(digest) = self.reference.digest() {
+            let fetched = self.manifest(digest, report).await?;
+            self.is_named_by_neighbour.store(self.neighbours.is_some(), Ordering::Relaxed);
+            return Ok(fetched);
+        }
         if let Some(neighbours) = self.neighbours() {
-            match neighbours::document(neighbours, self.reference.digest()).await {
-                Some(fetched) => return Ok(fetched),
-                None => self.is_alone.store(true, Ordering::Relaxed),
+            // Another node's image may be older than the registry's, so it only stands in for that.
+            if let Ok(Ok(digest)) = tokio::time::timeout(Duration::from_millis(TAG_TIMEOUT_MS), self.digest()).await {
+                return self.manifest(digest, report).await;
             }
+            if let Ok(fetched) = neighbours::document(neighbours, None).await {
+                self.is_named_by_neighbour.store(true, Ordering::Relaxed);
+                return Ok(fetched);
+            }
+            self.is_alone.store(true, Ordering::Relaxed);
         }
-        let selector = match (self.reference.digest(), self.reference.tag()) {
-            (Some(digest), _) => digest.to_string(),
-            (None, tag) => tag.unwrap_or("latest").to_owned(),
-        };
-        match self.mirrored(&selector, self.reference.digest().is_none()).await? {
-            Some(fetched) => Ok(fetched),
-            None => self.registry(report).await?.manifest(&selector, report).await,
-        }
+        self.download_manifest(self.reference.tag().unwrap_or("latest"), true, report).await
     }
 
-    /// Returns the digest of the reference's tag, from the server that [`Self::named`] would use.
+    /// Returns the digest of the reference, from the server that [`Self::named`] would use. For a reference with a
+    /// digest, this shows that the login may have the image.
     pub async fn digest(&self) -> Result<Digest, RegistryError> {
-        let tag = self.reference.tag().unwrap_or("latest");
-        for mirror in self.mirrors().await?.iter().filter(|mirror| mirror.settings.resolves) {
-            if let Ok(digest) = mirror.session.digest(tag).await {
+        let given = self.reference.digest().map(|digest| digest.to_string());
+        let selector = given.as_deref().or(self.reference.tag()).unwrap_or("latest");
+        for Mirror { settings, session } in self.mirrors().await? {
+            if (if given.is_none() { settings.resolves } else { settings.pulls })
+                && let Ok(digest) = session.digest(selector).await
+            {
                 return Ok(digest);
             }
         }
-        self.registry(&|_| {}).await?.digest(tag).await
+        self.registry(&|_| {}).await?.digest(selector).await
     }
 
-    /// Downloads a manifest that is listed in an index.
+    /// Returns the manifest or index with this digest, from this node's store if possible.
     pub async fn manifest(&self, digest: Digest, report: Report<'_>) -> Result<Fetched, RegistryError> {
-        if let Some(neighbours) = self.neighbours()
-            && let Some(fetched) = neighbours::document(neighbours, Some(digest)).await
-        {
-            return Ok(fetched);
+        // A copy must prove that the other node has the image.
+        if let Some(known) = self.store.document(self.reference, digest).filter(|_| !self.is_copy) {
+            return Ok(known);
         }
-        match self.mirrored(&digest.to_string(), false).await? {
+        let _download = self.store.offers.download(self.asked, digest);
+        let copied = match self.neighbours() {
+            Some(neighbours) => neighbours::document(neighbours, Some(digest)).await,
+            None => Err(NeighbourError::Nobody),
+        };
+        let fetched = match copied {
+            Ok(fetched) => fetched,
+            Err(error) => {
+                self.is_alone.fetch_or(error != NeighbourError::Nobody, Ordering::Relaxed);
+                self.download_manifest(&digest.to_string(), false, report).await?
+            }
+        };
+        if !self.is_copy {
+            self.store.keep_document(self.reference, &fetched).await;
+        }
+        Ok(fetched)
+    }
+
+    async fn download_manifest(
+        &self,
+        selector: &str,
+        is_tag: bool,
+        report: Report<'_>,
+    ) -> Result<Fetched, RegistryError> {
+        match self.mirrored(selector, is_tag).await? {
             Some(fetched) => Ok(fetched),
-            None => self.registry(report).await?.manifest(&digest.to_string(), report).await,
+            None => self.registry(report).await?.manifest(selector, report).await,
         }
     }
 

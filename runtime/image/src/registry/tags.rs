@@ -28,7 +28,7 @@ impl ImageStore {
     /// If the name is not valid, or if the registry is unreachable or refuses the request.
     pub async fn tags(&self, repository: &str, auth: Option<&RegistryAuth>) -> Result<Vec<String>, ImageError> {
         let reference = Reference::parse(repository)?;
-        let tags = Source::new(&self.inner.policy, &reference, auth, Purpose::Pull, None).tags().await?;
+        let tags = Source::new(&self.inner, &reference, auth, Purpose::Pull, None).tags().await?;
         Ok(tags.iter().map(|tag| format!("{}:{tag}", reference.name())).collect())
     }
 }

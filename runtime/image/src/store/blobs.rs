@@ -209,6 +209,12 @@ impl Folders {
         Ok(removed)
     }
 
+    /// Returns the size of all blobs in bytes.
+    pub(crate) fn blob_bytes(&self) -> u64 {
+        let blobs = fs::read_dir(self.blob_folder()).into_iter().flatten().flatten();
+        blobs.filter_map(|entry| entry.metadata().ok()).map(|blob| blob.len()).sum()
+    }
+
     fn empty_unfinished(&self, keep: impl Fn(&str) -> bool) -> Result<(), ImageError> {
         let folder = self.unfinished_folder();
         for entry in fs::read_dir(&folder).map_err(ImageError::io("list", &folder))? {

@@ -5,6 +5,7 @@ pub(crate) mod blobs;
 pub(crate) mod disk;
 pub(crate) mod index;
 pub(crate) mod layout;
+pub(crate) mod leftovers;
 pub(crate) mod make;
 pub(crate) mod names;
 pub(crate) mod of_container;
@@ -28,6 +29,7 @@ use crate::error::ImageError;
 use crate::limits::DOWNLOADS_AT_ONCE;
 use crate::neighbours::Offers;
 use crate::reference::{Reference, familiar_name, repository_of};
+use crate::registry::documents::Documents;
 use crate::registry::endpoint::Endpoint;
 use crate::registry::policy::RegistryPolicy;
 use crate::registry::retry::{Patience, retry};
@@ -54,9 +56,12 @@ pub(crate) struct Inner {
     pub blob_locks: DigestLocks,
     pub layer_locks: DigestLocks,
     pub offers: Offers,
+    pub documents: Documents,
     pub holds: Holds,
     /// Compressed blobs that a push has created, by the digest of the uncompressed layer.
     pub compressed: Mutex<HashMap<Digest, Digest>>,
+    /// Leads to the code that cleans the disk, if there is any.
+    pub cleaner: std::sync::OnceLock<tokio::sync::mpsc::Sender<leftovers::RoomRequest>>,
     /// Lock file that prevents a second daemon from using the folder.
     _lock: File,
 }
@@ -212,8 +217,10 @@ impl ImageStore {
                 blob_locks: DigestLocks::default(),
                 layer_locks: DigestLocks::default(),
                 offers: Offers::default(),
+                documents: Documents::default(),
                 holds: Holds::default(),
                 compressed: Mutex::default(),
+                cleaner: std::sync::OnceLock::new(),
                 _lock: lock,
             }),
         })
@@ -259,6 +266,18 @@ impl ImageStore {
     ///
     /// If the image does not exist, or if the target is not a valid name with a tag.
     pub fn tag(&self, source: &str, target: &str) -> Result<(), ImageError> {
+        self.name(source, target, false)
+    }
+
+    /// Like [`Self::tag`], for the result of a build.
+    ///
+    /// # Errors
+    /// Like [`Self::tag`].
+    pub fn tag_built(&self, source: &str, target: &str) -> Result<(), ImageError> {
+        self.name(source, target, true)
+    }
+
+    fn name(&self, source: &str, target: &str, is_of_build: bool) -> Result<(), ImageError> {
         let target = Reference::parse(target)?;
         let name = match (target.tagged_name(), target.digest()) {
             (Some(name), None) => name,
@@ -267,7 +286,8 @@ impl ImageStore {
         let _lock = self.inner.index.lock();
         let mut record = self.inner.find(source)?;
         record.copy_platforms(source, &name);
-        self.inner.give_name(&mut record, name, Some(Origin::Here));
+        self.inner.give_name(&mut record, name.clone(), Some(Origin::Here));
+        record.note_build(is_of_build.then_some(name).as_slice());
         self.inner.index.put(record, &self.inner.folders)
     }
 
@@ -416,8 +436,20 @@ impl Inner {
 
     /// Like [`Inner::commit`], for an image from elsewhere.
     pub(crate) fn commit_from(&self, arrived: Arrived, origin: Option<Origin>) -> Result<Image, ImageError> {
+        self.record(arrived, origin, false)
+    }
+
+    /// Like [`Inner::commit`], for the result of a build.
+    pub(crate) fn commit_built(&self, arrived: Arrived) -> Result<Image, ImageError> {
+        self.record(arrived, Some(Origin::Here), true)
+    }
+
+    fn record(&self, arrived: Arrived, origin: Option<Origin>, is_of_build: bool) -> Result<Image, ImageError> {
         let _lock = self.index.lock();
         let before = self.index.by_id(arrived.id);
+        let is_by_hand = origin == Some(Origin::Here) && !is_of_build;
+        let is_derived = !is_by_hand
+            && before.as_ref().map_or(is_of_build || origin == Some(Origin::Copy), |known| known.origins.is_derived);
         let (tags, repo_digests, origins) =
             before.clone().map(|before| (before.tags, before.repo_digests, before.origins)).unwrap_or_default();
         let platforms = before.as_ref().map(|before| before.platforms.clone()).unwrap_or_default();
@@ -437,7 +469,11 @@ impl Inner {
             origins,
         });
         record.platforms.retain(|tag, _| !arrived.tags.contains(tag));
-        arrived.tags.into_iter().for_each(|tag| self.give_name(&mut record, tag, origin));
+        arrived.tags.iter().for_each(|tag| self.give_name(&mut record, tag.clone(), origin));
+        record.note_build(if is_of_build { &arrived.tags } else { &[] });
+        record.origins.is_derived = is_derived;
+        // A build from the cache gives the same image again, which no service has used under its new name.
+        record.origins.is_deployed &= !is_of_build;
         record.repo_digests.extend(arrived.repo_digest);
         self.index.put(record.clone(), &self.folders)?;
         self.image(&record)

@@ -52,12 +52,21 @@ pub(crate) struct Origins {
     /// Repositories in which the image has or had a name although their registry does not have it. Services refer to
     /// the image by such a repository and its digest, even after the name has moved to a newer image.
     repositories: BTreeSet<String>,
+    /// A build or a copy from another node has brought the image, and no user has loaded or committed it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_derived: bool,
+    /// A service has used the image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_deployed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Given {
     at_ms: u64,
     origin: Origin,
+    /// A build has given the name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_of_build: bool,
 }
 
 impl OwnName {
@@ -103,6 +112,33 @@ impl Record {
         }
     }
 
+    /// Records that a build has given these complete tags.
+    pub(crate) fn note_build(&mut self, tags: &[String]) {
+        self.origins
+            .tags
+            .iter_mut()
+            .filter(|(tag, _)| tags.contains(tag))
+            .for_each(|(_, given)| given.is_of_build = true);
+    }
+
+    /// Returns whether a registry has the image, perhaps with another manifest.
+    fn is_in_registry(&self) -> bool {
+        !self.is_local() || self.origins.tags.values().any(|given| given.origin == Origin::Registry)
+    }
+
+    /// Returns whether the node may remove the image by itself: no user has made it or one of its names by hand, unless a
+    /// registry has that too. The name of a build counts as the user's until a service has used the image.
+    pub(crate) fn is_leftover(&self) -> bool {
+        let is_disposable = |tag: &String| match self.origins.tags.get(tag) {
+            Some(given) => given.origin != Origin::Here || given.is_of_build && self.origins.is_deployed,
+            None => self.repo_digests.iter().any(|name| repository_of(name) == repository_of(tag)),
+        };
+        (self.origins.is_derived || self.is_in_registry()) && self.tags.iter().all(is_disposable) && {
+            // Services have used only one of a build's names.
+            self.origins.tags.values().filter(|given| given.origin == Origin::Here).count() <= 1
+        }
+    }
+
     fn own_name(&self, tag: &str) -> OwnName {
         let given = self.origins.tags.get(tag);
         let at = TimestampMs(given.map_or(0, |given| given.at_ms));
@@ -119,7 +155,7 @@ impl Inner {
         let previous = self.own_name(&tag).filter(|own| own.origin != Some(Origin::UntrustedCopy));
         let at_ms = now_ms.max(previous.map_or(0, |own| own.at.0.saturating_add(1)));
         record.origins.tags.remove(&tag);
-        record.origins.tags.extend(origin.map(|origin| (tag.clone(), Given { at_ms, origin })));
+        record.origins.tags.extend(origin.map(|origin| (tag.clone(), Given { at_ms, origin, is_of_build: false })));
         match origin {
             Some(Origin::Registry) => record.note_registry(&tag),
             Some(_) => drop(record.origins.repositories.insert(repository_of(&tag).to_owned())),
@@ -152,7 +188,7 @@ impl Inner {
             && self.own_name(&tag).is_none_or(|own| own.yields_to(naming))
         {
             let origin = if naming.is_untrusted { Origin::UntrustedCopy } else { Origin::Copy };
-            record.origins.tags.insert(tag.clone(), Given { at_ms: naming.at.0, origin });
+            record.origins.tags.insert(tag.clone(), Given { at_ms: naming.at.0, origin, is_of_build: false });
             record.tags.insert(tag);
         }
         self.index.put(record, &self.folders)

@@ -154,7 +154,7 @@ async fn the_registry_is_used_when_no_node_has_the_image() {
     let taker = store(two.path());
     let image = taker.bring(&registry.reference(":1"), None, Some(&other), |_| {}).await.unwrap();
     assert_eq!(image.id.to_string(), built.id());
-    assert_eq!(other.asked.into_inner().unwrap().len(), 1, "once is enough");
+    assert_eq!(other.asked.into_inner().unwrap().len(), 4, "another node of the site may download any part");
     assert_eq!(taker.own_name(&registry.reference(":1")).unwrap().origin, Some(Origin::Registry));
     let other = Other::new(store(&one.path().join("none")), &registry.reference(":2"), &[]);
     let error = refused(taker.bring(&registry.reference(":2"), None, Some(&other), |_| {}).await);

@@ -580,3 +580,40 @@ async fn tokens_are_requested_only_for_the_repository_itself() {
     std::fs::write(certs.join("hosts.toml"), hosts).unwrap();
     assert_eq!(content(&pull(&store("mirrored"), &registry.reference(":v1")).await.unwrap()), "scoped");
 }
+
+#[tokio::test]
+async fn an_unchanged_tag_costs_no_second_download_of_its_manifest() {
+    let built = simple("counted");
+    let (parts, digest) = (Fake::parts(&[&built], &[("v1", &built.manifest)]), built.digest());
+    let fake = Fake::start(move |request| from_parts(&parts, request).header("docker-content-digest", &digest));
+    let folder = tempfile::tempdir().unwrap();
+    let (store, name) = (store(folder.path()), fake.reference(":v1"));
+    for _ in 0..3 {
+        let resolved = store.resolve(&name, None).await.unwrap();
+        pull(&store, &resolved.pinned()).await.unwrap();
+    }
+    assert_eq!((fake.count("GET /v2/app/manifests/"), fake.count("HEAD /v2/app/manifests/v1")), (1, 3));
+}
+
+#[tokio::test]
+async fn a_registry_behind_a_redirect_gets_a_token_without_the_password() {
+    let built = simple("moved");
+    let parts = Fake::parts(&[&built], &[("v1", &built.manifest)]);
+    let target = Fake::start(move |request| {
+        let shown = request.headers.get("authorization").map(String::as_str);
+        let challenge = format!(r#"Bearer realm="http://{}/token",service="test""#, request.headers["host"]);
+        match (request.path.starts_with("/token"), shown) {
+            (true, None) => Answer::ok(br#"{"token":"guest"}"#),
+            (false, Some("Bearer guest")) => from_parts(&parts, request),
+            _ => Answer::status(401).header("www-authenticate", &challenge),
+        }
+    });
+    let address = target.address;
+    let front = Fake::start(move |request| match request.path.as_str() {
+        "/v2/" => Answer::ok(b"{}"),
+        path => Answer::status(307).header("location", &format!("http://{address}{path}")),
+    });
+    let (folder, login) = (tempfile::tempdir().unwrap(), password("ada", "secret"));
+    let image = store(folder.path()).pull(&front.reference(":v1"), Some(&login), |_| {}).await.unwrap();
+    assert_eq!(content(&image), "moved");
+}

@@ -44,6 +44,7 @@ pub fn group(service: u128, spec: ServiceSpec, tasks: impl IntoIterator<Item = u
         tasks: tasks.into_iter().map(TaskId).collect(),
         preassigned: vec![],
         homes: Default::default(),
+        site: None,
         replaced: vec![],
         failures: vec![],
     }

@@ -72,7 +72,7 @@ impl Git<'_> {
         match output.status.code() {
             Some(0) => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
             Some(NOT_FOUND) => Err(Failure::new("git is not installed on this node")),
-            _ => Err(Failure::new(String::from_utf8_lossy(&output.stderr).trim())),
+            _ => Err(Failure::new(without_logins(String::from_utf8_lossy(&output.stderr).trim()))),
         }
     }
 
@@ -114,6 +114,18 @@ async fn limited(pipe: Option<impl AsyncRead + Unpin>) -> Result<Vec<u8>> {
         return Err(Failure::new("the server's answer has more than 1 MiB"));
     }
     Ok(bytes)
+}
+
+/// Removes the login and the query from each address in a message. Those of submodules can contain tokens.
+fn without_logins(message: &str) -> String {
+    let clean = |word: &str| {
+        let Some((start, rest)) = word.split_once("://") else { return word.to_owned() };
+        let rest = rest.rsplit_once('@').map_or(rest, |(_, server)| server);
+        let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let end = query.find(|c: char| c.is_whitespace() || "'\")".contains(c)).unwrap_or(query.len());
+        format!("{start}://{address}{}", &query[end..])
+    };
+    message.split_inclusive(char::is_whitespace).map(clean).collect()
 }
 
 fn public_url(remote: &str) -> String {
@@ -187,4 +199,17 @@ pub async fn clone(build: &Build, repository: &GitUrl, keeps_git_dir: bool, log:
         Ok(Checkout { folder: scratch.path().join(files.resolve(Path::new(&subfolder))?), scratch, commit })
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_loses_the_logins_in_its_addresses() {
+        let message =
+            "fatal: clone of 'http://me:p@ss/w@git.test/lib.git' into 'lib' failed\nsee https://git.test/a?token=x now";
+        let wanted = "fatal: clone of 'http://git.test/lib.git' into 'lib' failed\nsee https://git.test/a now";
+        assert_eq!(without_logins(message), wanted);
+    }
 }

@@ -8,7 +8,7 @@ use rswarm_dockerfile::GitUrl;
 
 use super::git::{Git, authorization, basic};
 use crate::Builder;
-use crate::failure::{Failure, Result};
+use crate::failure::Failure;
 use crate::scratch::Scratch;
 
 /// Dropping it deletes its files and credentials.
@@ -19,6 +19,23 @@ pub struct Repository {
     env: Vec<(&'static str, String)>,
 }
 
+/// The newest commit of a branch or tag.
+pub struct Head {
+    /// The full name, such as `refs/heads/main`.
+    pub reference: String,
+    pub commit: String,
+}
+
+/// The reason why a commit was not fetched.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckoutError {
+    /// Another attempt would only fill the disk again.
+    #[error("the checkout has more than 1 GiB")]
+    TooLarge,
+    #[error(transparent)]
+    Failed(#[from] Failure),
+}
+
 impl Builder {
     /// Prepares the access to a repository. For SSH, `credentials` are a private key. For HTTP, they are `USER:PASSWORD`
     /// or a token, and then optionally the certificates to trust. Without `host_keys`, an SSH server's key is accepted.
@@ -26,7 +43,7 @@ impl Builder {
     /// # Errors
     /// If the address is invalid, or a file cannot be written.
     pub fn repository(&self, url: &str, credentials: &str, host_keys: &str) -> std::io::Result<Repository> {
-        let url = GitUrl::parse(url).ok_or(std::io::ErrorKind::InvalidInput)?;
+        let url = GitUrl::of_repository(url).ok_or(std::io::ErrorKind::InvalidInput)?;
         let (files, private) = (self.0.scratch.folder()?, self.0.private.folder()?);
         fs::set_permissions(private.path(), fs::Permissions::from_mode(0o700))?;
         let write = |name: &str, text: &str| {
@@ -67,14 +84,15 @@ impl Repository {
         fs::read_to_string(self.private.path().join("known_hosts"))
     }
 
-    /// Asks for the newest commit, without fetching it.
+    /// Asks for the newest commit, without fetching it. `known` is the full name from an earlier answer, or empty. A
+    /// short name means a branch rather than a tag.
     ///
     /// # Errors
     /// Returns git's message, or says that the branch is missing.
-    pub async fn head(&self) -> std::result::Result<String, String> {
-        let name = if self.url.reference.is_empty() { "HEAD" } else { &self.url.reference };
+    pub async fn head(&self, known: &str) -> std::result::Result<Head, String> {
+        let name = [known, &self.url.reference].into_iter().find(|name| !name.is_empty()).unwrap_or("HEAD");
         if name.len() >= 40 && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Ok(name.to_ascii_lowercase());
+            return Ok(Head { reference: name.to_owned(), commit: name.to_ascii_lowercase() });
         }
         let (git, peeled) = (Git { folder: self.root(), env: self.env.clone() }, format!("{name}^{{}}"));
         let list = git
@@ -83,12 +101,12 @@ impl Repository {
             .map_err(|failure| failure.to_string())?;
         let find =
             |wanted: String| list.lines().filter_map(|line| line.split_once('\t')).find(|(_, own)| *own == wanted);
-        let mut names = ["", "refs/tags/", "refs/heads/"]
+        let mut names = ["", "refs/heads/", "refs/tags/"]
             .into_iter()
             .flat_map(|start| [format!("{start}{peeled}"), format!("{start}{name}")]);
         names
             .find_map(find)
-            .map(|(commit, _)| commit.to_owned())
+            .map(|(commit, own)| Head { reference: own.trim_end_matches("^{}").to_owned(), commit: commit.to_owned() })
             .ok_or_else(|| format!("the repository is empty, or has no branch or tag {name}"))
     }
 
@@ -96,24 +114,24 @@ impl Repository {
     ///
     /// # Errors
     /// Returns git's message.
-    pub async fn check_out(&self, place: &str) -> std::result::Result<(String, PathBuf), String> {
+    pub async fn check_out(&self, head: &Head, place: &str) -> std::result::Result<(String, PathBuf), CheckoutError> {
         let folder = self.root().join(place.trim_start_matches('/'));
-        let commit: Result<String> = async {
-            fs::create_dir_all(&folder)?;
-            let git = Git { folder: &folder, env: self.env.clone() };
-            let commit = tokio::select! {
-                commit = git.check_out(&self.url) => commit?,
-                failure = until_too_large(&folder) => return Err(failure),
-            };
-            tokio::fs::remove_dir_all(folder.join(".git")).await.map(|()| commit).map_err(Failure::from)
-        }
-        .await;
-        Ok((commit.map_err(|failure| failure.to_string())?, Path::new(place).join(&self.url.subfolder)))
+        fs::create_dir_all(&folder).map_err(Failure::from)?;
+        let (git, url) = (
+            Git { folder: &folder, env: self.env.clone() },
+            GitUrl { reference: head.reference.clone(), ..self.url.clone() },
+        );
+        let commit = tokio::select! {
+            commit = git.check_out(&url) => commit?,
+            error = until_too_large(&folder) => return Err(error),
+        };
+        tokio::fs::remove_dir_all(folder.join(".git")).await.map_err(Failure::from)?;
+        Ok((commit, Path::new(place).join(&self.url.subfolder)))
     }
 }
 
 /// Ends when a checkout takes too much of the disk, which the manager's log shares.
-async fn until_too_large(folder: &Path) -> Failure {
+async fn until_too_large(folder: &Path) -> CheckoutError {
     const KIB_MAX: u64 = 1 << 20;
     loop {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -124,8 +142,8 @@ async fn until_too_large(folder: &Path) -> Failure {
             .and_then(|output| String::from_utf8_lossy(&output.stdout).split_whitespace().next()?.parse().ok())
         {
             Some(0..=KIB_MAX) => {}
-            Some(_) => return Failure::new("the checkout has more than 1 GiB"),
-            None => return Failure::new("du cannot measure the checkout"),
+            Some(_) => return CheckoutError::TooLarge,
+            None => return Failure::new("du cannot measure the checkout").into(),
         }
     }
 }

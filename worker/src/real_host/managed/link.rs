@@ -66,6 +66,8 @@ pub async fn dial(
 pub fn bytes<'a>(caller: &'a mut Caller, end: &'a mut Option<End>) -> impl AsyncRead + AsyncWrite + Send + 'a {
     let pieces = (&mut caller.says).map(|message| match message.message {
         Some(Message::Output(piece)) => Some(piece),
+        // The sender has given up a direct connection after the receiver did.
+        Some(Message::Started(_)) => Some(Bytes::new()),
         Some(Message::End(last)) => {
             *end = Some(last);
             None

@@ -1,5 +1,6 @@
 //! Managed volumes on a real node.
 
+mod direct;
 mod folders;
 mod hooks;
 mod in_place;
@@ -18,14 +19,13 @@ use rswarm_api::pb::stored_change::Kind;
 use rswarm_api::{Wire, pb};
 use rswarm_runtime::Runtime;
 use rswarm_runtime::volume::{VolumeFolder, Volumes};
-use rswarm_types::assignment::AssignedTask;
+use rswarm_types::image_fetch::NextImage;
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::ServiceSpec;
 use rswarm_types::volume::{
     BackupResult, BackupSettings, KeptCopy, Mark, MarkRole, Progress, Restore, RestoreSource, VolumeOrders,
 };
-use rswarm_types::{Bytes, GroupId, KeptId, NodeId, ServiceId, TaskId};
+use rswarm_types::{Bytes, GroupId, KeptId, NodeId, TaskId};
 use tokio::sync::{mpsc, watch};
 
 use super::{RealHost, lock};
@@ -377,13 +377,8 @@ impl VolumeHost for RealHost {
     }
 
     async fn pull(&self, image: &str, auth: &RegistryAuth) -> Result<(), String> {
-        let mut spec = ServiceSpec::default();
-        spec.task.container.image = image.to_owned();
-        // Any service will do: only tasks of services get images from other nodes.
-        let (service, spec, registry_auth) = (ServiceId(1), Arc::new(spec), auth.clone());
-        let task = AssignedTask { service, spec, registry_auth, ..AssignedTask::default() };
-        self.follow_cluster(&task).await.map_err(|error| error.to_string())?;
-        self.bring_image(&task).await.map(drop).map_err(|error| error.to_string())
+        let wanted = NextImage { image: image.to_owned(), registry_auth: auth.clone(), ..NextImage::default() };
+        self.get_ahead(&wanted).await.map_err(|error| error.to_string())
     }
 
     async fn back_up(

@@ -16,6 +16,7 @@ use rswarm_types::{Bytes, GroupId, NodeId};
 use tokio::process::Command;
 use tokio::sync::watch;
 
+use super::direct::{self, Sending};
 use super::folders::{decoded, make_folder};
 use super::hooks::Due;
 use super::journals::{LOG, LOG_AND_JOURNAL};
@@ -67,7 +68,7 @@ impl RealHost {
             self.check_journals(&transfer.volumes, LOG).await.map_err(TransferError::Failed)?;
         }
         let is_local = transfer.to == self.node;
-        let mut caller = self.connect(&transfer, &volumes).await?;
+        let (mut caller, sending) = self.connect(&transfer, &volumes).await?;
         let order = Order {
             volumes,
             state: managed.folders.sent(transfer.group, transfer.to),
@@ -84,7 +85,7 @@ impl RealHost {
         let mut end = None;
         let stream = link::bytes(&mut caller, &mut end);
         let sent = rswarm_copier::send(copier(&managed.exe), &order, stream, &mut writers, |p| show(&progress, &p));
-        let error = match sent.await {
+        let error = match direct::with(sending, sent).await {
             Ok(sent) => {
                 let (group, to, bytes, pause) = (transfer.group, transfer.to, sent.sent_bytes, sent.pause);
                 tracing::debug!(%group, node.id = %to, bytes, ?pause, last_pass = ?sent.last_pass, "volumes copied");
@@ -136,8 +137,17 @@ impl RealHost {
         self.managed.copy_within(&order, &folder, &mut writers, &progress).await
     }
 
+    /// Takes a transfer from another node, and returns when this node has sent its last message.
+    pub(in crate::real_host) async fn take_transfer(&self, order: pb::ReceiveVolumesOrder, caller: Caller) {
+        let Some(credentials) = self.credentials.as_ref().filter(|_| !order.direct_address.is_empty()) else {
+            return self.managed.offer(order, caller).await;
+        };
+        let (caller, sending) = direct::accept((&self.handover, credentials), &order, caller).await;
+        tokio::join!(self.managed.offer(order, caller), sending);
+    }
+
     /// Returns a connection to a receiver that has accepted the transfer.
-    async fn connect(&self, transfer: &Transfer, volumes: &[Volume]) -> Result<Caller, TransferError> {
+    async fn connect(&self, transfer: &Transfer, volumes: &[Volume]) -> Result<(Caller, Sending), TransferError> {
         let order = pb::ReceiveVolumesOrder {
             group: transfer.group.to_pb(),
             from: self.node.to_pb(),
@@ -145,20 +155,22 @@ impl RealHost {
             copy: Some(transfer.label.id.to_pb()),
             needs_quota: transfer.label.backup.is_none()
                 && volumes.iter().any(|volume| size_limit(&volume.metadata).is_some()),
+            direct_address: String::new(),
         };
-        let mut caller = match (&self.credentials, self.managers.get()) {
+        let (caller, sending, answer) = match (&self.credentials, self.managers.get()) {
             (Some(credentials), Some(managers)) if transfer.to != self.node => {
                 let managers = managers.borrow().clone();
-                link::dial(credentials, managers, order).await?
+                direct::open((&self.handover, credentials), link::dial(credentials, managers, order).await?).await
             }
             _ => {
-                let (own, other) = link::pair();
+                let (mut own, other) = link::pair();
                 self.managed.offer(order, other).await;
-                own
+                let answer = link::answer(&mut own).await;
+                (own, Box::pin(async {}) as Sending, answer)
             }
         };
-        match link::answer(&mut caller).await {
-            Some(Message::Started(_)) => Ok(caller),
+        match answer {
+            Some(Message::Started(_)) => Ok((caller, sending)),
             Some(Message::End(end)) => Err(link::error_of(&end)),
             _ => Err(TransferError::Interrupted("the receiving node does not answer".to_owned())),
         }

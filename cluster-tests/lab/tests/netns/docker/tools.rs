@@ -57,10 +57,9 @@ fn containers_look_as_in_docker(host: &Host) {
 fn settings_of_the_host_do_not_break_containers(host: &Host) {
     let processors = || must(host, &format!("run --rm --init {BUSYBOX} grep Cpus_allowed_list /proc/self/status"));
     let all = processors();
-    sh(
-        host,
-        &format!("taskset -apc 0 {}; mount -n -o remount,bind,noexec /var/lib/rswarm", host.daemon_pid().unwrap()),
-    );
+    // taskset fails if one of the daemon's threads ends meanwhile.
+    let pin = format!("taskset -apc 0 {}", host.daemon_pid().unwrap());
+    sh(host, &format!("{pin} || {pin} || {pin}; mount -n -o remount,bind,noexec /var/lib/rswarm"));
     assert_eq!(processors(), all);
 
     sh(

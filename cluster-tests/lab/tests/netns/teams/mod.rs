@@ -35,7 +35,7 @@ const BLOG: &str = "--label com.docker.stack.namespace=blog";
 const FOR_VIEWERS: [(&str, &str); 2] = [
     (
         "ControlApi",
-        "GetCluster WatchCluster Events ListTroubles Diagnose GetLoad ListNodes GetNode ListNetworks GetNetwork \
+        "GetCluster WatchCluster Events ListTroubles Diagnose GetLoad ListIncidents ListNodes GetNode ListNetworks GetNetwork \
          ListPayloads GetPayload ListServices GetService WatchService Logs ListTasks GetTask ExplainTasks Enter \
          ListClusterVolumes GetClusterVolume FindImage ListDomains EdgeLogs GetEdgeRoot GetCaller ListAccess ReadAudit \
          GetStackHistory",
@@ -50,8 +50,8 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
     (
         "ControlApi",
         "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService PlanService \
-         PromoteService RemoveService DeployStack PlanStack RemoveStack RollBackStack PlanStackRollback GetStackHome \
-         GetStackData GetStackSource FollowStack GetFollow ResolveStackImage",
+         PromoteService RemoveService DeployStack EditStack PlanStack RemoveStack RollBackStack PlanStackRollback GetStackHome \
+         GetStackData GetStackSource FollowStack GetFollow ResolveStackImage GetTags",
     ),
     ("NodeApi", "ResolveImage"),
 ];

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rswarm_types::host_access::{HostAccess, OF_LEADER};
 use rswarm_types::seccomp;
 use rswarm_types::spec::{
-    COMPOSE_LABEL, Dependency, EndpointMode, NetworkAttachment, PublishMode, Resources, ServiceSpec,
+    COMPOSE_LABEL, ComposeService, Dependency, EndpointMode, NetworkAttachment, PublishMode, Resources, ServiceSpec,
 };
 use rswarm_types::standalone::link_parts;
 use rswarm_types::units::NanoCpus;
@@ -104,6 +104,14 @@ pub fn apply(
     spec.task.container.host = Arc::new(host);
     limits(service, &mut spec.task.resources, report);
     let given = service.value.get("container_name").and_then(Node::scalar).filter(|name| !name.is_empty());
+    let restarts = |on: &&Entry| on.value.get("restart").is_some_and(|node| node.value == Value::Bool(true));
+    let dependencies = service.value.get("depends_on").map_or(&[][..], Node::entries);
+    let own = ComposeService {
+        key: Some(service.key.clone()).filter(|key| key != spec.name_in_stack()).unwrap_or_default(),
+        container_name: given.unwrap_or_default().to_owned(),
+        restarts_with: dependencies.iter().filter(restarts).map(|on| context.service_name(&on.key)).collect(),
+    };
+    spec.compose = (own != ComposeService::default()).then_some(own);
     let name = given.map_or_else(|| format!("{}-{}-1", context.name, service.key), str::to_owned);
     let fits = given.is_some() || name.len() <= rswarm_types::limits::NAME_LENGTH_MAX;
     for network in spec

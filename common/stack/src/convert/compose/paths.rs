@@ -8,7 +8,7 @@ use rswarm_types::command::NewPayload;
 use rswarm_types::limits::{PAYLOAD_NAME_LENGTH_MAX, PROJECT_BYTES_MAX, SECRET_BYTES_MAX};
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::{
-    ARCHIVE_ROOT, FileRef, Mount, MountKind, ServiceSpec, VolumeOptions, folder_volume, path_name, short_hash,
+    ARCHIVE_ROOT, FileRef, Mount, MountKind, Original, ServiceSpec, VolumeOptions, folder_volume, path_name, short_hash,
 };
 
 use crate::convert::{Context, volumes};
@@ -74,9 +74,15 @@ pub fn resolve(
             };
             let archive = |secret: &String| FileRef { is_archive: true, ..FileRef::new(PayloadKind::Secret, secret) };
             match source {
-                Source::Travels(secret) => container
-                    .files
-                    .push(FileRef { target: mount.target.trim_end_matches('/').to_owned(), ..archive(secret) }),
+                Source::Travels(secret) => container.files.push(FileRef {
+                    target: mount.target.trim_end_matches('/').to_owned(),
+                    original: compose.home.mounts_originals.then(|| Original {
+                        node: compose.home.node,
+                        path: text(&paths.full(path)),
+                        is_writable: !mount.read_only,
+                    }),
+                    ..archive(secret)
+                }),
                 Source::Folder(folder) => (mount.source, mount.bind.project_path) = (text(folder), text(path)),
                 Source::Volume { name, subpath, seed } => {
                     (mount.kind, mount.source, mount.bind) = (MountKind::Volume, name.clone(), Default::default());
@@ -264,6 +270,9 @@ impl Paths<'_> {
             return self.new_data(path, &outer, warn);
         }
         match self.pack(&secret, path, &[]) {
+            Ok(()) if used.is_writable && home.mounts_originals => {
+                warn(format!("has no backups, and is read-only on other nodes than {node}; if it is data, add :rw"))
+            }
             Ok(()) if used.is_writable => {
                 warn("travels with the stack, and is read-only; if the service writes it, add :rw".into())
             }

@@ -15,9 +15,9 @@ use crate::id::PayloadId;
 use crate::log;
 use crate::payload::PayloadKind;
 use crate::spec::{
-    ContainerSpec, Dependency, ENCRYPTED_OPTION, EndpointSpec, FileRef, Ipam, LogDriver, MTU_OPTION, NetworkAttachment,
-    NetworkDriver, NetworkSpec, Placement, PortConfig, PortRange, Privileges, Resources, Role, STACK_LABEL,
-    ServiceSpec, TaskSpec,
+    Clients, ContainerSpec, Dependency, ENCRYPTED_OPTION, EndpointSpec, FileRef, Ipam, LogDriver, MTU_OPTION,
+    NetworkAttachment, NetworkDriver, NetworkSpec, Placement, PortAccess, PortConfig, PortRange, Privileges, Resources,
+    Role, STACK_LABEL, ServiceSpec, TaskSpec,
 };
 use crate::validate::{self, DEFAULT_CAPABILITIES};
 
@@ -42,6 +42,8 @@ const SAFE_SYSCTLS: [&str; 12] = [
 pub struct Review<'a> {
     pub stack: &'a str,
     allowed: &'a [Allowed],
+    /// The cluster's list for published ports.
+    pub port_allow: &'a [Clients],
     pub excesses: Vec<Excess>,
     /// The caller must look these up in the cluster's state. Until then, the review is incomplete.
     pub references: Vec<Reference>,
@@ -88,7 +90,7 @@ pub fn is_limited_to(placement: &Placement, role: Role) -> bool {
 
 impl<'a> Review<'a> {
     pub fn new(stack: &'a str, allowed: &'a [Allowed]) -> Self {
-        Self { stack, allowed, excesses: Vec::new(), references: Vec::new() }
+        Self { stack, allowed, port_allow: &[], excesses: Vec::new(), references: Vec::new() }
     }
 
     pub fn allows(&self, wanted: &Allowed) -> bool {
@@ -123,16 +125,24 @@ impl<'a> Review<'a> {
         #[rustfmt::skip]
         let ServiceSpec {
             name, labels, task, mode: _, autoscale: _, update: _, rollback: _, canary: _, endpoint, depends_on,
-            schedule: _, is_stateful: _, starts_in_parallel: _, as_given: _, shows_uname: _,
+            schedule: _, is_stateful: _, starts_in_parallel: _, priority, as_given: _, shows_uname: _,
+            compose: _, one_off,
         } = spec;
         self.owned(name, labels);
         self.domain_labels(labels);
         self.traefik_labels(labels);
+        if *priority == crate::pressure::Priority::High {
+            self.need("priority \"high\"".into(), &Allowed::HighPriority);
+        }
         self.task(task);
-        let EndpointSpec { mode: _, balance: _, ports } = endpoint;
+        let EndpointSpec { mode: _, balance: _, ports, access } = endpoint;
+        self.port_access(access);
         ports.iter().for_each(|port| self.port(port));
         for Dependency { service, condition: _ } in depends_on {
             self.need_prefix("depends_on", service);
+        }
+        if let Some(one_off) = one_off {
+            self.need_prefix("run", &one_off.service);
         }
         let placement = &task.placement;
         let Placement { constraints: _, preferences: _, max_replicas_per_node: _, platforms: _, volume_wait: _ } =
@@ -248,8 +258,18 @@ impl<'a> Review<'a> {
             on_update: _,
             is_archive: _,
             fills: _,
+            original,
         } in files
         {
+            if let Some(original) = original {
+                let (source, read_only) = (original.path.clone(), !original.is_writable);
+                self.mount(&crate::spec::Mount {
+                    kind: crate::spec::MountKind::Bind,
+                    source,
+                    read_only,
+                    ..Default::default()
+                });
+            }
             self.references.push(Reference::Payload { kind: *kind, id: *id, name: source.clone() });
         }
         for text in devices {
@@ -302,6 +322,21 @@ impl<'a> Review<'a> {
         let contains = |all: &PortRange| all.first <= wanted.first && wanted.last <= all.last;
         if !self.allowed.iter().any(|allowed| matches!(allowed, Allowed::Ports(all) if contains(all))) {
             self.need(format!("published port {port}"), &Allowed::Ports(wanted));
+        }
+    }
+
+    fn port_access(&mut self, PortAccess { allow, sites: _ }: &PortAccess) {
+        let granted = self.allowed.iter().filter_map(|allowed| match allowed {
+            Allowed::PortClients(clients) => Some(*clients),
+            _ => None,
+        });
+        let admitted: Vec<Clients> = self.port_allow.iter().copied().chain(granted).collect();
+        let has_default = !self.port_allow.is_empty();
+        for rule in allow.iter().filter(|rule| has_default && !rule.clients.is_within(&admitted)) {
+            self.need(
+                format!("port-allow {rule}, which exceeds the cluster's default"),
+                &Allowed::PortClients(rule.clients),
+            );
         }
     }
 

@@ -27,7 +27,8 @@ impl World {
         lab.run(Body::DeployStack(Box::new(StackChange { name: "shop".into(), services, ..Default::default() })))
             .unwrap();
         lab.settle();
-        lab.run(Body::EditStack(StackEdit { stack: "shop".into(), ..Default::default() })).unwrap();
+        lab.run(Body::EditStack(StackEdit { order: Default::default(), stack: "shop".into(), ..Default::default() }))
+            .unwrap();
         let mut world = Self { lab, memory: Memory::default() };
         world.change(VolumeChange::Adopt { id: GROUP, volumes: vec![DATA.into()], owner: Some(A) }).unwrap();
         world.report(A, world.marked(1));

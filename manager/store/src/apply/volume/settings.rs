@@ -16,9 +16,11 @@ impl Draft {
     pub(in crate::apply) fn deploy_policies(&mut self, change: &StackChange) -> Result<(), Refusal> {
         let (stack, policies) = (&change.name, &change.volumes);
         let own = self.state.volume_policies().filter(|policy| self.state.is_replaced_by(policy, change));
-        let old: Vec<String> = own.map(|policy| policy.name.clone()).collect();
+        let old: Vec<String> = own.filter(|_| !change.is_run()).map(|policy| policy.name.clone()).collect();
+        let is_new = |new: &&VolumePolicy| self.state.volume_policies().all(|known| known.name != new.name);
+        let policies = policies.iter().filter(|policy| !change.is_run() || is_new(policy));
         let of_stack = |policy: &VolumePolicy| VolumePolicy { stack: stack.to_owned(), ..policy.clone() };
-        self.replace_policies(&old, &policies.iter().map(of_stack).collect::<Vec<_>>())
+        self.replace_policies(&old, &policies.map(of_stack).collect::<Vec<_>>())
     }
 
     /// Removes the settings with the `old` names, and stores the `new` ones.

@@ -1,18 +1,19 @@
-//! The small forms that change an image or a variable in a stack's files, and the actions for its repository.
+//! The small forms that change an image or a variable in a stack's files, or pull one of its tags again.
 
-use rswarm_client::deploy::{Options, Project, prepare};
+use std::collections::BTreeSet;
+
+use rswarm_client::deploy::{BUILT_LABEL, Options, Project, prepare};
 use rswarm_client::human::{capital, service_image};
 use rswarm_client::shell;
-use rswarm_stack::source;
-use rswarm_types::follow::FollowVerb;
+use rswarm_client::source::Opened;
+use rswarm_stack::{IMAGE_LABEL, source};
 use tonic::Status;
 
 use super::deploy::{self, Browser};
 use super::{check_role, describe_entries};
 use crate::Context;
-use crate::actions::{Dialog, Done, Run};
+use crate::actions::{Dialog, Run};
 use crate::pages::stack::members;
-use crate::view::text;
 
 pub async fn change(context: &Context, is_image: bool, dialog: &mut Dialog) -> Result<Run, Status> {
     let (mirror, name) = (context.mirror()?, dialog.object.clone());
@@ -46,34 +47,42 @@ pub async fn change(context: &Context, is_image: bool, dialog: &mut Dialog) -> R
     let mut opened = context.daemon.stack_source(&name, 0, false).await?;
     let set = if is_image { source::set_image } else { source::set_variable };
     set(&mut opened.source, &key, &value).map_err(|why| dialog.needs(&format!("{}.", capital(&why))))?;
+    plan_edit(context, dialog, opened, Vec::new()).await
+}
+
+/// Deploys the stack's files again, with the image that one of their tags means now.
+pub async fn pull(context: &Context, dialog: &mut Dialog) -> Result<Run, Status> {
+    let (mirror, name) = (context.mirror()?, dialog.object.clone());
+    dialog.ask(format!("Pull an image of {name} again?"), "Deploy");
+    check_role(&mirror, &name)?;
+    let specs = members(&mirror, &name).into_iter().map(|view| &view.service.spec);
+    let tags =
+        specs.filter(|spec| !spec.labels.contains_key(BUILT_LABEL)).filter_map(|spec| spec.labels.get(IMAGE_LABEL));
+    let tags: BTreeSet<&str> = tags.map(String::as_str).filter(|tag| !tag.contains('@')).collect();
+    let Some(first) = tags.first() else {
+        return Err(dialog.needs("No service of this stack has a tag from a registry."));
+    };
+    let tag = dialog.choice("image", "Image", &Vec::from_iter(tags.iter().map(|tag| (*tag, *tag))), first)?;
+    let users = members(&mirror, &name).into_iter().map(|view| &view.service.spec);
+    let users = users.filter(|spec| spec.labels.get(IMAGE_LABEL) == Some(&tag));
+    let commands = users.map(|spec| shell::command(&["service", "update", "--image", &tag, &spec.name]));
+    dialog.command = commands.collect::<Vec<_>>().join(" && ");
+    let opened = context.daemon.stack_source(&name, 0, false).await?;
+    plan_edit(context, dialog, opened, vec![tag]).await
+}
+
+async fn plan_edit(
+    context: &Context,
+    dialog: &mut Dialog,
+    opened: Opened,
+    refreshed: Vec<String>,
+) -> Result<Run, Status> {
     let project = Project::Stored { source: opened.source, basis: opened.basis };
-    let options = Options { stack: name, can_ask: true, ..Options::default() };
+    let options = Options { stack: dialog.object.clone(), can_ask: true, refreshed, ..Options::default() };
     let prepared = prepare(&context.daemon, &project, &options, &mut Browser).await;
     let prepared = prepared.map_err(|refused| deploy::refusal(refused.reason))?;
     let (run, entries, notes) = deploy::planned(context, dialog, prepared).await?;
     dialog.warnings.extend(opened.warnings.iter().chain(&notes).map(|warning| capital(warning)));
     describe_entries(entries, dialog);
     Ok(run)
-}
-
-pub fn follow(context: &Context, verb: FollowVerb, dialog: &mut Dialog) -> Result<Run, Status> {
-    let (daemon, name) = (context.daemon.clone(), dialog.object.clone());
-    let (word, question, summary, done) = match verb {
-        FollowVerb::Stop => (
-            "unfollow",
-            "Stop following the repository",
-            "The services keep running.",
-            "Stopped following the repository",
-        ),
-        _ => (
-            "sync",
-            "Deploy the newest commit",
-            "This ends a pause, and undoes changes by hand.",
-            "Fetching the newest commit",
-        ),
-    };
-    dialog.ask(format!("{question} of {name}?"), capital(word));
-    (dialog.summary, dialog.command) = (text(summary), shell::command(&["stack", word, &name]));
-    check_role(&*context.mirror()?, &name)?;
-    Ok(Box::pin(async move { daemon.follow_stack(&name, verb).await.map(|()| Done::new(done)) }))
 }

@@ -2,6 +2,8 @@
 
 mod deploy;
 mod edit;
+mod git;
+mod run_state;
 mod source;
 
 use std::collections::BTreeMap;
@@ -14,6 +16,7 @@ use rswarm_types::command::Fate;
 use rswarm_types::follow::FollowVerb;
 use rswarm_types::history::StackRollback;
 use rswarm_types::payload::PayloadKind;
+use rswarm_types::stack::StackVerb;
 use tonic::Status;
 
 use super::service::describe_losses;
@@ -29,8 +32,12 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
         "deploy" => deploy::plan(context, dialog).await,
         "image" => edit::change(context, true, dialog).await,
         "variable" => edit::change(context, false, dialog).await,
-        "sync" => edit::follow(context, FollowVerb::Sync, dialog),
-        "unfollow" => edit::follow(context, FollowVerb::Stop, dialog),
+        "pull" => edit::pull(context, dialog).await,
+        "follow" => git::start(context, dialog).await,
+        "sync" => git::follow(context, FollowVerb::Sync, dialog),
+        "unfollow" => git::follow(context, FollowVerb::Stop, dialog),
+        "stop" => run_state::switch(context, StackVerb::Stop, dialog),
+        "start" => run_state::switch(context, StackVerb::Start, dialog),
         "rollback" => roll_back(context, dialog).await,
         "remove" => {
             let mirror = context.mirror()?;

@@ -36,12 +36,19 @@ pub fn view(scene: &Scene<'_>, view: &ServiceView) -> Vec<Hop> {
     if !hops.is_empty() {
         hops.push(of_edge(mirror));
     }
+    let networks = service.spec.task.networks.iter().filter_map(|own| mirror.networks.get(&own.target.parse().ok()?));
+    let is_on_host = networks.map(|network| network.spec.driver).any(|driver| driver == NetworkDriver::Host);
+    let default = if is_on_host { &[][..] } else { &mirror.cluster.traffic.port_allow };
+    let nodes: Vec<_> = mirror.nodes.values().map(|row| &row.view.node).collect();
+    let reach = rswarm_types::port_reach::of(service, default, &nodes);
     for (mode, note) in [
         (PublishMode::Ingress, "Every node accepts connections, and passes them to a task"),
         (PublishMode::Host, "Only the nodes of the tasks accept connections"),
     ] {
         let ports = human::ports(&service.ports, Some(mode));
         if !ports.is_empty() {
+            let own = reach.iter().filter(|own| own.ports[0].mode == mode && !own.is_plain());
+            let note = own.fold(note.to_owned(), |note, own| format!("{note}; {own}"));
             hops.push(Hop { icon: "plug", title: ports, href: None, note: text(note), badge: None });
         }
     }

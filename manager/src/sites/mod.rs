@@ -1,5 +1,7 @@
 //! Puts joining nodes into sites, and learns the addresses under which the sites see each other.
 
+mod proof;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -10,7 +12,7 @@ use rswarm_types::Refusal;
 use rswarm_types::assignment::Peer;
 use rswarm_types::command::Body;
 use rswarm_types::finding::Code;
-use rswarm_types::level::SITES_LEVEL;
+use rswarm_types::level::{PROOF_LEVEL, SITES_LEVEL};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::site::{self, PathState, SiteChange, is_translated};
 use rswarm_types::spec::Protocol;
@@ -20,11 +22,12 @@ use tonic::Status;
 use crate::assign::peer;
 use crate::consensus::Consensus;
 use crate::diagnose::{Check, Finding};
+pub use proof::{Prover, Step, after_move, change_of_site};
 
 /// Number of nodes of each site that a joining node probes.
 const PROBED_PER_SITE: usize = 3;
 
-fn own_node(consensus: &Consensus) -> Option<Arc<Node>> {
+pub fn own_node(consensus: &Consensus) -> Option<Arc<Node>> {
     let member = consensus.engine().status().member.0;
     consensus.peek(|now| now.state.manager_nodes().find(|node| node.membership.member.0 == member).cloned())
 }
@@ -45,17 +48,6 @@ fn of_other_kind<'a>(state: &'a State, site: &str, id: NodeId, address: IpAddr) 
         .find(|other| other.id != id && may_return(state, other) && other.data_path().is_some_and(differs))
 }
 
-/// Returns the change that gives a node its own site, if its host has moved between a public and a private network.
-pub fn after_move(state: &State, node: &Node, address: Option<IpAddr>) -> Option<SiteChange> {
-    let (old, new) = node.description.data_path_address.zip(address).filter(|_| state.level() >= SITES_LEVEL)?;
-    if site::is_public(old) == site::is_public(new) {
-        return None;
-    }
-    of_other_kind(state, &node.site, node.id, new)?;
-    let site = Some(free_name(state, &node.description.hostname, &[]));
-    Some(SiteChange { node: node.id, site, ..SiteChange::default() })
-}
-
 /// Returns the nodes that a joining node probes, starting with this manager. Empty if the cluster cannot have sites.
 pub fn neighbours(consensus: &Consensus) -> Vec<Peer> {
     let state = consensus.local().state;
@@ -63,7 +55,8 @@ pub fn neighbours(consensus: &Consensus) -> Vec<Peer> {
     // A site whose nodes are down must not look like a free name.
     let some = |site| {
         let all = || state.nodes_at(site).filter(|node| may_return(&state, node) && node.id != own.id);
-        all().filter(|node| is_ready(node)).chain(all().filter(|node| !is_ready(node))).take(PROBED_PER_SITE)
+        let is_sure = |node: &&Arc<Node>| is_ready(node) && node.doubt.is_none();
+        all().filter(is_sure).chain(all().filter(|node| !is_ready(node))).take(PROBED_PER_SITE)
     };
     [&own].into_iter().chain(state.sites().flat_map(some)).filter_map(|node| peer(&state, node)).collect()
 }
@@ -76,9 +69,24 @@ pub fn sighting(consensus: &Consensus, node: &Node, own: &[IpAddr], source: Opti
     let is_first_router = node.seen_address.is_none()
         && is_translated(seen_address?, own)
         && consensus.peek(|now| now.state.level()) >= SITES_LEVEL;
-    let is_new =
-        node.seen_address != seen_address && is_usable && (is_first_router || own_node(consensus)?.site != node.site);
+    let is_new = node.seen_address != seen_address
+        && is_usable
+        && (is_first_router || own_node(consensus)?.is_far_from(node, false));
     is_new.then(|| SiteChange { node: node.id, seen_address, ..SiteChange::default() })
+}
+
+/// Returns the change that records this manager's new public address, once all sessions from other sites have dialled
+/// it. Nodes that have joined by a host name find it by themselves. One session at the old address prevents the change.
+pub fn new_public_address(consensus: &Consensus, dialled: &[(NodeId, Option<IpAddr>)]) -> Option<SiteChange> {
+    let (state, own) = (consensus.local().state, own_node(consensus)?);
+    let known = own.seen_address.filter(|_| state.level() >= PROOF_LEVEL)?;
+    let far = dialled.iter().filter(|(node, _)| state.node(*node).is_some_and(|node| node.site != own.site));
+    let mut all = far.map(|(_, address)| *address).filter(|own| own.is_none_or(|own| own.is_ipv4() == known.is_ipv4()));
+    let new = all
+        .next()?
+        .filter(|first| *first != known && site::is_public(*first) && all.all(|other| other == Some(*first)))?;
+    let is_usable = learns(&Node { seen_address: None, ..Node::clone(&own) }, new);
+    is_usable.then(|| SiteChange { node: own.id, seen_address: Some(new), ..SiteChange::default() })
 }
 
 /// Checks a site's name, and that a node with this address could exchange VXLAN packets there. Returns the stored name.
@@ -112,7 +120,7 @@ pub fn router_of(node: &Node) -> Option<IpAddr> {
 
 /// Refuses a move that puts public and private addresses into one site. A router is usually between them, so their
 /// frames would cross the internet in clear text. Only `join` can prove that there is none.
-pub fn check_move(state: &State, node: &Node, name: &str) -> Result<String, Refusal> {
+fn check_move(state: &State, node: &Node, name: &str) -> Result<String, Refusal> {
     let stored = check_site(state, name, &[node.id], node.data_path())?;
     match node.data_path().filter(|_| node.site != stored).and_then(|own| of_other_kind(state, &stored, node.id, own)) {
         Some(other) => Err(Refusal::Conflict(format!(
@@ -172,11 +180,10 @@ pub async fn enter(
     let site = check_site(&state, &name, &[&former[..], &[id]].concat(), request.data_path.parse().ok())
         .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
     let mut changes = Vec::new();
-    changes.extend((site != node.site).then(|| SiteChange {
-        node: id,
-        site: Some(site.clone()),
-        ..SiteChange::default()
-    }));
+    // The node that has answered may be a manager that is not at its site any more.
+    let doubt = state.doubted_nodes().any(|other| other.site == site).then_some(site::Doubt::Unproved);
+    let change = SiteChange { node: id, site: Some(site.clone()), doubt, ..SiteChange::default() };
+    changes.extend((site != node.site || doubt.is_some()).then_some(change));
     // A manager has no session with another site, so only this call shows its public address.
     if let Some((own, dialled)) = own_node(consensus).zip(request.dialled.parse().ok())
         && own.site != site
@@ -190,12 +197,13 @@ pub async fn enter(
     let has_others = state.sites().any(|other| other != site && state.nodes_at(other).any(|node| is_ready(node)));
     let is_new = state.nodes_at(&site).all(|other| other.id == id || former.contains(&other.id));
     let encrypted_port = state.cluster().map_or(0, |cluster| cluster.spec.encrypted_port.into());
-    Ok(pb::EnterSiteReply { site, is_new, has_others, source: source.to_pb(), encrypted_port })
+    let encrypts_public = state.encrypts_public();
+    Ok(pb::EnterSiteReply { site, is_new, has_others, source: source.to_pb(), encrypted_port, encrypts_public })
 }
 
 /// Returns a fault for each ready node that reports that it does not reach another site.
 pub fn troubles(state: &State) -> Vec<Finding> {
-    let Some(cluster) = state.cluster().filter(|_| state.has_sites()) else { return Vec::new() };
+    let Some(cluster) = state.cluster().filter(|_| state.has_far_nodes()) else { return Vec::new() };
     let of_node = |node: &Arc<Node>| {
         let broken = node.description.site_paths.iter().filter(|path| path.state == PathState::Unreachable);
         let (name, sites): (_, Vec<&str>) = (node.display_name(), broken.map(|path| site::shown(&path.site)).collect());
@@ -233,7 +241,10 @@ mod tests {
         assert!(check_move(&lab.state, lab.node(NodeId(3)), "cloud").is_err());
         assert!(check_move(&lab.state, lab.node(NodeId(3)), "cellar").is_ok());
         let neighbour = Node { id: NodeId(9), ..Node::clone(lab.node(NodeId(2))) };
-        assert_eq!(after_move(&lab.state, &neighbour, Some([203, 0, 113, 9].into())), None);
-        assert_eq!(after_move(&lab.state, &neighbour, Some(private)).unwrap().site.unwrap(), "n2");
+        let site_at = |address| {
+            let now = rswarm_types::node::NodeDescription { data_path_address: Some(address), ..Default::default() };
+            after_move(&lab.state, &neighbour, &now).unwrap().site
+        };
+        assert_eq!((site_at([203, 0, 113, 9].into()), site_at(private)), (None, Some("n2".into())));
     }
 }

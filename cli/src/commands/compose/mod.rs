@@ -1,0 +1,95 @@
+//! The commands of Docker Compose, on a stack with Compose's meaning.
+
+mod project;
+
+mod one_off;
+mod remove;
+mod run_state;
+mod up;
+
+mod containers;
+mod enter;
+mod images;
+mod list;
+mod logs;
+
+mod config;
+mod link;
+
+pub use images::image_of;
+pub use one_off::run_in_stack;
+pub use project::Project;
+pub use remove::{down, remove_quietly};
+pub use run_state::{awaited_by, start, stop};
+pub use up::deploy;
+
+use crate::args::compose::{Compose, Verb, Version};
+use crate::client::Client;
+use crate::errors::{Error, Result};
+use crate::host::Host;
+use crate::output::out;
+
+pub async fn run(host: &Host, args: Compose) -> Result<()> {
+    dispatch(host, args).await.map_err(|error| match error {
+        Error::Ended { .. } | Error::OutputClosed => error,
+        // Compose has one exit code for all its own errors.
+        other => Error::Ended { code: 1, why: other.report() },
+    })
+}
+
+async fn dispatch(host: &Host, args: Compose) -> Result<()> {
+    args.later.refuse()?;
+    let Compose { project: flags, progress, dry_run, verb, .. } = args;
+    if dry_run && !matches!(verb, Some(Verb::Up(_) | Verb::Create(_))) {
+        return Err(Error::Usage("--dry-run is supported only for up and create".into()));
+    }
+    let with_files = |services: &[String]| Project::open(&flags, services);
+    let running = |services: &[String]| Project::open_or_named(&flags, services, false);
+    let connect = async || Client::connect(host).await;
+    match verb {
+        None if args.shows_version => link::version(&Version::default()),
+        // Scripts run the bare command to find out whether Compose is installed.
+        None => out(&crate::args::command()
+            .find_subcommand_mut("compose")
+            .map(|own| own.render_help().to_string())
+            .unwrap_or_default()),
+        Some(Verb::Version(args)) => link::version(&args),
+        Some(Verb::PluginMetadata) => link::describe_plugin(),
+        Some(Verb::Link(args)) => link::link(&args),
+        Some(Verb::Config(args)) => config::config(&with_files(&args.services)?, &args),
+        Some(Verb::Up(args)) => {
+            args.later.refuse()?;
+            let project = with_files(&args.create.deploy.services)?;
+            up::up(&connect().await?, &project, &args, progress, dry_run).await
+        }
+        Some(Verb::Create(args)) => {
+            let project = with_files(&args.deploy.services)?;
+            up::create(&connect().await?, &project, &args, progress, dry_run).await
+        }
+        Some(Verb::Run(args)) => {
+            let project = running(&[args.service().to_owned()])?;
+            one_off::run(&connect().await?, &project, &args, progress).await
+        }
+        Some(Verb::Down(args)) => {
+            let project = Project::open_or_named(&flags, &args.services, args.volumes || args.rmi.is_some())?;
+            down(&connect().await?, &project, &args).await
+        }
+        Some(Verb::Rm(args)) => remove::rm(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Stop(args)) => stop(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Start(args)) => start(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Restart(args)) => run_state::restart(&connect().await?, &running(&args.stop.services)?, &args).await,
+        Some(Verb::Kill(args)) => run_state::kill(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Exec(args)) => enter::exec(&connect().await?, &running(&[])?, args).await,
+        Some(Verb::Cp(args)) => enter::copy(&connect().await?, &running(&[])?, &args).await,
+        Some(Verb::Logs(args)) => logs::logs(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Ps(args)) => list::ps(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Port(args)) => list::port(&connect().await?, &running(&[])?, &args).await,
+        Some(Verb::Ls(args)) => list::ls(&connect().await?, &args).await,
+        Some(Verb::Images(args)) => images::list(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Pull(args)) => images::pull(&connect().await?, &with_files(&args.services)?, &args).await,
+        Some(Verb::Build(args)) => {
+            args.later.refuse()?;
+            images::build(&connect().await?, &with_files(&args.services)?, &args, progress).await
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The project that a command is about: its name, its files, and its services in the cluster.
+
+use rswarm_client::deploy::Selection;
+use rswarm_stack::{ComposeFile, Home, Input, Outline, OutlinedService, StackError};
+use rswarm_types::service::Service;
+
+use crate::args::build::ProgressFlag;
+use crate::args::stack::{Files, Scope, Wanted};
+use crate::args::up::{self as flags, DeployFlags};
+use crate::client::Client;
+use crate::commands::{services_of_stack, stack, up};
+use crate::errors::{Error, Result};
+
+pub struct Project {
+    pub name: String,
+    /// `None` if the user has only named the project.
+    files: Option<ProjectFiles>,
+}
+
+pub struct ProjectFiles {
+    flags: Files,
+    pub read: Vec<ComposeFile>,
+    pub outline: Outline,
+    has_folder_name: bool,
+}
+
+impl Project {
+    pub fn named(name: &str) -> Self {
+        Self { name: name.to_owned(), files: None }
+    }
+
+    /// Finds the project's files as Compose does. Naming a service enables its profiles.
+    pub fn open(args: &flags::Project, services: &[String]) -> Result<Self> {
+        let (name, mut flags, read) = up::open(args)?;
+        let has_folder_name = args.project_name.is_none() && !up::is_named_in_files(&flags, &read)?;
+        let outline_with =
+            |flags: &Files| stack::with_files(&name, flags, &read, Some(any_home()), rswarm_stack::outline);
+        let mut outline = outline_with(&flags)?;
+        let named = outline.services.iter().filter(|own| !own.is_enabled && services.contains(&own.key));
+        let profiles: Vec<String> = named.flat_map(|own| own.profiles.clone()).collect();
+        if !profiles.is_empty() {
+            flags.profile.extend(profiles);
+            outline = outline_with(&flags)?;
+        }
+        Ok(Self { name, files: Some(ProjectFiles { flags, read, outline, has_folder_name }) })
+    }
+
+    /// Like [`Self::open`], for commands that also work with only the project's name.
+    pub fn open_or_named(args: &flags::Project, services: &[String], needs_files: bool) -> Result<Self> {
+        let of_env = || std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|name| !name.is_empty());
+        match (Self::open(args, services), args.project_name.clone().or_else(of_env)) {
+            (Err(Error::NotFound(_)), Some(name)) if !needs_files => Ok(Self::named(&name)),
+            (opened, _) => opened,
+        }
+    }
+
+    pub fn has_files(&self) -> bool {
+        self.files.is_some()
+    }
+
+    pub fn files(&self) -> Result<&ProjectFiles> {
+        self.files
+            .as_ref()
+            .ok_or_else(|| Error::Usage("this command needs the project's files; name them with -f".into()))
+    }
+
+    /// Passes the files to `load`, with Compose's meaning, without asking the cluster where their paths are.
+    pub fn load<T>(&self, load: impl FnOnce(&Input<'_>) -> std::result::Result<T, Vec<StackError>>) -> Result<T> {
+        let files = self.files()?;
+        stack::with_files(&self.name, &files.flags, &files.read, Some(any_home()), load)
+    }
+
+    /// Returns these services of the files, or all enabled ones.
+    pub fn outlined(&self, keys: &[String]) -> Result<Vec<&OutlinedService>> {
+        let all = &self.files()?.outline.services;
+        if let Some(key) = keys.iter().find(|key| all.iter().all(|own| own.key != **key)) {
+            return Err(no_such_service(key));
+        }
+        Ok(all.iter().filter(|own| if keys.is_empty() { own.is_enabled } else { keys.contains(&own.key) }).collect())
+    }
+
+    /// Returns whether the files have this service, with an enabled profile. Without files, all services count.
+    pub fn enables(&self, service: &Service) -> bool {
+        let is_it = |own: &OutlinedService| own.is_enabled && own.name == service.spec.name_in_files();
+        self.files.as_ref().is_none_or(|files| files.outline.services.iter().any(is_it))
+    }
+
+    /// Returns the project's services in the cluster, with its one-off jobs, ordered by name.
+    pub async fn services(&self, client: &Client) -> Result<Vec<Service>> {
+        let mut all: Vec<Service> =
+            services_of_stack(client, &self.name).await?.into_iter().map(|it| it.service).collect();
+        all.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+        Ok(all)
+    }
+
+    /// Returns the named services among `all`, or else those that the files enable. A service that is only in the files
+    /// is no error.
+    pub fn select<'a>(&self, all: &'a [Service], keys: &[String]) -> Result<Vec<&'a Service>> {
+        let outlined = || self.files.iter().flat_map(|files| &files.outline.services);
+        let has_key = |service: &Service, key: &String| {
+            // 0.5.0 has not recorded the key of a service with a dot in its name.
+            service.spec.key() == key || outlined().any(|own| own.key == *key && own.name == service.spec.name)
+        };
+        let is_known = |key: &&String| outlined().any(|own| own.key == **key) || all.iter().any(|it| has_key(it, key));
+        if let Some(key) = keys.iter().find(|key| !is_known(key)) {
+            return Err(no_such_service(key));
+        }
+        let is_meant =
+            |own: &&Service| if keys.is_empty() { self.enables(own) } else { keys.iter().any(|key| has_key(own, key)) };
+        Ok(all.iter().filter(is_meant).collect())
+    }
+
+    /// Returns the deploy that these flags ask for, with Compose's defaults.
+    pub fn wanted(&self, flags: &DeployFlags, progress: ProgressFlag) -> Result<Wanted> {
+        let (files, outlined) = (self.files()?, self.outlined(&flags.services)?);
+        let selection = Selection {
+            services: flags.services.clone(),
+            skips_dependencies: flags.no_deps,
+            keeps_existing: flags.no_recreate,
+            recreates_dependencies: flags.always_recreate_deps,
+            scales: flags.scale.clone(),
+        };
+        let builds_only_missing = !flags.build && outlined.iter().all(|own| own.pull_policy != "build");
+        Ok(Wanted {
+            files: files.flags.clone(),
+            no_build: flags.no_build,
+            progress,
+            prune: flags.remove_orphans,
+            resolve_image: flags.resolve_image.clone(),
+            project: flags.flags.clone(),
+            consent: flags.consent.clone(),
+            backup: flags.backup.clone(),
+            has_folder_name: files.has_folder_name,
+            scope: Scope { selection: Some(selection), builds_only_missing, ..Scope::default() },
+            with_registry_auth: flags.with_registry_auth,
+            stack: self.name.clone(),
+        })
+    }
+}
+
+fn any_home() -> Home {
+    Home { is_here: true, node_name: "this node".into(), ..Home::default() }
+}
+
+pub fn no_such_service(key: &str) -> Error {
+    Error::NotFound(format!("no such service: {key}"))
+}

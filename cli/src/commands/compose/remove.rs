@@ -1,0 +1,182 @@
+//! The commands `down` and `rm`.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use rswarm_api::pb::stack_outcome::{Named, Outcome};
+use rswarm_api::pb::upkeep_order::Verb;
+use rswarm_api::{Wire, pb};
+use rswarm_types::level::COMMANDS_LEVEL;
+use rswarm_types::service::Service;
+use rswarm_types::stack::StackVerb;
+
+use super::project::Project;
+use super::run_state::{stop_services, switch, until_stopped};
+use crate::args::compose::Rm;
+use crate::args::up::DownFlags;
+use crate::client::{Client, reference};
+use crate::commands::{check_nodes, cluster_volume, stack};
+use crate::confirm::is_confirmed;
+use crate::errors::{Error, Result};
+use crate::output::{line, note};
+
+pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Result<()> {
+    let all = project.services(client).await?;
+    let services = match args.remove_orphans && args.services.is_empty() {
+        true => all.iter().collect(),
+        false => project.select(&all, &args.services)?,
+    };
+    let is_whole = args.services.is_empty() && services.len() == all.len();
+    stop_in_order(client, project, &services, args).await?;
+    if is_whole {
+        stack::rm(client, crate::args::stack::Rm { detach: false, forget: false, stacks: vec![project.name.clone()] })
+            .await?;
+    } else {
+        remove_services(client, &services).await?;
+    }
+    if args.services.is_empty() {
+        for other in all.iter().filter(|other| services.iter().all(|own| own.id != other.id)) {
+            note(&format!(
+                "warning: service {} is not enabled in the files, and stays; to remove it, add --remove-orphans\n",
+                other.spec.name
+            ));
+        }
+    }
+    if args.volumes {
+        let declared = project.files()?.outline.volumes.iter().filter(|volume| !volume.is_external);
+        let is_mounted =
+            |name: &String| services.iter().flat_map(|it| it.spec.named_volumes()).any(|own| own.source == *name);
+        let names =
+            declared.map(|volume| volume.name.clone()).filter(|name| args.services.is_empty() || is_mounted(name));
+        let owners = project.outlined(&args.services)?.into_iter().map(|own| own.name.as_str());
+        remove_volumes(client, &names.collect(), &owners.collect::<Vec<_>>()).await?;
+    }
+    match &args.rmi {
+        Some(kind) => remove_images(client, project, &args.services, kind == "all").await,
+        None => Ok(()),
+    }
+}
+
+/// Stops dependents first, while their dependencies still have their names and secrets.
+async fn stop_in_order(client: &Client, project: &Project, services: &[&Service], args: &DownFlags) -> Result<()> {
+    let order = args.timeout.order();
+    if order.grace.is_none() {
+        let has_order = services.iter().any(|service| !service.spec.depends_on.is_empty());
+        // Older clusters stop all services at once.
+        if !has_order || check_nodes(client, COMMANDS_LEVEL).await.is_err() {
+            return Ok(());
+        }
+    }
+    switch(client, project, StackVerb::Stop, services, &order).await?;
+    match until_stopped(client, services).await {
+        // The removal reports the tasks on nodes that are down.
+        Err(Error::Conflict(_) | Error::Several(_)) => Ok(()),
+        stopped => stopped,
+    }
+}
+
+pub async fn rm(client: &Client, project: &Project, args: &Rm) -> Result<()> {
+    let all = project.services(client).await?;
+    let mut services = project.select(&all, &args.services)?;
+    if args.stop {
+        stop_services(client, project, &services, &Default::default()).await?;
+    }
+    let tasks = stack::tasks_of(client, &project.name).await?;
+    services.retain(|service| {
+        let mut own = tasks.iter().filter(|task| task.service == service.id).peekable();
+        // A sleeping service and a scheduled job have no container, but have not ended.
+        let is_waiting = service.spec.schedule.is_some() || service.spec.can_sleep() || own.peek().is_none();
+        (args.stop || service.is_stopped() || !is_waiting) && own.all(|task| task.status.state.is_terminal())
+    });
+    if services.is_empty() {
+        note("No stopped containers\n");
+        return Ok(());
+    }
+    let names: Vec<&str> = services.iter().map(|service| service.spec.name.as_str()).collect();
+    if !args.force && !is_confirmed(&format!("Going to remove {}", names.join(", ")), "--force")? {
+        return Ok(());
+    }
+    remove_services(client, &services).await?;
+    if args.volumes { remove_volumes(client, &BTreeSet::new(), &names).await } else { Ok(()) }
+}
+
+async fn remove_services(client: &Client, services: &[&Service]) -> Result<()> {
+    for service in services {
+        line(&format!("Removing service {}", service.spec.name))?;
+    }
+    remove_quietly(client, &services.iter().map(|own| (own.id, own.spec.name.clone())).collect::<Vec<_>>()).await
+}
+
+/// Removes services, and waits until their containers are gone.
+pub async fn remove_quietly(client: &Client, services: &[(rswarm_types::ServiceId, String)]) -> Result<()> {
+    let mut outcomes = Vec::new();
+    for (id, name) in services {
+        match client.change(reference(&id.to_string()), async |mut c, r| c.remove_service(r).await).await {
+            Ok(_) | Err(Error::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let named = Named { id: id.to_pb(), name: name.clone(), ..Default::default() };
+        outcomes.push(pb::StackOutcome { outcome: Some(Outcome::ServiceRemoved(named)) });
+    }
+    stack::gone(client, &outcomes).await
+}
+
+/// Deletes these volumes, and the unnamed ones of these services, from all nodes.
+async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services: &[&str]) -> Result<()> {
+    let is_unnamed = |name: &str| {
+        let slot = services.iter().find_map(|service| name.strip_prefix(service)?.strip_prefix('.')?.split_once('.'));
+        slot.is_some_and(|(slot, _)| slot.parse::<u64>().is_ok() || slot.parse::<rswarm_types::NodeId>().is_ok())
+    };
+    let list = client.read(pb::ListClusterVolumesRequest::default(), async |mut c, r| c.list_cluster_volumes(r).await);
+    let mut views = list.await?.volumes;
+    views.retain(|view| names.contains(&view.name) || is_unnamed(&view.name));
+    let named: Vec<String> = views.iter().map(|view| view.name.clone()).collect();
+    let (mut gone, mut failed) = (BTreeSet::new(), Vec::new());
+    for view in views {
+        line(&format!("Removing volume {}", view.name))?;
+        if view.group.is_some() && !gone.contains(&view.name) {
+            match cluster_volume::remove(client, &view.name, &named).await {
+                Ok(group) => gone.extend(group),
+                Err(error) => {
+                    failed.push(error);
+                    continue;
+                }
+            }
+        }
+        // The next `up` would take a copy on another node for the volume's data.
+        let own = Some(view.node).filter(|node| view.group.is_none() && !node.is_empty());
+        for node in own.into_iter().chain(view.leftovers.into_iter().map(|copy| copy.node)) {
+            let order = pb::UpkeepOrder { node, verb: Verb::RemoveVolume.into(), container: view.name.clone() };
+            failed.extend(remove_when_unused(client, order).await.err());
+        }
+    }
+    Error::gather(failed)
+}
+
+/// A node deletes the containers of earlier tasks a moment after their service is gone. Until then, they use the volume.
+async fn remove_when_unused(client: &Client, order: pb::UpkeepOrder) -> Result<()> {
+    const PATIENCE: Duration = Duration::from_secs(10);
+    const LOOK_PERIOD: Duration = Duration::from_millis(200);
+    let began = Instant::now();
+    loop {
+        match client.change(order.clone(), async |mut c, r| c.keep_up_node(r).await).await {
+            // The managers pass every refusal of a node on with this code.
+            Err(Error::NoManager(_)) if began.elapsed() < PATIENCE => tokio::time::sleep(LOOK_PERIOD).await,
+            result => return result.map(drop),
+        }
+    }
+}
+
+async fn remove_images(client: &Client, project: &Project, keys: &[String], is_all: bool) -> Result<()> {
+    let outlined = project.outlined(keys)?.into_iter().filter(|own| is_all || own.image.is_empty());
+    for image in outlined.map(super::images::image_of).collect::<BTreeSet<_>>() {
+        let request = pb::RemoveImageRequest { reference: image.clone(), force: false };
+        match client.node(request, async |mut c, r| c.remove_image(r).await).await {
+            Ok(_) => line(&format!("Removing image {image}"))?,
+            Err(Error::NotFound(_)) => {}
+            Err(Error::Conflict(why)) => note(&format!("warning: image {image} stays: {why}\n")),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,224 @@
+//! The commands `stop`, `start`, `restart` and `kill`.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use rswarm_api::pb;
+use rswarm_api::pb::enter_message::{Message, Nothing};
+use rswarm_api::pb::enter_order::What;
+use rswarm_client::deploy::with_dependencies;
+use rswarm_client::lists::nodes_of;
+use rswarm_client::message;
+use rswarm_types::service::Service;
+use rswarm_types::signal;
+use rswarm_types::spec::{DependencyCondition, ServiceSpec};
+use rswarm_types::stack::StackVerb;
+use rswarm_types::standalone::StopOrder;
+use rswarm_types::task::Task;
+use rswarm_types::task_state::TaskState;
+
+use super::project::Project;
+use crate::args::compose::{Kill, Restart, Start, Stop};
+use crate::args::service_flags::WaitFlags;
+use crate::client::Client;
+use crate::commands::{some_nodes, stack};
+use crate::enter::ContainerCall;
+use crate::errors::{Error, Result};
+use crate::output::note;
+use crate::patience::waits_for;
+use crate::wait::{self, Awaited};
+
+/// Numbers on Linux, whatever the client's system is.
+const SIGKILL: i32 = 9;
+const SIGTERM: i32 = 15;
+
+pub async fn stop(client: &Client, project: &Project, args: &Stop) -> Result<()> {
+    let all = project.services(client).await?;
+    let services = members(project, &all, &args.services)?;
+    stop_services(client, project, &services, &args.timeout.order()).await?;
+    tell("Stopped", &services);
+    Ok(())
+}
+
+pub async fn start(client: &Client, project: &Project, args: &Start) -> Result<()> {
+    let all = project.services(client).await?;
+    let named = members(project, &all, &args.services)?;
+    let has_container = |key: &&String| named.iter().any(|service| service.spec.key() == *key);
+    if named.is_empty()
+        || project.has_files() && args.services.iter().any(|key| !has_container(&key) && !key.contains('.'))
+    {
+        return Err(Error::NotFound("there is no container to start; create it with: rswarm compose up -d".into()));
+    }
+    let specs: Vec<_> = all.iter().map(|service| &*service.spec).collect();
+    let names = with_dependencies(&specs, named.iter().map(|service| service.spec.name.clone()).collect());
+    let services: Vec<&Service> = all.iter().filter(|service| names.contains(&service.spec.name)).collect();
+    switch(client, project, StackVerb::Start, &services, &StopOrder::default()).await?;
+    // The commands for ordinary stacks wait until their services are stable.
+    let is_stable = args.wait || services.iter().any(|service| !service.spec.is_compose());
+    until_started(client, &services, is_stable, args.wait_timeout).await?;
+    tell("Started", &services);
+    Ok(())
+}
+
+pub async fn restart(client: &Client, project: &Project, args: &Restart) -> Result<()> {
+    let all = project.services(client).await?;
+    let mut services = members(project, &all, &args.stop.services)?;
+    let follows = |other: &Service, services: &[&Service]| {
+        let has = |name: &String| services.iter().any(|service| service.spec.name == *name);
+        !has(&other.spec.name) && other.spec.compose.iter().flat_map(|own| &own.restarts_with).any(has)
+    };
+    while let Some(dependent) =
+        all.iter().find(|other| !args.no_deps && !other.is_stopped() && follows(other, &services))
+    {
+        services.push(dependent);
+    }
+    check_jobs(client, project, &all, &services).await?;
+    switch(client, project, StackVerb::Restart, &services, &args.stop.timeout.order()).await?;
+    until_started(client, &services, false, None).await?;
+    tell("Restarted", &services);
+    Ok(())
+}
+
+/// Fails if one of these services waits for a job that has failed, because its next task would never start.
+async fn check_jobs(client: &Client, project: &Project, all: &[Service], services: &[&Service]) -> Result<()> {
+    let awaited = services
+        .iter()
+        .flat_map(|own| &own.spec.depends_on)
+        .filter(|on| on.condition == DependencyCondition::Completed);
+    let mut jobs = Vec::from_iter(awaited.filter_map(|on| all.iter().find(|job| job.spec.name == on.service)));
+    jobs.retain(|job| services.iter().all(|own| own.id != job.id));
+    let tasks = if jobs.is_empty() { Vec::new() } else { stack::tasks_of(client, &project.name).await? };
+    for job in jobs {
+        let mut run =
+            tasks.iter().filter(|task| task.service == job.id && task.spec_version == job.spec_version).peekable();
+        if run.peek().is_some()
+            && run.all(|task| task.status.state.is_terminal() && task.status.state != TaskState::Complete)
+        {
+            let (name, stack) = (&job.spec.name, &project.name);
+            return Err(Error::Conflict(format!(
+                "the services wait for job {name}, which has failed; fix it and run up, or: rswarm stack rollback {stack}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub async fn kill(client: &Client, project: &Project, args: &Kill) -> Result<()> {
+    let number = signal::number(&args.signal).map_err(|error| Error::Usage(format!("invalid --signal {error}")))?;
+    let all = project.services(client).await?;
+    let services = match args.remove_orphans && args.services.is_empty() {
+        true => all.iter().collect(),
+        false => project.select(&all, &args.services)?,
+    };
+    match number {
+        SIGKILL => stop_services(client, project, &services, &kill_order()).await?,
+        SIGTERM => {
+            let order = StopOrder { signal: "SIGTERM".into(), ..StopOrder::default() };
+            stop_services(client, project, &services, &order).await?;
+        }
+        _ => {
+            let is_meant = |task: &&Task| task.is_active() && services.iter().any(|own| own.id == task.service);
+            for task in stack::tasks_of(client, &project.name).await?.iter().filter(is_meant) {
+                send_signal(client, task, number).await?;
+            }
+        }
+    }
+    tell("Killed", &services);
+    Ok(())
+}
+
+pub fn kill_order() -> StopOrder {
+    StopOrder { signal: "SIGKILL".into(), grace: Some(Duration::ZERO) }
+}
+
+async fn send_signal(client: &Client, task: &Task, number: i32) -> Result<()> {
+    let mut call = ContainerCall::open(client, &task.id.to_string(), What::Attach(pb::AttachOrder::default())).await?;
+    while !matches!(call.next().await?, Message::Started(_)) {}
+    for order in [Message::Signal(number.unsigned_abs()), Message::Leave(Nothing {})] {
+        let sent = call.sender().send(message(order)).await;
+        sent.map_err(|_| Error::OutcomeUnknown(format!("the connection to {} broke", task.short_name())))?;
+    }
+    while !matches!(call.next().await?, Message::End(_)) {}
+    Ok(())
+}
+
+/// Returns the selected services without their one-off jobs. An unknown stack is an error unless its files are here.
+fn members<'a>(project: &Project, all: &'a [Service], keys: &[String]) -> Result<Vec<&'a Service>> {
+    if all.is_empty() && !project.has_files() {
+        return Err(Error::NotFound(format!("nothing found in stack: {}", project.name)));
+    }
+    Ok(project.select(all, keys)?.into_iter().filter(|service| !service.spec.is_one_off()).collect())
+}
+
+pub fn tell(verb: &str, services: &[&Service]) {
+    services.iter().for_each(|service| note(&format!("{verb} service {}\n", service.spec.name)));
+}
+
+pub async fn switch(
+    client: &Client,
+    project: &Project,
+    verb: StackVerb,
+    services: &[&Service],
+    order: &StopOrder,
+) -> Result<()> {
+    if services.is_empty() {
+        return Ok(());
+    }
+    let names = services.iter().map(|service| service.spec.name.clone()).collect();
+    client.daemon().switch(&project.name, verb, names, order).await.map_err(|status| client.explain(status))
+}
+
+pub async fn stop_services(client: &Client, project: &Project, services: &[&Service], order: &StopOrder) -> Result<()> {
+    switch(client, project, StackVerb::Stop, services, order).await?;
+    until_stopped(client, services).await
+}
+
+/// Waits until the containers of stopped services have ended.
+///
+/// # Errors
+/// Returns [`Error::Conflict`] if a container may still run on a node that is down, or if a service was started again.
+pub async fn until_stopped(client: &Client, services: &[&Service]) -> Result<()> {
+    let mut failed = Vec::new();
+    for service in services {
+        let name = &service.spec.name;
+        waits_for(format!("the tasks of {name} stop"));
+        let (mut messages, mut left) = (wait::messages(client.clone(), 0, service.id.to_string()), Vec::new());
+        loop {
+            let Ok(next) = tokio::time::timeout(stack::LOOK_PERIOD, messages.next()).await else {
+                let nodes = some_nodes(client, nodes_of(&left)).await.unwrap_or_default();
+                let Some(away) = stack::only_on_lost_nodes(&left, &nodes) else { continue };
+                failed.push(Error::Conflict(format!("{name} may still run on {away}; it stops when the node is back")));
+                break;
+            };
+            let progress = next.ok_or_else(|| Error::NoManager("lost the connection to the managers".into()))?.1?;
+            if progress.service.is_some_and(|view| !view.service.is_stopped() && !view.service.removing) {
+                return Err(Error::Conflict(format!("another command has started {name} again")));
+            }
+            left = progress.tasks;
+            left.retain(|task| !task.status.state.is_terminal());
+            if left.iter().all(|task| task.status.state < TaskState::Assigned) {
+                break;
+            }
+        }
+    }
+    Error::gather(failed)
+}
+
+/// Waits until the services' containers have started, or until they are stable.
+pub async fn until_started(
+    client: &Client,
+    services: &[&Service],
+    is_stable: bool,
+    timeout: Option<Duration>,
+) -> Result<()> {
+    let awaited = |own: &&Service| Awaited { id: own.id.to_string(), name: own.spec.name.clone(), version: None };
+    let specs: Vec<ServiceSpec> = services.iter().map(|service| ServiceSpec::clone(&service.spec)).collect();
+    let flags = WaitFlags { timeout, only_ready: (!is_stable).then(|| awaited_by(&specs)), ..WaitFlags::default() };
+    wait::converge(client, &services.iter().map(awaited).collect::<Vec<_>>(), &flags).await
+}
+
+/// Returns the services whose health or end these services wait for.
+pub fn awaited_by(specs: &[ServiceSpec]) -> Vec<String> {
+    let dependencies = specs.iter().flat_map(|spec| &spec.depends_on);
+    dependencies.filter(|on| on.condition != DependencyCondition::Started).map(|on| on.service.clone()).collect()
+}

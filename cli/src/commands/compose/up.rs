@@ -1,0 +1,253 @@
+//! The commands `up` and `create`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rswarm_client::deploy::with_dependencies;
+use rswarm_types::TaskId;
+use rswarm_types::service::Service;
+use rswarm_types::stack::StackVerb;
+use rswarm_types::task::Task;
+use rswarm_types::task_state::TaskState;
+
+use super::logs::Printer;
+use super::project::Project;
+use super::run_state::{kill_order, stop_services, switch, until_started};
+use crate::args::build::ProgressFlag;
+use crate::args::compose::{Create, Logs, Timeout, Up};
+use crate::args::service_flags::WaitFlags;
+use crate::args::stack::{Deploy, Wanted};
+use crate::args::up::DeployFlags;
+use crate::client::Client;
+use crate::commands::stack;
+use crate::enter::Signals;
+use crate::errors::{Error, Result};
+use crate::output::note;
+use crate::patience::hush;
+
+/// Time between two checks whether a container has exited.
+const LOOK_PERIOD: Duration = Duration::from_millis(200);
+/// Exit code after Ctrl-C.
+const INTERRUPTED: u8 = 130;
+
+/// Deploys the selected services. With `--no-recreate`, also starts the existing ones, which the deploy leaves out.
+pub async fn deploy(
+    client: &Client,
+    project: &Project,
+    flags: &DeployFlags,
+    (wanted, wait): (Wanted, WaitFlags),
+    dry_run: bool,
+) -> Result<()> {
+    let starts_existing = flags.no_recreate && !dry_run && !wanted.scope.is_only_created;
+    let all = if starts_existing { project.services(client).await? } else { Vec::new() };
+    let existing = selected(project, &all, flags)?;
+    switch(client, project, StackVerb::Start, &existing, &Default::default()).await?;
+    let is_start_enough = wanted.scope.is_start_enough;
+    let deploy =
+        Deploy { wanted, wait, dry_run, rollback_on_failure: flags.rollback_on_failure, git: Default::default() };
+    stack::deploy(client, &deploy, &project.files()?.read).await?;
+    if deploy.wait.detach {
+        Ok(())
+    } else {
+        until_started(client, &existing, !is_start_enough, deploy.wait.timeout).await
+    }
+}
+
+/// Returns the services that `up` starts.
+fn selected<'a>(project: &Project, all: &'a [Service], flags: &DeployFlags) -> Result<Vec<&'a Service>> {
+    let mut named = project.select(all, &flags.services)?;
+    named.retain(|service| !service.spec.is_one_off());
+    if flags.no_deps {
+        return Ok(named);
+    }
+    let specs: Vec<_> = all.iter().map(|service| &*service.spec).collect();
+    let names = with_dependencies(&specs, named.iter().map(|service| service.spec.name.clone()).collect());
+    Ok(all.iter().filter(|service| names.contains(&service.spec.name)).collect())
+}
+
+fn wanted(project: &Project, args: &Create, progress: ProgressFlag) -> Result<Wanted> {
+    let progress = if args.quiet_build { ProgressFlag { progress: Some("quiet".into()) } } else { progress };
+    project.wanted(&args.deploy, progress)
+}
+
+pub async fn create(
+    client: &Client,
+    project: &Project,
+    args: &Create,
+    progress: ProgressFlag,
+    dry_run: bool,
+) -> Result<()> {
+    let mut wanted = wanted(project, args, progress)?;
+    wanted.scope.is_only_created = true;
+    deploy(client, project, &args.deploy, (wanted, WaitFlags { detach: true, ..WaitFlags::default() }), dry_run)
+        .await?;
+    if dry_run {
+        return Ok(());
+    }
+    // The containers of changed services are gone when Compose returns.
+    let all = project.services(client).await?;
+    super::run_state::until_stopped(client, &Vec::from_iter(all.iter().filter(|service| service.is_stopped()))).await
+}
+
+pub async fn up(client: &Client, project: &Project, args: &Up, progress: ProgressFlag, dry_run: bool) -> Result<()> {
+    if args.no_start {
+        return create(client, project, &args.create, progress, dry_run).await;
+    }
+    let flags = &args.create.deploy;
+    project.outlined(&[&args.attach[..], &args.no_attach, args.exit_code_from.as_slice()].concat())?;
+    let is_attached = !args.detach && !args.wait && !dry_run;
+    let mut wanted = wanted(project, &args.create, progress)?;
+    wanted.scope.is_start_enough = !args.wait && !flags.rollback_on_failure;
+    let wait = WaitFlags { detach: is_attached, timeout: args.wait_timeout, ..WaitFlags::default() };
+    if !is_attached {
+        return deploy(client, project, flags, (wanted, wait), dry_run).await;
+    }
+    let before = stack::tasks_of(client, &project.name).await?;
+    let since = jiff::Timestamp::now();
+    deploy(client, project, flags, (wanted, wait), false).await?;
+    let all = project.services(client).await?;
+    let ended: BTreeSet<TaskId> = before.iter().filter(|task| has_ended(task)).map(|task| task.id).collect();
+    // A deploy leaves a job alone that has completed, but the user has asked to see this one run.
+    let is_done = |job: &Service| {
+        before
+            .iter()
+            .any(|task| task.service == job.id && task.spec_version == job.spec_version && ended.contains(&task.id))
+    };
+    let is_named = |job: &Service| flags.services.iter().chain(&args.exit_code_from).any(|key| key == job.spec.key());
+    let jobs: Vec<&Service> =
+        all.iter().filter(|own| own.spec.mode.is_job() && is_named(own) && is_done(own)).collect();
+    switch(client, project, StackVerb::Restart, &jobs, &Default::default()).await?;
+    let session = Session { client, project, args, services: selected(project, &all, flags)?, ended };
+    session.follow(since).await
+}
+
+fn has_ended(task: &Task) -> bool {
+    task.status.state.is_terminal()
+}
+
+/// An `up` without `--detach`, which shows the logs until the services end or the user stops them.
+struct Session<'a> {
+    client: &'a Client,
+    project: &'a Project,
+    args: &'a Up,
+    services: Vec<&'a Service>,
+    /// The tasks that had ended before the command.
+    ended: BTreeSet<TaskId>,
+}
+
+impl Session<'_> {
+    async fn follow(&self, since: jiff::Timestamp) -> Result<()> {
+        let Up { style, timestamps, .. } = *self.args;
+        let logs = Logs { since: Some(since.to_string()), tail: "all".into(), style, timestamps, ..Logs::default() };
+        let mut printer = Printer::new(self.client, self.shown()?, &logs)?;
+        let mut signals = Signals::ends()?;
+        let result = tokio::select! {
+            result = self.supervise(&mut signals) => result,
+            Err(error) = printer.print(true) => return Err(error),
+        };
+        // The containers' last lines can arrive after their end, so the printer reads the logs once more.
+        printer.print(false).await?;
+        result
+    }
+
+    fn shown(&self) -> Result<Vec<&Service>> {
+        let Up { attach, no_attach, attach_dependencies, create, .. } = self.args;
+        let named = if !attach.is_empty() {
+            attach
+        } else if *attach_dependencies {
+            &Vec::new()
+        } else {
+            &create.deploy.services
+        };
+        let mut outlined = self.project.outlined(named)?;
+        outlined.retain(|own| (own.is_attached || attach.contains(&own.key)) && !no_attach.contains(&own.key));
+        Ok(self.services.iter().copied().filter(|it| outlined.iter().any(|own| own.name == it.spec.name)).collect())
+    }
+
+    async fn supervise(&self, signals: &mut Signals) -> Result<()> {
+        let code = tokio::select! {
+            biased;
+            _ = signals.next() => {
+                note("Stopping; press Ctrl-C again to kill the containers\n");
+                Some(INTERRUPTED.into())
+            }
+            aborted = async { tokio::try_join!(self.until_running(), self.until_over()) } => match aborted {
+                Ok(((), code)) => code,
+                Err(error) => return Err(error),
+            },
+        };
+        let Some(code) = code else { return Ok(()) };
+        let order = Timeout { timeout: self.args.timeout }.order();
+        tokio::select! {
+            stopped = stop_services(self.client, self.project, &self.services, &order) => stopped?,
+            _ = signals.next() => stop_services(self.client, self.project, &self.services, &kill_order()).await?,
+        }
+        let code = match &self.args.exit_code_from {
+            Some(key) if code != i32::from(INTERRUPTED) => self.exit_code_of(key).await?,
+            _ => code,
+        };
+        crate::enter::result(crate::enter::AttachEnd::Ended(code))
+    }
+
+    async fn until_running(&self) -> Result<()> {
+        // A container that fails is a result for these flags, and no error of the start.
+        if !self.aborts() {
+            until_started(self.client, &self.services, false, self.args.wait_timeout).await?;
+        }
+        hush();
+        Ok(())
+    }
+
+    fn aborts(&self) -> bool {
+        self.args.abort_on_container_exit || self.args.abort_on_container_failure || self.args.exit_code_from.is_some()
+    }
+
+    /// Waits until all services have ended. Returns the exit code of a container whose end stops the others.
+    async fn until_over(&self) -> Result<Option<i32>> {
+        let mut told = self.ended.clone();
+        let mut was_idle = false;
+        loop {
+            let tasks = self.tasks().await?;
+            for task in tasks
+                .iter()
+                .filter(|task| has_ended(task) && task.status.state != TaskState::Shutdown && told.insert(task.id))
+            {
+                let code = task.status.exit_code.unwrap_or(1);
+                let why = if task.has_started() { String::new() } else { format!(": {}", task.status.error) };
+                note(&format!(
+                    "{} exited with code {code}{why}\n",
+                    super::containers::short_name(&task.spec, task.slot)
+                ));
+                if self.aborts() && (code != 0 || !self.args.abort_on_container_failure) {
+                    note("Aborting on container exit...\n");
+                    return Ok(Some(code));
+                }
+            }
+            // The managers create a task's successor a moment after its end, so one look is not enough.
+            let named = &self.args.create.deploy.services;
+            let is_awaited = |task: &&Task| {
+                named.is_empty() || self.args.attach_dependencies || named.iter().any(|key| key == task.spec.key())
+            };
+            let mut awaited = tasks.iter().filter(is_awaited);
+            let is_idle = awaited.clone().any(|task| !self.ended.contains(&task.id)) && awaited.all(has_ended);
+            if is_idle && was_idle {
+                return Ok(None);
+            }
+            was_idle = is_idle;
+            tokio::time::sleep(LOOK_PERIOD).await;
+        }
+    }
+
+    async fn tasks(&self) -> Result<Vec<Task>> {
+        let mut tasks = stack::tasks_of(self.client, &self.project.name).await?;
+        tasks.retain(|task| self.services.iter().any(|service| service.id == task.service));
+        tasks.sort_by_key(|task| task.status.applied);
+        Ok(tasks)
+    }
+
+    async fn exit_code_of(&self, key: &str) -> Result<i32> {
+        let tasks = self.tasks().await?;
+        let mut own = tasks.iter().filter(|task| task.spec.key() == key && !self.ended.contains(&task.id));
+        own.find_map(|task| task.status.exit_code).ok_or_else(|| Error::Failed(format!("service {key} has not run")))
+    }
+}

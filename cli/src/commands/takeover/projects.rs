@@ -1,0 +1,321 @@
+//! Finds a compose project by its containers, and deploys it from its own files.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use rswarm_api::{Wire as _, pb};
+use rswarm_client::deploy::with_dependencies;
+use rswarm_stack::{Stack, StackNetwork};
+use rswarm_types::spec::{
+    DOCKER_SOCKETS, Ipam, MountKind, NetworkSpec, ServiceMode, ServiceSpec, SubnetSpec, path_name,
+};
+use rswarm_types::task::Slot;
+
+use super::differences::differences;
+use super::docker::{Container, Docker, Stopped};
+use super::images::Image;
+use super::plan::Plan;
+use crate::args::build::ProgressFlag;
+use crate::args::service_flags::WaitFlags;
+use crate::args::up::{self as flags, DeployFlags, ProjectFlags};
+use crate::client::Client;
+use crate::commands::docker_call::get;
+use crate::commands::docker_project::{FOLDER_LABEL, ONE_OFF_LABEL, SERVICE_LABEL, is_same_file, may_have_data};
+use crate::commands::docker_state::{Mounted, items, text};
+use crate::commands::stack_home::PROJECT_LABEL;
+use crate::commands::{compose, networks};
+use crate::errors::{Error, Result};
+
+const FILES_LABEL: &str = "com.docker.compose.project.config_files";
+const ENV_FILES_LABEL: &str = "com.docker.compose.project.environment_file";
+const NUMBER_LABEL: &str = "com.docker.compose.container-number";
+
+#[derive(Default)]
+pub struct Project {
+    pub name: String,
+    folder: PathBuf,
+    files: Vec<PathBuf>,
+    env_files: Vec<PathBuf>,
+    /// The services that rswarm creates, and those of them that it starts.
+    created: Vec<String>,
+    started: Vec<String>,
+    /// The services with another number of containers than the files say.
+    scales: Vec<(String, u64)>,
+    /// The folders that its services write, as pairs of source and target.
+    written: Vec<(PathBuf, PathBuf)>,
+    pub external_networks: Vec<NetworkSpec>,
+}
+
+impl Project {
+    fn open(&self) -> Result<compose::Project> {
+        let flags = flags::Project {
+            file: self.files.clone(),
+            project_name: Some(self.name.clone()),
+            project_directory: Some(self.folder.clone()),
+            env_file: self.env_files.clone(),
+            profile: Vec::new(),
+        };
+        compose::Project::open(&flags, &self.created)
+    }
+
+    /// Creates the services, and starts those that ran under Docker. Does not wait for their tasks.
+    pub async fn deploy(&self, client: &Client) -> Result<()> {
+        let present = networks(client).await?;
+        for spec in self.external_networks.iter().filter(|spec| present.values().all(|own| own.spec.name != spec.name))
+        {
+            client.change::<pb::NetworkSpec, _, _>(spec.to_pb(), async |mut c, r| c.create_network(r).await).await?;
+        }
+        let project = self.open()?;
+        let only_created = (self.created.len() > self.started.len()).then_some((&self.created, true));
+        for (services, is_only_created) in only_created.into_iter().chain([(&self.started, false)]) {
+            if services.is_empty() {
+                continue;
+            }
+            let flags = DeployFlags {
+                flags: ProjectFlags { pull: Some("never".into()), ..ProjectFlags::default() },
+                no_build: true,
+                scale: self.scales.iter().filter(|(key, _)| services.contains(key)).cloned().collect(),
+                services: services.clone(),
+                ..DeployFlags::default()
+            };
+            let mut wanted = project.wanted(&flags, ProgressFlag { progress: None })?;
+            wanted.scope.is_only_created = is_only_created;
+            let wait = WaitFlags { detach: true, quiet: true, ..WaitFlags::default() };
+            compose::deploy(client, &project, &flags, (wanted, wait), false).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether `up` would take another container for a copy of this project.
+    pub fn shares_folder_with(&self, other: &Container) -> bool {
+        let is_written = |mount: &Mounted| {
+            self.written.iter().any(|(source, target)| *target == mount.target && is_same_file(source, &mount.source))
+        };
+        other.facts.mounts.iter().any(|mount| mount.is_writable && is_written(mount))
+            || is_same_file(&self.folder, Path::new(other.label(FOLDER_LABEL)))
+                && self.created.iter().any(|key| key == other.label(SERVICE_LABEL))
+    }
+
+    fn of(name: &str, container: &Container) -> Result<Self> {
+        let folder = PathBuf::from(container.label(FOLDER_LABEL));
+        let paths = |label: &str| -> Vec<PathBuf> {
+            container.label(label).split(',').filter(|path| !path.is_empty()).map(|path| folder.join(path)).collect()
+        };
+        let (files, env_files) = (paths(FILES_LABEL), paths(ENV_FILES_LABEL));
+        if !folder.is_absolute() || files.is_empty() {
+            let advice = "run docker compose up -d --force-recreate";
+            return Err(Error::Failed(format!("its containers do not name their files; {advice}")));
+        }
+        match files.iter().find(|file| !file.is_file()) {
+            Some(file) => Err(Error::NotFound(format!(
+                "{} is missing; put it back, or choose other projects with --project",
+                file.display()
+            ))),
+            None => Ok(Self { name: name.into(), folder, files, env_files, ..Self::default() }),
+        }
+    }
+}
+
+/// Adds Docker's project with this name to the plan.
+pub async fn add(plan: &mut Plan, docker: &Docker, name: &str) -> Result<()> {
+    let all = docker.containers.iter().filter(|container| container.label(PROJECT_LABEL) == name);
+    let (one_offs, containers): (Vec<_>, Vec<_>) = all.partition(|container| container.label(ONE_OFF_LABEL) == "True");
+    if let Some(running) = one_offs.iter().find(|container| container.pid().is_some()) {
+        return Err(Error::Conflict(format!("{} of docker compose run has not ended yet", running.facts.name)));
+    }
+    // A container keeps the labels of the command that created it, so the newest one knows the present files.
+    let Some(newest) = containers.iter().max_by_key(|it| text(&it.json["Created"])) else { return Ok(()) };
+    let mut project = Project::of(name, newest)?;
+    project.created = containers.iter().map(|container| container.label(SERVICE_LABEL).to_owned()).collect();
+    let opened = project.open()?;
+    let stack = opened.load(rswarm_stack::load)?;
+    plan.lines.push(format!("+ project {name} ({})", project.folder.display()));
+
+    for orphan in containers.iter().filter(|it| stack.services.iter().all(|spec| spec.key() != it.label(SERVICE_LABEL)))
+    {
+        let said = format!("container {} has no service in the files of project {name}", orphan.facts.name);
+        match orphan.pid() {
+            Some(_) => plan.problems.push(format!("{said}; add its service, or stop it")),
+            None => plan.notes.push(format!("The stopped {said}, and stays with Docker.")),
+        }
+        plan.replaced.insert(orphan.id().into());
+        plan.record.containers.push(Stopped::of(orphan, 0));
+    }
+    let of_service = |spec: &ServiceSpec| {
+        Vec::from_iter(containers.iter().copied().filter(|container| container.label(SERVICE_LABEL) == spec.key()))
+    };
+    let specs: Vec<&ServiceSpec> = stack.services.iter().collect();
+    let needed_for = |counts: &dyn Fn(&&Container) -> bool| {
+        let named = specs.iter().filter(|spec| of_service(spec).iter().any(counts));
+        with_dependencies(&specs, named.map(|spec| spec.name.clone()).collect())
+    };
+    let (created, started) = (needed_for(&|_| true), needed_for(&|container| container.pid().is_some()));
+    project.created.clear();
+    for spec in stack.services.iter().filter(|spec| created.contains(&spec.name)) {
+        add_service(plan, docker, (&mut project, &stack, spec), of_service(spec), started.contains(&spec.name)).await?;
+    }
+    let mut parts = created;
+    for container in &containers {
+        parts.extend(container.facts.mounts.iter().map(|mount| mount.volume.clone()).chain([container.id().into()]));
+    }
+    // Services without a container, such as those of other profiles, may have volumes and images too.
+    for (volume, _) in docker.volumes.iter().filter(|(_, found)| found["Labels"][PROJECT_LABEL] == name) {
+        parts.insert(volume.clone());
+        if plan.record.volumes.iter().all(|own| own.docker_name != *volume) {
+            plan.add_volume(docker, volume, volume, Some(name));
+        }
+    }
+    for service in opened.files()?.outline.services.iter().filter(|service| !parts.contains(&service.name)) {
+        let in_docker =
+            if service.image.is_empty() { format!("{name}-{}", service.key) } else { service.image.clone() };
+        if let Ok(found) = get(&docker.host, &format!("/images/{in_docker}/json")).await {
+            let docker_id = text(&found["Id"]).into();
+            plan.spare_images.push(Image { name: compose::image_of(service), docker_id, may_lose_digest: false });
+        }
+    }
+    plan.record.parts.insert(name.to_owned(), parts);
+    for network in &stack.networks {
+        if matches!(network, StackNetwork::External { name } if !["host", "none", "bridge"].contains(&name.as_str())) {
+            project.external_networks.push(external_network(docker, network.name()).await?);
+            plan.lines.push(format!("+ network {} (external)", network.name()));
+        }
+    }
+    plan.projects.push(project);
+    Ok(())
+}
+
+/// Returns the overlay network that stands for one of Docker's.
+async fn external_network(docker: &Docker, name: &str) -> Result<NetworkSpec> {
+    let found = get(&docker.host, &format!("/networks/{name}")).await?;
+    let driver = text(&found["Driver"]);
+    if !["bridge", "overlay"].contains(&driver) {
+        return Err(Error::Failed(format!("its external network {name} has the driver {driver}, which does not move")));
+    }
+    let subnets = items(&found["IPAM"]["Config"]).iter().filter_map(|config| {
+        let subnet = SubnetSpec::from(text(&config["Subnet"]).parse::<ipnet::IpNet>().ok()?);
+        Some(SubnetSpec {
+            gateway: text(&config["Gateway"]).parse().ok(),
+            range: text(&config["IPRange"]).parse().ok(),
+            ..subnet
+        })
+    });
+    Ok(NetworkSpec {
+        name: name.into(),
+        attachable: true,
+        internal: found["Internal"] == true,
+        ipv6: found["EnableIPv6"] == true,
+        ipam: Ipam { subnets: subnets.collect(), ..Ipam::default() },
+        ..NetworkSpec::default()
+    })
+}
+
+async fn add_service(
+    plan: &mut Plan,
+    docker: &Docker,
+    (project, stack, spec): (&mut Project, &Stack, &ServiceSpec),
+    mut containers: Vec<&Container>,
+    is_started: bool,
+) -> Result<()> {
+    let (key, own) = (spec.key().to_owned(), &spec.task.container);
+    let running = containers.iter().filter(|container| container.pid().is_some()).count();
+    let remark = match (running, is_started) {
+        (0, true) => " (starts, because another service depends on it)",
+        (0, false) => " (stopped)",
+        _ => "",
+    };
+    plan.lines.push(format!("+ service {}{remark}", spec.name));
+    plan.record.services.insert(spec.name.clone(), is_started);
+    plan.services.push(spec.clone());
+    project.started.extend(is_started.then(|| key.clone()));
+    project.created.push(key.clone());
+    let written = own.mounts.iter().filter(|mount| !mount.read_only && !mount.bind.project_path.is_empty());
+    project.written.extend(written.map(|mount| (mount.source.clone().into(), mount.target.clone().into())));
+    if plan.swarm.is_none() && own.mounts.iter().any(|mount| DOCKER_SOCKETS.contains(&mount.source.as_str())) {
+        plan.problems.push(format!(
+            "service {} has Docker's socket, and would no longer see the containers that move; in its file, make \
+             /run/rswarm/docker.sock the mount's source",
+            spec.name
+        ));
+    }
+    if spec.has_fixed_address() {
+        plan.notes.push(format!(
+            "The host no longer reaches service {} at its fixed address, only at published ports.",
+            spec.name
+        ));
+    }
+    if containers.is_empty() {
+        let found = get(&docker.host, &format!("/images/{}/json", own.image)).await.unwrap_or_default();
+        plan.add_image(Image { name: own.image.clone(), docker_id: text(&found["Id"]).into(), may_lose_digest: false });
+        return Ok(());
+    }
+    let count = if running == 0 { containers.len() } else { running } as u64;
+    if matches!(spec.mode, ServiceMode::Replicated { replicas } if replicas != count) {
+        project.scales.push((key, count));
+    }
+    // Compose's numbers can have gaps, and slots have none.
+    containers.sort_by_key(|it| (it.pid().is_none(), it.label(NUMBER_LABEL).parse::<u64>().ok()));
+    for (container, number) in containers.into_iter().zip(1..) {
+        add_container(plan, docker, (stack, spec), container, Slot::Number(number)).await?;
+    }
+    Ok(())
+}
+
+async fn add_container(
+    plan: &mut Plan,
+    docker: &Docker,
+    (stack, spec): (&Stack, &ServiceSpec),
+    container: &Container,
+    slot: Slot,
+) -> Result<()> {
+    let image = get(&docker.host, &format!("/images/{}/json", container.image_id())).await?;
+    let differences = differences(stack, spec, container, items(&image["Config"]["Env"]).iter().map(text).collect());
+    if !differences.is_empty() {
+        plan.problems.push(format!(
+            "the files do not describe container {}, which has another {}; set the variables that it was started with, or run \
+             docker compose up -d first",
+            container.facts.name,
+            differences.join(", ")
+        ));
+    }
+    let name = spec.task.container.image.clone();
+    plan.add_image(Image { name, docker_id: container.image_id().into(), may_lose_digest: false });
+    plan.replaced.insert(container.id().into());
+    plan.record.containers.push(Stopped::of(container, depth(stack, spec, stack.services.len())));
+
+    for mount in container.facts.mounts.iter().filter(|mount| !mount.volume.is_empty()) {
+        let own = spec.task.container.mounts.iter().find(|own| Path::new(&own.target) == mount.target);
+        match (own.filter(|own| !own.is_anonymous()), spec.unnamed_prefix(slot)) {
+            (Some(own), _) if own.kind == MountKind::Volume => {
+                let is_own =
+                    docker.volumes.get(&mount.volume).is_some_and(|it| it["Labels"][PROJECT_LABEL] == *stack.name);
+                plan.add_volume(docker, &mount.volume, &own.source, is_own.then_some(&stack.name));
+            }
+            (None, Some(prefix)) => {
+                plan.add_volume(
+                    docker,
+                    &mount.volume,
+                    &format!("{prefix}{}", path_name(&mount.target)),
+                    Some(&stack.name),
+                );
+            }
+            _ if may_have_data(&mount.source) => plan.problems.push(format!(
+                "service {} would lose the files in {}; give it a named volume there, with these files",
+                spec.name,
+                mount.target.display()
+            )),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the length of a service's longest chain of dependencies, up to `limit`.
+fn depth(stack: &Stack, spec: &ServiceSpec, limit: usize) -> usize {
+    let mut level: BTreeSet<&str> = [spec.name.as_str()].into();
+    let deeper = |_: &usize| {
+        let specs = stack.services.iter().filter(|spec| level.contains(spec.name.as_str()));
+        level = specs.flat_map(|spec| &spec.depends_on).map(|on| on.service.as_str()).collect();
+        !level.is_empty()
+    };
+    (0..limit).take_while(deeper).count()
+}

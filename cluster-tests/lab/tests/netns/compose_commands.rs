@@ -1,0 +1,104 @@
+//! The commands of `rswarm compose`, as the manuals of applications use them. They share one cluster.
+
+use rswarm_lab::cluster::Cluster;
+
+use super::prepare::Project;
+
+const DOCKER: &str = "docker -H unix:///run/rswarm/docker.sock";
+
+#[test]
+fn the_commands_of_a_projects_manual_work_unchanged() {
+    let cluster = Cluster::new(1, 1);
+    std::thread::scope(|scope| {
+        for part in [
+            a_project_is_installed_and_backed_up,
+            stopped_services_stay_stopped,
+            a_script_gets_the_result_of_a_job,
+            a_deployer_has_only_its_stack,
+        ] {
+            let cluster = &cluster;
+            scope.spawn(move || part(cluster));
+        }
+    });
+}
+
+fn a_project_is_installed_and_backed_up(cluster: &Cluster) {
+    let rest = "  db: {<<: *base, container_name: shop_postgres, volumes: ['rows:/rows']}\nvolumes: {rows: {}}";
+    let shop = Project::new(cluster, "shop", "depends_on: [db], volumes: ['rows:/rows'], ports: ['8080:80']", rest);
+    shop.says("rswarm compose run --rm -e 'A={{x}}' web sh -c 'echo $A >/rows/a'", "");
+    assert_eq!(shop.says("rswarm compose ps --services", ""), "db\n");
+    shop.says("rswarm compose run --rm web sh -c 'exit 7' || echo code $?", "code 7");
+    shop.refuses("rswarm compose run --rm web nosuch", "nosuch");
+    shop.says("echo piped | rswarm compose run --rm -T web cat", "piped");
+
+    shop.says("rswarm compose up -d; rswarm compose port web 80", ":8080");
+    assert_eq!(shop.says("rswarm compose exec -T db cat /rows/a", ""), "{{x}}\n");
+    shop.says(&format!("{DOCKER} exec shop_postgres cat /rows/a"), "{{x}}");
+    shop.says(&format!("{DOCKER} ps --filter label=com.docker.compose.service=web"), "shop-web-1");
+    shop.says("rswarm compose cp db:/rows/a dump; cat dump", "{{x}}");
+    shop.says("rswarm compose ps --format json web", r#""State":"running""#);
+    shop.says("rswarm compose ls", "running(2)");
+    shop.says("rswarm compose link --prefix $PWD; bin/docker-compose config --services", "web\ndb");
+    shop.refuses(
+        "sed \"s,'rows:/rows',,\" compose.yml >bare.yml; rswarm compose -f bare.yml run --rm --no-deps web true",
+        "would lack its data",
+    );
+    shop.refuses("rswarm compose watch", "watch");
+
+    shop.says("rswarm compose down; rswarm compose run --rm --no-deps web cat /rows/a", "{{x}}");
+    shop.says("rswarm compose down -v; rswarm compose run --rm --no-deps web test ! -e /rows/a", "");
+}
+
+fn stopped_services_stay_stopped(cluster: &Cluster) {
+    let program = |name: &str| {
+        let script = format!("trap \"echo {name} >>/log/ends; exit\" TERM; touch /log/{name}; sleep 999 & wait");
+        format!("command: [sh, -c, '{script}'], stop_signal: SIGTERM, volumes: ['./log:/log']")
+    };
+    let rest = format!("  db: {{<<: *base, restart: always, {}}}", program("db"));
+    let wiki = Project::new(cluster, "wiki", &format!("depends_on: [db], {}", program("web")), &rest);
+    let running = || wiki.says("rswarm compose ps --services", "");
+    wiki.says(&format!("mkdir log; rswarm compose create; {DOCKER} start wiki-db-1"), "");
+    assert_eq!(running(), "db\n");
+    wiki.says("rswarm compose up -d", "");
+    cluster.until("both programs handle their signals", || wiki.try_sh("ls log/db log/web").is_ok());
+    wiki.says("rswarm compose stop; cat log/ends", "web\ndb\n");
+
+    wiki.says("rswarm service update -d --env-add A=1 wiki_db; rswarm compose up -d --no-deps web", "");
+    wiki.says("rswarm compose ps --all --format '{{.Service}} {{.State}}' db | grep -v running", "db");
+    wiki.says("rswarm compose start; rswarm compose exec db touch /own; rswarm compose restart db", "");
+    wiki.says("rswarm compose exec db ls /own", "");
+    let twice = format!(
+        "for i in 1 2; do {DOCKER} stop $id; rswarm compose ps db -q | grep . && exit 1; {DOCKER} start $id; done"
+    );
+    wiki.says(
+        &format!("id=$({DOCKER} ps -aqf name=wiki-db); {twice}; {DOCKER} inspect -f '{{{{.Name}}}}' wiki-db-1"),
+        "/wiki-db-1",
+    );
+    wiki.says(&format!("{DOCKER} kill wiki-db-1; rswarm compose rm --force"), "Removing service wiki_db");
+    assert_eq!(running(), "web\n");
+}
+
+fn a_script_gets_the_result_of_a_job(cluster: &Cluster) {
+    let rest =
+        "  db: {<<: *base}\n  test: {<<: *base, command: [sh, -c, 'echo tested; exit ${CODE:-0}'], depends_on: [db]}";
+    let ci = Project::new(cluster, "ci", "depends_on: {test: {condition: service_completed_successfully}}", rest);
+    ci.says("rswarm compose up -d; rswarm compose up test", "test-1 exited with code 0");
+    assert_eq!(ci.says("rswarm compose ps --services | sort", ""), "db\nweb\n");
+    ci.says("rswarm compose up --exit-code-from test test", "tested");
+    ci.says("CODE=3 rswarm compose up --exit-code-from test test || echo result $?", "result 3");
+    ci.refuses("rswarm compose restart web", "job ci_test, which has failed");
+}
+
+fn a_deployer_has_only_its_stack(cluster: &Cluster) {
+    let blog = Project::new(cluster, "blog", "init: true", "");
+    blog.says("rswarm stack allow --image busybox blog; rswarm stack deploy -q -c compose.yml blog", "");
+    let commands = ["stack run --rm blog web true", "stack stop blog", "stack start blog", "compose -p blog restart"];
+    for (number, role) in ["viewer", "deployer:other", "deployer:blog"].into_iter().enumerate() {
+        let token = cluster.run(&format!("token create --role {role} user{number}"));
+        for command in commands {
+            let result = blog.try_sh(&format!("cd /; RSWARM_TOKEN={} rswarm {command}", token.trim()));
+            assert_eq!(result.is_ok(), role == "deployer:blog", "{role}, {command}: {result:?}");
+        }
+        blog.refuses(&format!("RSWARM_TOKEN={} rswarm stack run --rm -v /:/host blog web true", token.trim()), "");
+    }
+}

@@ -1,0 +1,215 @@
+//! The parts of a deploy that only a commit needs: variables from outside Git, files whose content Git lacks, and
+//! folders that later commits do not reach.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use flate2::read::GzDecoder;
+use ring::digest::{SHA256, digest};
+use rswarm_stack::{Home, Stack, source};
+use rswarm_types::service_data::accepted_paths;
+use rswarm_types::source::{StackSource, TrackedPath};
+use rswarm_types::spec::{Mount, ServiceSpec, file_volume, folder_volume};
+use tonic::Status;
+
+use super::{Caller, Folder, Options};
+use crate::source::Opened;
+
+/// The start of a Git LFS pointer. Git stores such a pointer instead of a large file.
+const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/";
+/// The start of each value that SOPS has encrypted, and a key of the metadata that it adds in any format.
+const SOPS_MARKS: [&str; 2] = ["ENC[AES256_GCM,data:", "lastmodified"];
+
+/// Returns a refusal if a file of a repository is only a pointer to its content.
+#[must_use]
+pub fn lfs_refusal(path: &Path, content: &[u8]) -> Option<String> {
+    let advice = "rswarm does not fetch Git LFS; commit the file itself, or use an external config or secret";
+    content.starts_with(LFS_POINTER).then(|| format!("{} is a Git LFS pointer: {advice}", path.display()))
+}
+
+/// Returns a refusal if a file of a repository lacks its real content.
+pub(super) fn refusal(path: &Path, content: &[u8]) -> Option<String> {
+    let is_encrypted = str::from_utf8(content).is_ok_and(|text| SOPS_MARKS.iter().all(|mark| text.contains(mark)));
+    let advice = "rswarm does not decrypt SOPS; use an external secret, or --set for variables";
+    lfs_refusal(path, content)
+        .or_else(|| is_encrypted.then(|| format!("{} is encrypted with SOPS: {advice}", path.display())))
+}
+
+/// Like [`refusal`], for each file in the archive of `path`.
+pub(super) fn refusals_in(path: &Path, archive: &[u8]) -> io::Result<Vec<String>> {
+    let mut all = Vec::new();
+    for entry in tar::Archive::new(GzDecoder::new(archive)).entries()? {
+        let (mut entry, mut content) = (entry?, Vec::new());
+        entry.read_to_end(&mut content)?;
+        let full: PathBuf = path.components().chain(entry.path()?.components().skip(1)).collect();
+        all.extend(refusal(&full, &content));
+    }
+    Ok(all)
+}
+
+/// Returns the variables for a commit: those that the cluster keeps outside Git, and those of the last deploy. A value in
+/// the repository has priority, unless it is empty, as in a template.
+pub(super) fn variables(
+    folder: &Folder,
+    kept: Option<&Opened>,
+    caller: &impl Caller,
+) -> (BTreeMap<String, String>, Vec<String>) {
+    let (bare, read) = (Folder { env: BTreeMap::new(), ..folder.clone() }, |path: &Path| caller.read(path));
+    let of_files =
+        |first: &rswarm_stack::ComposeFile| rswarm_stack::variables(&bare.input("stack", None, &read), &first.dir);
+    let mut in_git = folder.files.first().map(of_files).unwrap_or_default();
+    in_git.retain(|_, value| !value.is_empty());
+    let mut all = match kept {
+        // A commit may remove a variable from the repository's own files.
+        Some(kept) if kept.is_from_commit => kept.source.variables.clone(),
+        Some(kept) => source::all_variables(&kept.source),
+        None => BTreeMap::new(),
+    };
+    // Compose's own variables select files and profiles, and `--git` has flags for that.
+    all.retain(|name, _| !name.starts_with("COMPOSE_"));
+    all.extend(folder.env.clone());
+    all.retain(|name, _| !in_git.contains_key(name));
+    let hidden = folder.env.keys().filter(|name| in_git.contains_key(*name));
+    (
+        all,
+        hidden
+            .map(|name| format!("warning: the repository sets {name}, so its value outside Git has no effect"))
+            .collect(),
+    )
+}
+
+/// Refuses to take a variable's value from a running stack. `given` has the variables outside Git.
+pub(super) fn check_variables(
+    (stack, source): (&Stack, Option<&StackSource>),
+    kept: &Opened,
+    home: Option<Home>,
+    given: &BTreeMap<String, String>,
+    is_unattended: bool,
+) -> Result<(), Status> {
+    let load = |home| source::load(&stack.name, &kept.source, home);
+    let old = load(home).or_else(|_| load(None)).map(|(old, _)| old).unwrap_or_default();
+    let refuse = |problem: String, advice: String| Err(Status::invalid_argument(format!("{problem}\n       {advice}")));
+    if let Some(name) = stack.unset.difference(&old.unset).next() {
+        let advice = format!(
+            "set it: rswarm stack sync --set {name}=VALUE {}; or allow an empty value with ${{{name}:-}}",
+            stack.name
+        );
+        return refuse(format!("variable {name} is not set, and would be empty"), advice);
+    }
+    let of_files = (source::all_variables(&kept.source), source.map(source::all_variables).unwrap_or_default());
+    let of_services = stack
+        .services
+        .iter()
+        .filter_map(|new| Some((environment(old.services.iter().find(|old| old.name == new.name)?), environment(new))));
+    // A file with variables may be optional, and outside Git.
+    let is_in_lost_file = |name: &str| {
+        let mut lost =
+            kept.source.files.iter().filter(|(path, _)| source.is_some_and(|new| !new.files.contains_key(*path)));
+        lost.any(|(_, content)| {
+            String::from_utf8_lossy(content).lines().any(|line| line.starts_with(&format!("{name}=")))
+        })
+    };
+    for (is_of_service, (old, new)) in of_services.map(|pair| (true, pair)).chain([(false, of_files)]) {
+        for name in old.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name) {
+            if is_unattended && new.get(name).is_some_and(String::is_empty) {
+                let advice = format!("to deploy this commit anyway: rswarm stack sync {}", stack.name);
+                return refuse(format!("variable {name} would become empty"), advice);
+            }
+            let is_missing = is_of_service && !new.contains_key(name) && !given.contains_key(name);
+            if is_missing && !kept.is_from_commit && is_in_lost_file(name) {
+                let advice =
+                    format!("to keep it, list it in the service's environment; to drop it, add: --set {name}=");
+                return refuse(format!("variable {name} came from a file that the repository lacks"), advice);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn environment(spec: &ServiceSpec) -> BTreeMap<String, String> {
+    let pairs = spec.task.container.env.iter().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+/// Records the content of the repository's paths in which services keep data.
+pub(super) fn track(
+    stack: &Stack,
+    source: &mut StackSource,
+    kept: Option<&Opened>,
+    options: &Options,
+    caller: &impl Caller,
+) {
+    for name in source.mounted.keys() {
+        let path: PathBuf = Path::new(".").join(name).components().collect();
+        let is_it = |mount: &&Mount| {
+            Path::new(&mount.bind.project_path) == path
+                || [folder_volume(&stack.name, &path), file_volume(&stack.name, &path)].contains(&mount.source)
+        };
+        let mut users =
+            stack.services.iter().filter_map(|spec| Some((spec, spec.task.container.mounts.iter().find(is_it)?)));
+        let Some((spec, mount)) = users.next() else { continue };
+        // A folder that has outgrown the limit of archives has changed too.
+        let content = caller.pack(&Path::new(&source.folder).join(name), &[]).unwrap_or_default();
+        let latest: String =
+            digest(&SHA256, &content).as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+        let (path, target) = (path.display().to_string(), mount.target.clone());
+        let is_accepted =
+            accepted_paths(&options.accept_data, spec).iter().any(|one| Path::new(one) == Path::new(&target));
+        let old = kept.iter().flat_map(|kept| &kept.source.tracked).find(|old| old.path == path && !is_accepted);
+        let accepted = old.map_or(&latest, |old| &old.accepted).clone();
+        source.tracked.push(TrackedPath { path, target, accepted, latest });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_stack::ComposeFile;
+
+    use super::*;
+
+    struct Repository;
+
+    impl Caller for Repository {
+        type Error = ();
+
+        fn read(&self, _: &Path) -> io::Result<Vec<u8>> {
+            Ok(b"TAG=new\nPASSWORD=".to_vec())
+        }
+    }
+
+    fn kept(is_from_commit: bool) -> Opened {
+        let files = [("a.yml", "services: {}"), (".env", "PASSWORD=sesame\nTAG=old")];
+        let source = StackSource {
+            compose: vec!["a.yml".into()],
+            files: files.map(|(name, text)| (name.to_owned(), text.into())).into(),
+            variables: [("USER".into(), "me".into())].into(),
+            ..StackSource::default()
+        };
+        Opened { source, is_from_commit, ..Opened::default() }
+    }
+
+    #[test]
+    fn a_commit_gets_the_kept_variables_that_its_repository_lacks() {
+        let mut folder =
+            Folder { files: vec![ComposeFile { dir: "/ops".into(), ..ComposeFile::default() }], ..Folder::default() };
+        let names = |folder: &Folder, kept| Vec::from_iter(variables(folder, Some(&kept), &Repository).0.into_keys());
+        assert_eq!(names(&folder, kept(false)), ["PASSWORD", "USER"]);
+        assert_eq!(names(&folder, kept(true)), ["USER"]);
+        folder.env.insert("TAG".into(), "mine".into());
+        let (all, warnings) = variables(&folder, None, &Repository);
+        assert!(all.is_empty() && warnings[0].contains("the repository sets TAG"), "{warnings:?}");
+    }
+
+    #[test]
+    fn pointers_and_ciphertext_are_refused_by_name_also_in_a_folder() {
+        let files: [(PathBuf, &[u8]); 3] = [
+            ("a.bin".into(), b"version https://git-lfs.github.com/spec/v1\noid sha256:0\nsize 8\n"),
+            ("db.env".into(), b"KEY=ENC[AES256_GCM,data:AA==,type:str]\nsops_lastmodified=2020"),
+            ("notes".into(), b"values look like ENC[AES256_GCM,data:"),
+        ];
+        let all = refusals_in(Path::new("conf"), &crate::project_files::pack_uploads(&files, &[]).unwrap()).unwrap();
+        let starts: Vec<&str> = all.iter().filter_map(|text| text.split(':').next()).collect();
+        assert_eq!(starts, ["conf/a.bin is a Git LFS pointer", "conf/db.env is encrypted with SOPS"]);
+    }
+}

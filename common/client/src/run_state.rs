@@ -1,0 +1,47 @@
+//! Stops, starts and restarts the services of a stack, and tells when they have done so.
+
+use rswarm_api::Wire;
+use rswarm_types::level::COMMANDS_LEVEL;
+use rswarm_types::service::Service;
+use rswarm_types::stack::{StackEdit, StackVerb};
+use rswarm_types::standalone::StopOrder;
+use rswarm_types::task::Task;
+use tonic::Status;
+
+use crate::daemon::Daemon;
+
+impl Daemon {
+    /// Stops, starts or restarts services, by their full names. Does not wait for their tasks.
+    ///
+    /// # Errors
+    /// If the managers refuse it, or do not answer.
+    pub async fn switch(
+        &self,
+        stack: &str,
+        verb: StackVerb,
+        names: Vec<String>,
+        order: &StopOrder,
+    ) -> Result<(), Status> {
+        self.check_levels(&[COMMANDS_LEVEL]).await?;
+        let edit = StackEdit { stack: stack.to_owned(), verb, names, node: None, order: order.clone() };
+        self.change(edit.to_pb(), |mut c, r| c.edit_stack(r)).await.map(drop)
+    }
+}
+
+/// Returns whether none of these tasks has a container or can still get one.
+pub fn has_stopped(tasks: &[Task]) -> bool {
+    tasks.iter().all(|task| task.status.state.is_terminal())
+}
+
+/// Returns how the start of a service with one task has ended, or `None` if it goes on.
+pub fn start_result(service: &Service, tasks: &[Task]) -> Option<Result<(), String>> {
+    let is_new = |task: &&Task| {
+        !service.has_restarted_since(task) && (!service.spec.mode.is_job() || task.spec_version == service.spec_version)
+    };
+    let task = tasks.iter().filter(is_new).max_by_key(|task| (task.has_started(), task.created))?;
+    if task.has_started() {
+        return Some(Ok(()));
+    }
+    let has_failed = task.status.state.is_terminal() || task.is_unplaced();
+    has_failed.then(|| Err(format!("{} does not start: {}", task.short_name(), task.status.error)))
+}

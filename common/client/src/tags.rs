@@ -1,0 +1,27 @@
+//! Reads and writes the cluster's records of what tags mean.
+
+use rswarm_api::{Wire, pb};
+use rswarm_types::tag::TagRecord;
+use tonic::{Code, Status};
+
+use crate::daemon::{Daemon, unreadable};
+
+impl Daemon {
+    /// Returns the records of a stack's services, and those of the last pulls of `names`.
+    pub(crate) async fn tags(&self, stack: &str, names: Vec<String>) -> Result<Vec<TagRecord>, Status> {
+        match self.read(pb::TagsRequest { stack: stack.to_owned(), names }, |mut c, r| c.get_tags(r)).await {
+            Ok(list) => Wire::from_pb(list.records).map_err(unreadable),
+            // Managers before 0.6.0 keep no records, and the deploy itself explains a lack of rights.
+            Err(error) if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes a pulled or pushed image the one that its tag means for compose projects.
+    ///
+    /// # Errors
+    /// If the managers refuse it, or do not answer.
+    pub async fn record_pull(&self, pull: &TagRecord) -> Result<(), Status> {
+        self.change(pull.to_pb(), |mut c, r| c.record_pull(r)).await.map(drop)
+    }
+}

@@ -1,0 +1,96 @@
+//! Carries out the commands `stop` and `restart`, and ends one-off jobs. Dependents stop before their dependencies.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rswarm_store::State;
+use rswarm_types::NodeId;
+use rswarm_types::command::Change;
+use rswarm_types::limits::ONE_OFF_KEPT_MS;
+use rswarm_types::message::{RESTARTED_BY_USER, STOPPED_BY_USER};
+use rswarm_types::service::Service;
+use rswarm_types::task::Task;
+use rswarm_types::task_state::DesiredState;
+
+use super::proposal::Proposal;
+use super::slots::SlotView;
+
+/// Time between two checks whether the dependents have ended.
+const LOOK_PERIOD: Duration = Duration::from_millis(25);
+
+/// Stops the tasks of a stopped service, as soon as those of its stopped dependents have ended.
+pub(super) fn stop_all(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
+    let is_needed =
+        slots.iter().any(SlotView::is_live) && awaits_dependents(p, service, &|other, _| other.is_stopped());
+    for view in slots.iter_mut().flat_map(|slot| &mut slot.views).filter(|view| view.desired <= DesiredState::Running) {
+        if view.is_finished() {
+            p.set_desired(view, DesiredState::Shutdown, "");
+        } else if !is_needed || !view.task.is_active() {
+            p.stop(view, DesiredState::Shutdown, STOPPED_BY_USER);
+        }
+    }
+}
+
+/// Stops the tasks from before a restart. Like those of an update, they keep running while their successors would wait.
+pub(super) fn restart(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
+    if p.waits_for.is_some() {
+        return;
+    }
+    for view in slots.iter_mut().flat_map(|slot| &mut slot.views) {
+        // A task on a lost node holds its slot's data, and cannot hear the order.
+        if view.is_live() && !view.is_lost && service.has_restarted_since(view.task) {
+            p.stop(view, DesiredState::Shutdown, RESTARTED_BY_USER);
+        }
+    }
+}
+
+/// Returns whether a task on a host that shuts down still has dependents there.
+pub(super) fn is_needed_on(p: &mut Proposal<'_>, service: &Service, node: NodeId) -> bool {
+    awaits_dependents(p, service, &|_, task| task.node == Some(node))
+}
+
+/// Returns whether one of the selected tasks of a dependent is still active, and then asks for another pass.
+fn awaits_dependents(p: &mut Proposal<'_>, service: &Service, selects: &dyn Fn(&Service, &Task) -> bool) -> bool {
+    let (state, Some(stack)) = (p.state, service.spec.stack()) else { return false };
+    let is_reachable = |task: &Task| task.node.and_then(|id| state.node(id)).is_some_and(|node| !node.is_lost());
+    let is_active = |other: &Service| {
+        state.tasks_of_service(other.id).any(|task| task.is_active() && is_reachable(task) && selects(other, task))
+    };
+    let waits = state.services_labelled_with_stack(stack).any(|other| {
+        // Separate deploys can make a cycle, in which nobody would stop first.
+        is_active(other) && needs(state, other, &service.spec.name) && !needs(state, service, &other.spec.name)
+    });
+    if waits {
+        p.wake(p.now.after(LOOK_PERIOD));
+    }
+    waits
+}
+
+/// Returns whether a service depends on another one, directly or through others.
+fn needs(state: &State, service: &Service, name: &str) -> bool {
+    let (mut open, mut seen) = (Vec::from_iter(&service.spec.depends_on), BTreeSet::new());
+    while let Some(dependency) = open.pop() {
+        if dependency.service == name {
+            return true;
+        }
+        if seen.insert(&dependency.service) {
+            open.extend(state.service_named(&dependency.service).into_iter().flat_map(|other| &other.spec.depends_on));
+        }
+    }
+    false
+}
+
+/// Removes a one-off job with `--rm` some time after its end. Its client usually does that at once.
+pub(super) fn remove_one_off(p: &mut Proposal<'_>, service: &Service, slots: &[SlotView<'_>]) {
+    let views = || slots.iter().flat_map(|slot| &slot.views);
+    if !service.spec.one_off.as_ref().is_some_and(|own| own.is_removed_at_end) || !views().all(|it| it.is_finished()) {
+        return;
+    }
+    let Some(ended) = views().map(|view| view.task.status.applied).max() else { return };
+    let due = ended.after(Duration::from_millis(ONE_OFF_KEPT_MS));
+    if due <= p.now {
+        p.push(Change::RemoveOneOff { service: service.id });
+    } else {
+        p.wake(due);
+    }
+}

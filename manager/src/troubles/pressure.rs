@@ -1,0 +1,75 @@
+//! Reports the shortages of nodes, and the processes that the kernel has killed for lack of memory.
+
+use std::collections::BTreeMap;
+
+use rswarm_store::State;
+use rswarm_types::finding::Code;
+use rswarm_types::node::{Node, NodeState};
+use rswarm_types::pressure::{Resource, Shortage};
+use rswarm_types::service::Service;
+
+use super::{Check, Finding, finding};
+
+/// The advice after a kill on a full node.
+pub(crate) const FULL_NODE_ADVICE: &str = "find out what has filled the node: rswarm status --since 1h; give that service a \
+    --limit-memory, or protect this one: rswarm service update --priority high SERVICE";
+
+fn ready(state: &State) -> impl Iterator<Item = &Node> {
+    state.nodes().filter(|node| node.status.state == NodeState::Ready).map(AsRef::as_ref)
+}
+
+/// Returns the shortages of all nodes. They name the tasks and volumes of all stacks.
+pub(crate) fn shortages(state: &State) -> Vec<Finding> {
+    ready(state).flat_map(|node| node.description.pressure.shortages.iter().map(|one| of_node(node, one))).collect()
+}
+
+fn of_node(node: &Node, shortage: &Shortage) -> Finding {
+    let name = node.display_name();
+    let of_disk =
+        format!("on {name}: rswarm system df --verbose; remove the images and volumes that you no longer need");
+    let (code, check, advice) = match shortage.resource {
+        Resource::Disk if shortage.is_exhausted => (Code::DiskFull, Check::Disks, of_disk),
+        Resource::Disk => (Code::DiskLow, Check::Disks, of_disk),
+        Resource::Inodes => {
+            (Code::InodesLow, Check::Disks, format!("on {name}: df -i; remove folders with many small files"))
+        }
+        Resource::Memory => {
+            let advice = format!("on {name}: rswarm stats; then: rswarm service update --limit-memory SIZE SERVICE");
+            (Code::MemoryLow, Check::Nodes, advice)
+        }
+        Resource::Processes => {
+            let advice = format!("on {name}: rswarm stats; then: rswarm service update --limit-pids NUMBER SERVICE");
+            (Code::ProcessesLow, Check::Nodes, advice)
+        }
+    };
+    let (object, problem) = (format!("node {name}"), shortage.words(&name));
+    Finding { code, check, object, is_fault: shortage.is_exhausted, nodes: vec![name], problem, advice }
+}
+
+/// Returns a finding for each selected service with a kill. An update of the service ends it.
+pub(super) fn kills(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec<Finding> {
+    let mut found = BTreeMap::new();
+    for node in ready(state) {
+        for kill in &node.description.pressure.kills {
+            let Some(task) = state.task(kill.task).filter(|task| task.node == Some(node.id)) else { continue };
+            let is_present = |own: &&std::sync::Arc<Service>| {
+                !own.removing && !own.is_stopped() && own.spec_version == task.spec_version && selects(own)
+            };
+            let Some(service) = state.service(task.service).filter(is_present) else { continue };
+            let (name, limit) = (&service.spec.name, task.spec.task.resources.limit_memory);
+            let (why, advice) = match kill.is_at_limit {
+                true => (
+                    format!("it had reached its memory limit of {limit}"),
+                    format!("raise the memory limit: rswarm service update --limit-memory SIZE {name}"),
+                ),
+                false => (
+                    format!("{} had run out of memory", node.display_name()),
+                    FULL_NODE_ADVICE.replace("SERVICE", name),
+                ),
+            };
+            let problem = format!("the kernel killed a process of {} within the last hour: {why}", task.short_name());
+            found.entry(name).or_insert_with(|| finding(Code::MemoryKill, false, service, &problem, advice));
+        }
+    }
+    found.into_values().collect()
+}

@@ -1,0 +1,125 @@
+//! Stops, starts and restarts the services of a stack.
+
+use rswarm_types::command::{RestartHistory, StackChange, StackOutcome};
+use rswarm_types::service::{RunState, Service};
+use rswarm_types::stack::{StackEdit, StackVerb, Starting};
+use rswarm_types::standalone::StopOrder;
+use rswarm_types::task_state::TaskState;
+use rswarm_types::{Refusal, ServiceId, signal};
+
+use super::Draft;
+
+impl Draft {
+    /// Carries out a verb that [`StackVerb::switches_services`].
+    pub(super) fn switch_services(&mut self, edit: &StackEdit) -> Result<(), Refusal> {
+        if !edit.order.signal.is_empty() {
+            signal::number(&edit.order.signal).map_err(|error| Refusal::invalid("--signal", error.to_string()))?;
+        }
+        for name in &edit.names {
+            let found = self.state.service_named(name).filter(|own| own.spec.stack() == Some(&edit.stack));
+            let id = found.ok_or_else(|| Refusal::not_found("service", name))?.id;
+            let is_live = self.state.tasks_of_service(id).any(|task| task.is_live());
+            match edit.verb {
+                StackVerb::Stop => self.stop_service(id, &edit.order)?,
+                StackVerb::Start if is_live && !self.service(id)?.is_stopped() => {}
+                _ => self.restart_service(id, &edit.order)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops or starts the services of a deploy, and restarts those with `restart: true` on a replaced service.
+    pub(super) fn switch_deployed(&mut self, change: &StackChange, outcomes: &[StackOutcome]) -> Result<(), Refusal> {
+        let mut replaced = Vec::new();
+        for outcome in outcomes {
+            let (StackOutcome::ServiceCreated { id, .. } | StackOutcome::ServiceUpdated { id, .. }) = outcome else {
+                continue;
+            };
+            let service = self.service(*id)?;
+            let has_new_tasks = service.spec_version == self.index;
+            match change.starting {
+                Starting::All if service.is_stopped() => self.resume_service(service.clone(), &StopOrder::default()),
+                Starting::None if has_new_tasks && service.canary().is_some() => {
+                    let name = &service.spec.name;
+                    return Err(Refusal::Conflict(format!(
+                        "{name} must run to try its canaries; use up, or stop it first"
+                    )));
+                }
+                Starting::None if has_new_tasks => self.stop_service(*id, &StopOrder::default())?,
+                _ => {}
+            }
+            if has_new_tasks
+                && matches!(outcome, StackOutcome::ServiceUpdated { .. })
+                && !self.service(*id)?.is_stopped()
+            {
+                replaced.push(service.spec.name.clone());
+            }
+        }
+        for service in self.services_of_stack(&change.name) {
+            let follows =
+                service.spec.compose.iter().flat_map(|own| &own.restarts_with).any(|it| replaced.contains(it));
+            let is_live = || self.state.tasks_of_service(service.id).any(|task| task.is_live());
+            if follows && service.spec_version != self.index && !service.is_stopped() && is_live() {
+                self.resume_service(service, &StopOrder::default());
+            }
+        }
+        Ok(())
+    }
+
+    fn stop_service(&mut self, id: ServiceId, order: &StopOrder) -> Result<(), Refusal> {
+        // Without old tasks, nothing could bring the old version back, and the next start would ship the canaries.
+        let service = self.service(id)?;
+        if service.canary().is_some() {
+            self.roll_back(
+                id,
+                service.meta.version,
+                "because the service was stopped before its canaries were promoted",
+            );
+        }
+        let mut service = self.service(id)?;
+        (service.run_state.is_stopped, service.run_state.order) = (true, order.clone());
+        self.put_service(service);
+        Ok(())
+    }
+
+    fn restart_service(&mut self, id: ServiceId, order: &StopOrder) -> Result<(), Refusal> {
+        let mut service = self.service(id)?;
+        if service.spec.is_one_off() {
+            return Err(Refusal::Conflict(format!("{} is a one-off job, which runs only once", service.spec.name)));
+        }
+        if self.runs_again(&service) {
+            service.spec_version = self.index;
+        }
+        self.resume_service(service, order);
+        Ok(())
+    }
+
+    /// Returns whether the start of a job begins a new run. Compose repeats even a completed one.
+    fn runs_again(&self, job: &Service) -> bool {
+        let mut tasks = self.state.tasks_of_service(job.id).filter(|task| task.spec_version == job.spec_version);
+        job.spec.mode.is_job()
+            && job.spec.schedule.is_none()
+            && !job.skips_run
+            && (job.spec.is_compose() || tasks.any(|task| task.status.state != TaskState::Complete))
+    }
+
+    /// Lets a service run, with new tasks. A job continues with its present run.
+    fn resume_service(&mut self, mut service: Service, order: &StopOrder) {
+        let restarted = if service.spec.mode.is_job() { service.run_state.restarted } else { self.at };
+        service.run_state = RunState { is_stopped: false, restarted, order: order.clone() };
+        let histories: Vec<RestartHistory> =
+            self.state.restarts_of_service(service.id).map(|history| RestartHistory::clone(history)).collect();
+        for history in histories {
+            self.state.put_restarts(RestartHistory { attempts: 0, times: Vec::new(), ..history });
+        }
+        self.put_service(service);
+    }
+
+    /// Removes a one-off job. Ignores other services.
+    pub(super) fn remove_one_off(&mut self, id: ServiceId) {
+        if self.service(id).is_ok_and(|service| service.spec.is_one_off()) {
+            // The job exists, so nothing can refuse its removal.
+            self.remove_service(id).unwrap_or_default();
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Lets `stop` and `start` of a compose project's container act on its service. Otherwise, the cluster would replace a
+//! stopped database while a script restores its files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rswarm_api::{Wire, pb};
+use rswarm_client::Daemon;
+use rswarm_client::run_state::{has_stopped, start_result};
+use rswarm_types::TaskId;
+use rswarm_types::service::Service;
+use rswarm_types::spec::{ServiceMode, ServiceSpec};
+use rswarm_types::stack::StackVerb;
+use rswarm_types::standalone::StopOrder;
+use rswarm_types::task::{Slot, Task};
+use rswarm_worker::Worker;
+use tonic::{Code, Status};
+
+use super::LocalApi;
+
+/// Maximum time until the next task of a started service runs. It may wait for its dependencies.
+const STARTED_WITHIN: Duration = Duration::from_secs(300);
+/// Maximum time of a stop, in addition to a grace period that the user has chosen.
+const STOPPED_WITHIN: Duration = Duration::from_secs(60);
+/// Maximum time to ask the managers about a name that this node does not know.
+const FOUND_WITHIN: Duration = Duration::from_secs(1);
+/// Maximum time to ask them about a container that has ended.
+const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+const LOOK_PERIOD: Duration = Duration::from_millis(50);
+
+/// Returns the result of a wait for a service and its tasks; `None` = it goes on.
+type Verdict = dyn Fn(&Service, &[Task]) -> Option<Result<(), String>> + Sync;
+
+/// The service of a container that belongs to a compose project.
+pub(super) struct ProjectService {
+    managers: Daemon,
+    spec: Arc<ServiceSpec>,
+    /// The container that the user has named, if it is on this node.
+    here: Option<(Worker, TaskId)>,
+}
+
+impl LocalApi {
+    /// Returns `None` for other containers, and for one-off jobs, which are never replaced.
+    pub(super) async fn project_service(&self, container: &str) -> Result<Option<ProjectService>, Status> {
+        let managers = Daemon::new(rswarm_client::socket_channel(&self.daemon.settings.run_dir.join("rswarm.sock")));
+        let (spec, here) = match self.shown(container).await {
+            Ok((worker, id)) => {
+                let standing = worker.standing(id).await.filter(|standing| standing.record.spec.is_compose());
+                let Some(standing) = standing else { return Ok(None) };
+                let spec = match standing.container.is_some_and(|own| own.is_running()) {
+                    true => worker
+                        .table_tasks()
+                        .await
+                        .get(id)
+                        .filter(|own| !own.is_standalone())
+                        .map(|own| own.spec.clone()),
+                    false => of_ended(&managers, id, container).await?,
+                };
+                (spec, Some((worker, id)))
+            }
+            Err(error) if error.code() == Code::NotFound => (elsewhere(&managers, container).await, None),
+            Err(error) => return Err(error),
+        };
+        Ok(spec.filter(|spec| spec.is_compose() && !spec.is_one_off()).map(|spec| ProjectService {
+            managers,
+            spec,
+            here,
+        }))
+    }
+}
+
+/// Returns the spec of a container that does not run. After a restart, Docker would still have that container, so its id
+/// stands for its successor. After an update, it does not.
+async fn of_ended(managers: &Daemon, id: TaskId, name: &str) -> Result<Option<Arc<ServiceSpec>>, Status> {
+    let asked = async {
+        let task: Task =
+            Wire::from_pb(managers.control().get_task(pb::Ref { name: id.to_string() }).await?.into_inner())
+                .map_err(rswarm_api::status::from_wire)?;
+        let all =
+            managers.tasks(pb::ListTasksRequest { service: task.service.to_string(), ..Default::default() }).await?;
+        let is_replaced = all.iter().any(|other| other.is_active() && other.spec.task != task.spec.task);
+        let names_slot = task.spec.container_name(task.slot) == name.trim_start_matches('/');
+        Ok::<_, Status>((names_slot || !is_replaced).then_some(task.spec))
+    };
+    match tokio::time::timeout(ANSWER_WITHIN, asked).await {
+        Ok(Err(error)) if error.code() == Code::NotFound => Ok(None),
+        Ok(Ok(spec)) => Ok(spec),
+        _ => Err(Status::already_exists(format!(
+            "cannot tell whether {name} has a successor; on a manager, use rswarm compose stop or start"
+        ))),
+    }
+}
+
+/// Finds the service of a container that is on another node, or that `compose create` has not started yet. Without an
+/// answer, the caller reports an unknown container.
+async fn elsewhere(managers: &Daemon, container: &str) -> Option<Arc<ServiceSpec>> {
+    let mut control = managers.control();
+    let listing = rswarm_client::lists::services(control.clone(), tonic::Request::new(Default::default()));
+    let mut services = tokio::time::timeout(FOUND_WITHIN, listing).await.ok()?.ok()?.into_inner();
+    let task = tokio::time::timeout(FOUND_WITHIN, control.get_task(pb::Ref { name: container.to_owned() })).await;
+    let owner = task.ok()?.ok().map(|task| task.into_inner().service);
+    services.retain(|view| {
+        let Service { id, spec, .. } = &view.service;
+        let has_name = spec.container_name(Slot::Number(1)) == container.trim_start_matches('/');
+        spec.is_compose() && (has_name || owner == Some(id.to_pb()) || TaskId(id.0).container_id() == container)
+    });
+    services.pop().filter(|_| services.is_empty()).map(|view| view.service.spec)
+}
+
+impl ProjectService {
+    /// Stops the service, and waits until it has no container.
+    pub(super) async fn stop(&self, order: &StopOrder) -> Result<(), Status> {
+        self.switch(StackVerb::Stop, order).await?;
+        let grace = order.grace.or(self.spec.task.container.stop_grace).unwrap_or_default();
+        // The container stops at once, as in Docker. Only the managers know of a successor.
+        if let Some((worker, id)) = &self.here {
+            worker.stop_container(*id, order.clone()).await.map_err(|error| super::containers::refused(&error))?;
+        }
+        self.until("stopped", STOPPED_WITHIN + grace, &|_, tasks| has_stopped(tasks).then_some(Ok(()))).await
+    }
+
+    /// Starts the service, and waits until its container runs.
+    pub(super) async fn start(&self) -> Result<(), Status> {
+        self.switch(StackVerb::Start, &StopOrder::default()).await?;
+        self.until("started", STARTED_WITHIN, &start_result).await
+    }
+
+    /// Like [`Self::start`], and replaces a container that runs.
+    pub(super) async fn restart(&self, order: &StopOrder) -> Result<(), Status> {
+        self.switch(StackVerb::Restart, order).await?;
+        self.until("started", STARTED_WITHIN, &start_result).await
+    }
+
+    /// Returns whether the container runs on this node, which can restart it without a manager.
+    pub(super) async fn runs_here(&self) -> bool {
+        let Some((worker, id)) = &self.here else { return false };
+        worker.standing(*id).await.and_then(|standing| standing.container).is_some_and(|own| own.is_running())
+    }
+
+    async fn until(&self, goal: &str, patience: Duration, result: &Verdict) -> Result<(), Status> {
+        let name = &self.spec.name;
+        let waiting = async {
+            loop {
+                let service = self.managers.service(name).await?.service;
+                let tasks = self.managers.tasks(pb::ListTasksRequest { service: name.clone(), ..Default::default() });
+                match result(&service, &tasks.await?) {
+                    Some(result) => return result.map_err(Status::aborted),
+                    None => tokio::time::sleep(LOOK_PERIOD).await,
+                }
+            }
+        };
+        let late =
+            || Status::aborted(format!("{name} has not {goal} yet; look at: rswarm service ps --explain {name}"));
+        tokio::time::timeout(patience, waiting).await.map_err(|_| late())?
+    }
+
+    async fn switch(&self, verb: StackVerb, order: &StopOrder) -> Result<(), Status> {
+        let (name, stack) = (&self.spec.name, self.spec.stack().unwrap_or_default());
+        let word = if verb == StackVerb::Stop { "stop" } else { "start" };
+        let refusal = |why: &str| {
+            Status::already_exists(format!(
+                "cannot {word} this container of service {name}: {why}\n       on a manager: rswarm stack {word} {stack} {}",
+                self.spec.key()
+            ))
+        };
+        let spec = self.managers.service(name).await.map_err(|error| refusal(error.message()))?.service.spec.clone();
+        if spec.mode == ServiceMode::Global || spec.tasks_at_most() > 1 {
+            return Err(refusal("its replicas stop and start together"));
+        }
+        match self.managers.switch(stack, verb, vec![name.clone()], order).await {
+            Err(error) if error.code() != Code::AlreadyExists => Err(refusal(error.message())),
+            done => done,
+        }
+    }
+}

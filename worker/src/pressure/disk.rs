@@ -1,0 +1,82 @@
+//! Measures the disk of the data folder, and finds out what fills it.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rswarm_metrics::Room;
+use rswarm_types::pressure::Resource;
+
+/// Maximum time for counting files. After it, the largest consumer is unknown.
+const COUNTING_MAX: Duration = Duration::from_secs(20);
+
+/// The free bytes and inodes of a file system. As in `df`, the part that is reserved for root does not count.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskRoom {
+    pub bytes: Room,
+    pub inodes: Room,
+}
+
+impl DiskRoom {
+    /// Blocks the thread, without a limit if the disk hangs.
+    ///
+    /// # Errors
+    /// If the folder does not exist.
+    pub fn of(folder: &Path) -> std::io::Result<Self> {
+        let disk = rustix::fs::statvfs(folder)?;
+        let blocks = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_add(disk.f_bavail);
+        let [free, total] = [disk.f_bavail, blocks].map(|count| count.saturating_mul(disk.f_frsize));
+        Ok(Self { bytes: Room { free, total }, inodes: Room { free: disk.f_favail, total: disk.f_files } })
+    }
+
+    pub(super) fn room(&self, resource: Resource) -> Room {
+        if resource == Resource::Inodes { self.inodes } else { self.bytes }
+    }
+}
+
+/// Returns what uses most bytes or inodes, and how many. `name_of` returns the name of a container. Blocks the thread.
+pub fn largest(data: &Path, resource: Resource, name_of: &dyn Fn(&str) -> Option<String>) -> Option<(String, u64)> {
+    let (room, device) = (DiskRoom::of(data).ok()?.room(resource), fs::metadata(data).ok()?.dev());
+    let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut parts: Vec<(String, PathBuf)> = Vec::new();
+    for entry in entries(data) {
+        let inner = || entries(&entry.path()).map(|own| (own.file_name().to_string_lossy().into_owned(), own.path()));
+        match entry.file_name().to_str() {
+            Some("images") => parts.push(("the image store".into(), entry.path())),
+            Some("build") => parts.push(("the build cache".into(), entry.path())),
+            Some("volumes") => parts.extend(inner().map(|(name, path)| (format!("volume {name}"), path))),
+            Some("containers") => parts.extend(inner().map(|(id, path)| match name_of(&id) {
+                Some(name) => (format!("{name}, with its files and logs,"), path),
+                None => (path.display().to_string(), path),
+            })),
+            _ => parts.push((entry.path().display().to_string(), entry.path())),
+        }
+    }
+    let deadline = Instant::now() + COUNTING_MAX;
+    let count = |(name, path)| Some((name, used(path, device, resource, deadline)?));
+    let mut counted: Vec<(String, u64)> = parts.into_iter().map(count).collect::<Option<_>>()?;
+    let rest = room.total.saturating_sub(room.free).saturating_sub(counted.iter().map(|(_, amount)| amount).sum());
+    counted.push((format!("data outside {}", data.display()), rest));
+    counted.into_iter().max_by_key(|(_, amount)| *amount)
+}
+
+/// Counts the bytes or inodes at a path, without other file systems.
+fn used(path: PathBuf, device: u64, resource: Resource, deadline: Instant) -> Option<u64> {
+    let amount = |file: &fs::Metadata| match resource {
+        Resource::Inodes => 1,
+        _ if file.is_dir() => file.blocks() * 512,
+        _ => file.blocks() * 512 / file.nlink().max(1),
+    };
+    let Some(top) = fs::symlink_metadata(&path).ok().filter(|top| top.dev() == device) else { return Some(0) };
+    let (mut sum, mut folders) = (amount(&top), Vec::from_iter(top.is_dir().then_some(path)));
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            deadline.checked_duration_since(Instant::now())?;
+            let Some(file) = entry.metadata().ok().filter(|file| file.dev() == device) else { continue };
+            sum += amount(&file);
+            folders.extend(file.is_dir().then(|| entry.path()));
+        }
+    }
+    Some(sum)
+}
