@@ -2,8 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
 use rswarm_api::pb;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status, Streaming};
 
 use crate::daemon::Daemon;
@@ -22,8 +24,27 @@ pub enum Scope {
     Cluster,
 }
 
-/// Connection to the events of this node or of the cluster.
+/// A message from a connection to its reader.
+enum Heard {
+    /// The daemon has accepted the call, so it has read its saved events.
+    Connected,
+    Event(pb::Event),
+}
+
+/// The reading end of a connection.
 struct Source {
+    scope: Scope,
+    /// The stream keeps an unfinished call when a wait for it is cancelled. A new call for each wait would look like a
+    /// flood to the daemon, which then closes the connection.
+    heard: BoxStream<'static, Result<Heard, Status>>,
+    is_connected: bool,
+    /// Next event of the source.
+    head: Option<pb::Event>,
+    is_open: bool,
+}
+
+/// Connection to the events of this node or of the cluster.
+struct Connection {
     daemon: Daemon,
     scope: Scope,
     /// Request for the events that were not received yet.
@@ -32,13 +53,8 @@ struct Source {
     /// Start time for a reconnect if no event was received yet.
     began: u64,
     has_begun: bool,
-    /// Earliest time of the next attempt to connect for the first time.
-    retry_at: Instant,
     /// Time since which the source is unreachable.
     lost: Option<Instant>,
-    /// Next event of the source.
-    head: Option<pb::Event>,
-    is_open: bool,
 }
 
 /// The events of this node and of the cluster, ordered by time.
@@ -56,18 +72,7 @@ impl EventStream {
         if request.until > 0 {
             request.since = request.since.max(1);
         }
-        let source = |scope| Source {
-            daemon: daemon.clone(),
-            scope,
-            request,
-            stream: None,
-            began: now_ns(),
-            has_begun: false,
-            retry_at: Instant::now(),
-            lost: None,
-            head: None,
-            is_open: true,
-        };
+        let source = |scope| Source::new(scope, Connection::new(daemon, scope, request).into_stream());
         Self { here: source(Scope::Node), cluster: source(Scope::Cluster), is_quiet: false }
     }
 
@@ -89,6 +94,8 @@ impl EventStream {
                 (Some(_), Some(_)) => break,
                 (Some(_), None) if !cluster.is_open => break,
                 (None, Some(_)) if !here.is_open => break,
+                // The node is still reading its saved events, which may be older.
+                (None, Some(_)) if !here.is_connected => Duration::MAX,
                 // The previous wait has shown that the other source has no older event.
                 _ if self.is_quiet => Duration::ZERO,
                 _ => ORDER_WAIT,
@@ -117,13 +124,40 @@ impl EventStream {
 }
 
 impl Source {
-    /// Waits for the next event or the end of the stream.
+    fn new(scope: Scope, heard: BoxStream<'static, Result<Heard, Status>>) -> Self {
+        Self { scope, heard, is_connected: false, head: None, is_open: true }
+    }
+
+    /// Waits for the next message or the end of the stream. Cancel-safe.
     async fn fill(&mut self) -> Result<(), Status> {
+        match self.heard.next().await.transpose()? {
+            Some(Heard::Connected) => self.is_connected = true,
+            Some(Heard::Event(event)) => self.head = Some(event),
+            None => self.is_open = false,
+        }
+        Ok(())
+    }
+}
+
+impl Connection {
+    fn new(daemon: &Daemon, scope: Scope, request: pb::EventsRequest) -> Self {
+        Self { daemon: daemon.clone(), scope, request, stream: None, began: now_ns(), has_begun: false, lost: None }
+    }
+
+    fn into_stream(self) -> BoxStream<'static, Result<Heard, Status>> {
+        stream::unfold(self, |mut connection| async move { Some((connection.next().await.transpose()?, connection)) })
+            .boxed()
+    }
+
+    /// Returns the next message, or `None` at the end.
+    async fn next(&mut self) -> Result<Option<Heard>, Status> {
         loop {
             let Some(stream) = &mut self.stream else {
-                sleep_until(self.retry_at).await;
                 match self.open().await {
-                    Ok(stream) => (self.stream, self.has_begun, self.lost) = (Some(stream), true, None),
+                    Ok(stream) => {
+                        (self.stream, self.has_begun, self.lost) = (Some(stream), true, None);
+                        return Ok(Some(Heard::Connected));
+                    }
                     // A token that was removed or has expired does not come back.
                     Err(error) if self.daemon.is_limited() && error.code() == Code::Unauthenticated => {
                         return Err(error);
@@ -132,11 +166,10 @@ impl Source {
                     // the node may not be in a cluster yet. A worker without permission does not ask again.
                     Err(error) if self.scope == Scope::Cluster && !self.has_begun => {
                         if self.is_over() || matches!(error.code(), Code::PermissionDenied | Code::Unimplemented) {
-                            self.is_open = false;
-                            return Ok(());
+                            return Ok(None);
                         }
                         self.continue_from_start();
-                        self.retry_at = Instant::now() + PAUSE;
+                        sleep(PAUSE).await;
                     }
                     Err(_) if self.has_begun && self.lost.get_or_insert_with(Instant::now).elapsed() < AWAY_MAX => {
                         sleep(PAUSE).await;
@@ -148,13 +181,9 @@ impl Source {
             match stream.message().await {
                 Ok(Some(event)) => {
                     self.request.since = event.at + 1;
-                    self.head = Some(event);
-                    return Ok(());
+                    return Ok(Some(Heard::Event(event)));
                 }
-                Ok(None) if self.is_over() => {
-                    self.is_open = false;
-                    return Ok(());
-                }
+                Ok(None) if self.is_over() => return Ok(None),
                 // The daemon or the manager was restarted, or the node uses another manager now.
                 Ok(None) | Err(_) => {
                     self.stream = None;
@@ -189,4 +218,35 @@ impl Source {
 pub fn now_ns() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(scope: Scope, connects_after: Duration, times: &'static [u64]) -> Source {
+        let connected = stream::once(sleep(connects_after)).map(|()| Heard::Connected);
+        let events = stream::iter(times).map(|at| Heard::Event(pb::Event { at: *at, ..Default::default() }));
+        Source::new(scope, connected.chain(events).map(Ok).boxed())
+    }
+
+    async fn times(here: Source, cluster: Source) -> Vec<u64> {
+        let (mut events, mut times) = (EventStream { here, cluster, is_quiet: false }, Vec::new());
+        while let Some((_, event)) = events.next().await.unwrap() {
+            times.push(event.at);
+        }
+        times
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn events_stay_in_order_if_the_node_reads_its_saved_ones_slowly() {
+        let here = source(Scope::Node, 20 * ORDER_WAIT, &[1, 3]);
+        assert_eq!(times(here, source(Scope::Cluster, Duration::ZERO, &[2, 4])).await, [1, 2, 3, 4]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cluster_without_a_leader_does_not_hold_up_the_events_of_the_node() {
+        let cluster = source(Scope::Cluster, 20 * ORDER_WAIT, &[2]);
+        assert_eq!(times(source(Scope::Node, Duration::ZERO, &[1, 3]), cluster).await, [1, 3, 2]);
+    }
 }
