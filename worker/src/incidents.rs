@@ -27,6 +27,8 @@ const REPEAT_MS: u64 = 15 * 60_000;
 const TEXT_CHARS_MAX: usize = 400;
 /// Unused bytes at the end of a file, enough for about a hundred incidents.
 const SPARE_BYTES: usize = 32 << 10;
+/// Extension of a file while it is being written.
+const UNFINISHED: &str = "new";
 
 pub struct Incidents {
     /// `None` if the node keeps no history on its disk.
@@ -37,6 +39,8 @@ pub struct Incidents {
 
 /// Reads a file of the history. A damaged file counts as empty, because nothing depends on it.
 pub fn read<M: Message + Default>(file: &Path) -> M {
+    // Only a crash leaves this file. If it cannot be removed, the next write replaces it.
+    let _ = std::fs::remove_file(file.with_extension(UNFINISHED));
     let decoded =
         std::fs::read(file).and_then(|bytes| M::decode_length_delimited(&bytes[..]).map_err(io::Error::other));
     decoded.unwrap_or_else(|error| {
@@ -53,7 +57,7 @@ pub fn write(file: &Path, content: &impl Message) -> io::Result<()> {
     let mut bytes = content.encode_length_delimited_to_vec();
     let length = bytes.len();
     bytes.resize(length + SPARE_BYTES, 0);
-    rswarm_files::replace(file, &file.with_extension("new"), &bytes, 0o600).or_else(|error| {
+    rswarm_files::replace(file, &file.with_extension(UNFINISHED), &bytes, 0o600).or_else(|error| {
         if error.kind() != io::ErrorKind::StorageFull {
             return Err(error);
         }

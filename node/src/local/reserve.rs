@@ -21,14 +21,26 @@ pub fn keep(data: &Path, room: Room, is_wanted: bool) -> io::Result<bool> {
     if path.exists() && (!is_wanted || room.free < RELEASE_BELOW) {
         return fs::remove_file(path).map(|()| is_wanted);
     }
-    if is_wanted && room.free >= CREATE_FROM && !path.exists() {
-        // On a file system that cannot reserve room, the file stays empty, and this is not tried again.
-        fallocate(
-            fs::File::options().create_new(true).write(true).mode(0o600).open(path)?,
-            FallocateFlags::empty(),
-            0,
-            BYTES,
-        )?;
+    // A crash can leave the file without its room.
+    let is_complete = fs::metadata(&path).is_ok_and(|file| file.len() >= BYTES);
+    if is_wanted && room.free >= CREATE_FROM && !is_complete {
+        let file = fs::File::options().create(true).truncate(false).write(true).mode(0o600).open(path)?;
+        fallocate(file, FallocateFlags::empty(), 0, BYTES)?;
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reserve_that_a_crash_has_left_empty_gets_its_room() {
+        let data = tempfile::tempdir().unwrap();
+        let (file, room) = (data.path().join(FILE), |free| Room { free, total: 100 * BYTES });
+        fs::write(&file, "").unwrap();
+        assert!(!keep(data.path(), room(CREATE_FROM), true).unwrap());
+        assert_eq!(fs::metadata(&file).unwrap().len(), BYTES);
+        assert!(keep(data.path(), room(0), true).unwrap() && !file.exists());
+    }
 }

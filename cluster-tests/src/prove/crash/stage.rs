@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::without_ids;
 use super::injector::{Fault, Injector, Point};
-use super::script::{INVENTORY, RESTART, Scene, Step};
+use super::script::{INVENTORY, OF_TIMERS, RESTART, Scene, Step};
 use crate::prove::Counts;
 use rswarm_lab::{self as lab, Host, Lab, Output, until};
 
@@ -240,7 +240,8 @@ fn ensure_flushed_before_deleting(points: &[Point]) -> Result<()> {
 
 /// Fails if `found` has more of a thing than each of the expected inventories.
 fn ensure_no_more(found: &Inventory, expected: &[&Inventory]) -> Result<()> {
-    let most = |thing: &str| expected.iter().filter_map(|one| one.get(thing).copied()).max().unwrap_or(0);
+    let recorded = |thing: &str| expected.iter().filter_map(|one| one.get(thing).copied()).max();
+    let most = |thing: &str| recorded(thing).unwrap_or(usize::from(OF_TIMERS.contains(&thing)));
     let surplus = found.iter().filter(|(thing, count)| **count > most(thing));
     let left: Vec<&str> = surplus.map(|(thing, _)| thing.as_str()).collect();
     ensure!(left.is_empty(), "left over: {}", left.join(", "));
@@ -260,5 +261,8 @@ mod tests {
         ensure_no_more(&inventory(&[("layers/*", 2), ("tmp", 1)]), &[&step, &last]).unwrap();
         let error = ensure_no_more(&inventory(&[("a.tmp", 1), ("layers/*", 3)]), &[&step, &last]).unwrap_err();
         assert_eq!(error.to_string(), "left over: a.tmp, layers/*");
+
+        let of_history = inventory(&[("file history/load", 1), ("file history/load.new", 1)]);
+        assert_eq!(ensure_no_more(&of_history, &[&last]).unwrap_err().to_string(), "left over: file history/load.new");
     }
 }
