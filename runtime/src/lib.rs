@@ -63,7 +63,7 @@ pub use state::Backend;
 pub use sys::use_built_in_lookups;
 pub use sys::{limit_arenas, release_free_memory};
 pub use tied::tied_main;
-pub use used_folder::UsedFolder;
+pub use used_folder::{Project, UsedFolder};
 pub use user::{User, UserError, resolve as resolve_user};
 pub use user_map::{IdRange, Unmapped, UserMap};
 pub use user_namespace::RemapError;

@@ -26,6 +26,16 @@ pub struct UsedFolder {
     /// The folder with the records of all services for this path.
     records: PathBuf,
     record: PathBuf,
+    project: Project,
+}
+
+/// The project of a [`UsedFolder`].
+#[derive(Clone, Debug)]
+pub struct Project {
+    /// `None` if the path lies outside the project's folder.
+    pub folder: Option<PathBuf>,
+    /// Number of times that the user has recreated the service by force. Each one accepts a new project folder.
+    pub forced: u64,
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -34,27 +44,35 @@ struct Record {
     is_file: bool,
     inode: u64,
     created: Option<SystemTime>,
+    /// Creation time of the project's folder, if the file system knows it.
+    #[serde(default)]
+    project_created: Option<SystemTime>,
+    #[serde(default)]
+    forced: u64,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "the type's comment covers all methods")]
 impl UsedFolder {
-    pub fn new(containers: &Path, path: &Path, service: &str) -> Self {
+    pub fn new(containers: &Path, path: &Path, service: &str, project: Project) -> Self {
         let records = containers.join(FOLDERS).join(path_name(path));
-        Self { path: path.to_owned(), record: records.join(format!("{service}.json")), records }
+        Self { path: path.to_owned(), record: records.join(format!("{service}.json")), records, project }
     }
 
-    /// Fails if the recorded folder is missing, or if an empty one has replaced it. A service may empty its own folder.
+    /// Fails if the recorded folder is missing, or if an empty one or that of a fresh clone has replaced it. A service may
+    /// empty its own folder, and a user may put a restored one in its place.
     pub fn check(&self) -> io::Result<()> {
         let Some(last) = Record::read(&self.record)? else { return Ok(()) };
         let word = |path: &Path| quoted(&path.display().to_string());
-        let (problem, create) = match Record::of(&self.path)? {
-            Some(now) if now == last || !is_empty(&self.path)? => return Ok(()),
-            Some(_) => ("an empty one has replaced it", String::new()),
+        let (problem, create) = match self.present()? {
+            Some(now) if now.is_same_folder(&last) => return Ok(()),
+            Some(_) if is_empty(&self.path)? => ("an empty one has replaced it", String::new()),
+            Some(now) if now.is_in_new_project(&last) => ("a new copy of the project has replaced it", String::new()),
+            Some(_) => return Ok(()),
             None if last.is_file => ("it is missing", format!("install -D -m 644 /dev/null {} && ", word(&self.path))),
             None => ("it is missing", format!("mkdir -p {} && ", word(&self.path))),
         };
         Err(io::Error::other(format!(
-            "{problem}; put it back, or to go on without its data, run on that node: {create}rm -r {}",
+            "{problem}; put it back, or to go on with what is there now, run on that node: {create}rm -r {}",
             word(&self.records)
         )))
     }
@@ -69,12 +87,12 @@ impl UsedFolder {
                 known.extend(Record::read(&record)?);
             }
         }
-        Ok(!known.is_empty() && !known.contains(&now))
+        Ok(!known.is_empty() && !known.iter().any(|last| last.is_same_folder(&now)))
     }
 
     /// Records the folder that is at the path now.
     pub fn remember(&self) -> io::Result<()> {
-        let Some(now) = Record::of(&self.path)? else { return Ok(()) };
+        let Some(now) = self.present()? else { return Ok(()) };
         if Record::read(&self.record)?.is_some_and(|last| last == now) {
             return Ok(());
         }
@@ -106,17 +124,43 @@ impl UsedFolder {
         }
         Ok(())
     }
+
+    /// Describes the folder that is at the path now.
+    fn present(&self) -> io::Result<Option<Record>> {
+        let Some(mut now) = Record::of(&self.path)? else { return Ok(None) };
+        if let Some(folder) = &self.project.folder {
+            now.project_created = fs::metadata(folder)?.created().ok();
+        }
+        now.forced = self.project.forced;
+        Ok(Some(now))
+    }
 }
 
 impl Record {
+    fn is_same_folder(&self, other: &Self) -> bool {
+        (self.is_file, self.inode, self.created) == (other.is_file, other.inode, other.created)
+    }
+
+    /// Returns whether the whole project's folder has been replaced, and no deploy has accepted that.
+    fn is_in_new_project(&self, last: &Self) -> bool {
+        let times = self.project_created.zip(last.project_created);
+        self.forced == last.forced && times.is_some_and(|(now, before)| now != before)
+    }
+
     /// Returns `None` unless the path is a folder or a regular file.
     fn of(path: &Path) -> io::Result<Option<Self>> {
         let about = match fs::metadata(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             about => about?,
         };
-        let record =
-            Self { path: path.to_owned(), is_file: about.is_file(), inode: about.ino(), created: about.created().ok() };
+        let record = Self {
+            path: path.to_owned(),
+            is_file: about.is_file(),
+            inode: about.ino(),
+            created: about.created().ok(),
+            project_created: None,
+            forced: 0,
+        };
         Ok((about.is_file() || about.is_dir()).then_some(record))
     }
 
@@ -142,4 +186,41 @@ fn is_empty(path: &Path) -> io::Result<bool> {
         }
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_takes_a_restored_folder_but_not_that_of_a_fresh_clone() {
+        let root = tempfile::tempdir().unwrap();
+        let (project, data) = (root.path().join("shop"), root.path().join("shop/data"));
+        let used =
+            |forced| UsedFolder::new(root.path(), &data, "db.1", Project { folder: Some(project.clone()), forced });
+        let fill = || fs::create_dir_all(&data).and_then(|()| fs::write(data.join("README"), "text")).unwrap();
+        let created = || fs::metadata(&project).unwrap().created().unwrap();
+        fill();
+        used(0).remember().unwrap();
+
+        fs::rename(&data, project.join("damaged")).unwrap();
+        fill();
+        used(0).check().unwrap();
+
+        let first = created();
+        fs::rename(&project, root.path().join("old")).unwrap();
+        fill();
+        // The file system's clock moves in steps.
+        while created() == first {
+            fs::remove_dir_all(&project).unwrap();
+            fill();
+        }
+        let refusal = used(0).check().unwrap_err().to_string();
+        assert!(refusal.starts_with("a new copy of the project has replaced it"), "{refusal}");
+        used(1).check().unwrap();
+
+        fs::remove_dir_all(&data).unwrap();
+        fs::rename(root.path().join("old/damaged"), &data).unwrap();
+        used(0).check().unwrap();
+    }
 }

@@ -1,13 +1,13 @@
 //! Keeps containers and `cp` from using the empty mount point of a disk, or the empty place of a project's folder.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rswarm_api::pb::EnterOrder;
 use rswarm_api::pb::enter_order::What;
 use rswarm_runtime::volume::{Held, Volume, VolumeError};
-use rswarm_runtime::{UsedFolder, blocking, disks, uptime};
+use rswarm_runtime::{Project, UsedFolder, blocking, disks, uptime};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
@@ -95,8 +95,8 @@ impl RealHost {
         work: fn(&UsedFolder) -> io::Result<()>,
     ) -> Result<(), String> {
         let service = format!("{}.{}", task.spec.name, task.slot);
-        for path in self.project_folders(task) {
-            let folder = UsedFolder::new(&self.runtime.host_paths().0, &path, &service);
+        for (path, project) in self.project_folders(task) {
+            let folder = UsedFolder::new(&self.runtime.host_paths().0, &path, &service, project);
             let result = blocking(move || work(&folder)).await.map_err(|error| error.to_string())?;
             result.map_err(|error| format!("cannot use {}: {error}", path.display()))?;
         }
@@ -104,13 +104,18 @@ impl RealHost {
     }
 
     /// Returns the paths of its project to which a task comes back. A job may find its last output deleted.
-    fn project_folders(&self, task: &AssignedTask) -> Vec<PathBuf> {
+    fn project_folders(&self, task: &AssignedTask) -> Vec<(PathBuf, Project)> {
         if !self.hands_layer_on(task) || task.spec.mode.is_job() {
             return Vec::new();
         }
         let is_data =
             |mount: &&Mount| mount.kind == MountKind::Bind && !mount.read_only && !mount.bind.project_path.is_empty();
-        task.spec.task.container.mounts.iter().filter(is_data).filter_map(|mount| on_host(&mount.source)).collect()
+        let with_project = |mount: &Mount| {
+            let path = on_host(&mount.source)?;
+            let folder = project_folder(&path, &mount.bind.project_path);
+            Some((path, Project { folder, forced: task.spec.task.force_update }))
+        };
+        task.spec.task.container.mounts.iter().filter(is_data).filter_map(with_project).collect()
     }
 
     async fn check_same_disk(&self, folder: PathBuf) -> Result<(), String> {
@@ -195,4 +200,10 @@ async fn check_listed_disks(folder: PathBuf, is_read_only: bool) -> Result<(), S
         Ok(Some(disk)) => Err(disk.to_string()),
         Err(error) => Err(format!("cannot list the host's disks: {error}")),
     }
+}
+
+/// Returns `/srv/shop` for the path `/srv/shop/data`, which the project calls `./data`.
+fn project_folder(path: &Path, project_path: &str) -> Option<PathBuf> {
+    let inner = Path::new(project_path).strip_prefix(".").ok().filter(|inner| path.ends_with(inner))?;
+    path.ancestors().nth(inner.components().count()).map(Path::to_owned)
 }
