@@ -223,6 +223,13 @@ impl Worker {
         self.inner.host.note_incident(topic, words);
     }
 
+    /// Reports that the kernel has killed a build's container for lack of memory.
+    pub fn note_killed_build(&self, container: &str) {
+        let attributes = [("name".to_owned(), container.to_owned())].into();
+        self.inner.host.tell("container", "oom".into(), container.to_owned(), attributes);
+        self.note_incident("killed build", "killed a step of a build, which had run out of memory");
+    }
+
     /// Returns whether another node is dead according to gossip, or `None` if gossip does not know.
     pub fn is_dead(&self, node: NodeId) -> Option<bool> {
         self.inner.host.is_dead(node)

@@ -86,7 +86,12 @@ impl Node {
             asks.send(step).unwrap();
             released.map(|_| Err(Failure::new(NO_NETWORK))).boxed()
         };
-        let here = ThisNode { id: NodeId(0), cluster_images: Arc::new(|| None), open_network: Arc::new(open_network) };
+        let here = ThisNode {
+            id: NodeId(0),
+            cluster_images: Arc::new(|| None),
+            open_network: Arc::new(open_network),
+            note_kill: Arc::new(|_| ()),
+        };
         let folder = Folder { name: "context".into(), key: "laptop".into() };
         let request = pb::BuildRequest {
             context: Some(pb::BuildContext { source: Some(Source::Folder(folder)) }),

@@ -22,16 +22,23 @@ pub struct ThisNode {
     pub cluster_images: Arc<dyn Fn() -> Option<ClusterImages> + Send + Sync>,
     /// Creates a sandbox on the network with this name. The spec provides the host names.
     pub open_network: Arc<OpenNetwork>,
+    /// Reports that the container with this id has run out of memory.
+    pub note_kill: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
 impl ThisNode {
     pub fn of(worker: Worker) -> Self {
-        let (id, for_images) = (worker.node(), worker.clone());
+        let (id, for_images, for_kills) = (worker.node(), worker.clone(), worker.clone());
         let open_network = move |name: String, spec: ServiceSpec| {
             let worker = worker.clone();
             async move { worker.build_sandbox(&name, &spec).await.map_err(|error| Failure::new(error.to_string())) }
                 .boxed()
         };
-        Self { id, cluster_images: Arc::new(move || for_images.cluster_images()), open_network: Arc::new(open_network) }
+        Self {
+            id,
+            cluster_images: Arc::new(move || for_images.cluster_images()),
+            open_network: Arc::new(open_network),
+            note_kill: Arc::new(move |container| for_kills.note_killed_build(container)),
+        }
     }
 }

@@ -540,11 +540,16 @@ impl Agent {
         }
         let has_failed =
             !local.status.state.is_terminal() && matches!(status.state, TaskState::Failed | TaskState::Rejected);
+        let is_out_of_memory = matches!(local.container, Some(Container::Exited { oom: true, .. }));
         local.status = status.clone();
         self.ledger.put_status(id, &status);
         // The user who runs a command once sees its exit code. Nobody watches a container that restarts by itself.
         let restarts = self.standalones.records.get(id).is_some_and(|record| record.restart != RestartRule::No);
-        if let Some(task) = self.assigned.get(&id).filter(|task| has_failed && (!task.is_standalone() || restarts)) {
+        // With `--rm`, a killed container is gone before the watch of the memory can see it.
+        if has_failed
+            && let Some(task) = self.assigned.get(&id)
+            && (!task.is_standalone() || restarts || is_out_of_memory)
+        {
             self.host.note_failure(task, &status.error);
         }
         if is_failed_start {

@@ -56,6 +56,7 @@ fn a_small_node_keeps_its_database_cleans_its_disk_and_explains_the_night() {
     node.0.run("init --advertise-addr eth0");
     a_leak_with_a_volume_dies_before_the_database(&node);
     a_killed_child_is_reported(&node);
+    containers_without_a_service_are_in_the_history(&node);
     a_crash_loop_keeps_its_cause(&node);
     builds_do_not_fill_the_disk(&node);
 
@@ -110,6 +111,20 @@ fn a_killed_child_is_reported(node: &Node) {
         "child: the kernel killed a process of child.1 within the last hour: it had reached its",
     );
     node.0.run("service rm child");
+}
+
+fn containers_without_a_service_are_in_the_history(node: &Node) {
+    let (limit, hog) = ("--network none --memory 30m --memory-swap 30m", "dd if=/dev/zero of=/dev/null bs=60M count=1");
+    node.sh(&format!("rswarm run --rm --name once {limit} {BUSYBOX} {hog}"));
+    node.shows("rswarm status --since 1h", "once failed on m1: ran out of memory");
+
+    node.shows(&format!("printf 'FROM {BUSYBOX}\\nRUN {hog}' | rswarm build {limit} -"), "out of memory");
+    node.shows("rswarm status --since 1h", "m1 killed a step of a build");
+    node.shows("rswarm events --since 1h --until 0s --filter event=oom", "name=build-");
+
+    node.0.run(&format!("run -d --name again --network none --restart always {BUSYBOX} false"));
+    node.shows("rswarm status --since 1h", "again failed on m1");
+    node.0.run("rm -f again");
 }
 
 fn a_crash_loop_keeps_its_cause(node: &Node) {

@@ -29,6 +29,7 @@ use crate::key::Key;
 use crate::limits::{LOG_BYTES_MAX, RUNS_AT_ONCE};
 use crate::progress::StepLog;
 use crate::stage::{Snapshot, Stages};
+use crate::this_node::ThisNode;
 use agent::Agent;
 use mounts::{Answer, Mounts};
 use output::Output;
@@ -57,6 +58,7 @@ pub struct RestOfOutput(Option<(JoinHandle<()>, DropGuard)>);
 /// Everything that a step's container needs until it has been removed.
 struct Container {
     shared: Arc<Shared>,
+    here: ThisNode,
     plan: ContainerPlan,
     below: Snapshot,
     log: StepLog,
@@ -139,6 +141,7 @@ impl<'a> Running<'a> {
         let network = self.network(network).await?;
         let container = Container {
             shared: Arc::clone(shared),
+            here: self.stages.build.here.clone(),
             plan: self.plan(below, &mounts, &network.sandbox)?,
             below: below.clone(),
             log: log.clone(),
@@ -250,6 +253,7 @@ impl Container {
         match runtime.state(id) {
             Some(ContainerState::Exited(exit)) if exit.code == 0 => {}
             Some(ContainerState::Exited(exit)) if exit.oom => {
+                (self.here.note_kill)(id);
                 return Err(exited(&format!("out of memory: exit code: {}", exit.code), exit.code));
             }
             Some(ContainerState::Exited(exit)) => return Err(exited(&format!("exit code: {}", exit.code), exit.code)),
