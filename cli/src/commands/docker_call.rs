@@ -20,6 +20,18 @@ pub async fn get(from: &Host, path: &str) -> Result<Value> {
     call(from, ("GET", path), &Value::Null, ANSWER_WAIT).await
 }
 
+/// Like [`get`], but returns `None` if Docker has no such object.
+pub async fn find(from: &Host, path: &str) -> Result<Option<Value>> {
+    let request = ("GET", path);
+    let answer = async {
+        match send(from, request, &Value::Null).await {
+            Ok(Answer { status: 404, .. }) => Ok(None),
+            other => read(from, request, other).await.map(Some),
+        }
+    };
+    timeout(ANSWER_WAIT, answer).await.map_err(|_| Error::Failed(problem(from, request, "no answer")))?
+}
+
 pub async fn post(to: &Host, path: &str, body: &Value) -> Result<Value> {
     call(to, ("POST", path), body, ANSWER_WAIT).await
 }

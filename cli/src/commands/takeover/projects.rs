@@ -19,7 +19,7 @@ use crate::args::build::ProgressFlag;
 use crate::args::service_flags::WaitFlags;
 use crate::args::up::{self as flags, DeployFlags, ProjectFlags};
 use crate::client::Client;
-use crate::commands::docker_call::get;
+use crate::commands::docker_call::{find, get};
 use crate::commands::docker_project::{FOLDER_LABEL, ONE_OFF_LABEL, SERVICE_LABEL, is_same_file, may_have_data};
 use crate::commands::docker_state::{Mounted, items, text};
 use crate::commands::stack_home::PROJECT_LABEL;
@@ -168,7 +168,7 @@ pub async fn add(plan: &mut Plan, docker: &Docker, name: &str) -> Result<()> {
     for service in opened.files()?.outline.services.iter().filter(|service| !parts.contains(&service.name)) {
         let in_docker =
             if service.image.is_empty() { format!("{name}-{}", service.key) } else { service.image.clone() };
-        if let Ok(found) = get(&docker.host, &format!("/images/{in_docker}/json")).await {
+        if let Some(found) = find(&docker.host, &format!("/images/{in_docker}/json")).await? {
             let docker_id = text(&found["Id"]).into();
             plan.spare_images.push(Image { name: compose::image_of(service), docker_id, may_lose_digest: false });
         }
@@ -244,7 +244,7 @@ async fn add_service(
         ));
     }
     if containers.is_empty() {
-        let found = get(&docker.host, &format!("/images/{}/json", own.image)).await.unwrap_or_default();
+        let found = find(&docker.host, &format!("/images/{}/json", own.image)).await?.unwrap_or_default();
         plan.add_image(Image { name: own.image.clone(), docker_id: text(&found["Id"]).into(), may_lose_digest: false });
         return Ok(());
     }

@@ -18,7 +18,7 @@ use super::images::Image;
 use super::plan::Plan;
 use super::until;
 use crate::client::Client;
-use crate::commands::docker_call::{ANSWER_WAIT, call, get, post};
+use crate::commands::docker_call::{ANSWER_WAIT, call, find, get, post};
 use crate::commands::docker_project::may_have_data;
 use crate::commands::docker_state::{items, text};
 use crate::commands::swarm_import::{change_of, give_way, objects};
@@ -60,7 +60,7 @@ impl Plan {
             }
         }
         for spec in &mut objects.services {
-            self.add_service(docker, spec).await;
+            self.add_service(docker, spec).await?;
         }
         for (name, users) in &objects.volumes {
             if !users.is_empty() {
@@ -93,7 +93,7 @@ impl Plan {
         Ok(())
     }
 
-    async fn add_service(&mut self, docker: &Docker, spec: &mut ServiceSpec) {
+    async fn add_service(&mut self, docker: &Docker, spec: &mut ServiceSpec) -> Result<()> {
         self.lines.push(format!(
             "+ service {}{}",
             spec.name,
@@ -106,8 +106,8 @@ impl Plan {
         }
         let docker_id = match running.first() {
             Some(task) => task.image_id().to_owned(),
-            None => get(&docker.host, &format!("/images/{name}/json"))
-                .await
+            None => find(&docker.host, &format!("/images/{name}/json"))
+                .await?
                 .map(|it| text(&it["Id"]).into())
                 .unwrap_or_default(),
         };
@@ -128,6 +128,7 @@ impl Plan {
             }
         }
         self.name_anonymous_volumes(docker, spec, &running);
+        Ok(())
     }
 
     /// In a swarm, each new task gets empty anonymous volumes. So those with files become named ones.
