@@ -75,6 +75,10 @@ pub enum Command {
     Scale(String, u64),
     /// Limits the ports of this service to private addresses.
     Limit(String),
+    /// Gives this service a high priority.
+    Prioritize(String),
+    /// `system prune --cluster`.
+    Clean,
     /// Prints the id of this service, and its lists of clients.
     ShowLists(String),
     /// Stops, starts or restarts all services of the stack.
@@ -140,7 +144,7 @@ impl Command {
         use Command::*;
         matches!(self, Move { .. } | MoveStack(_) | BackUp(_) | BackUpStack)
             || matches!(self, Drain(_) | Activate(_) | Join(_) | ShutDown(_) | PowerOn(_))
-            || matches!(self, Tag(_) | SetWeather(_))
+            || matches!(self, Tag(_) | SetWeather(_) | Clean)
     }
 
     /// Returns whether the command has the flag `--accept-data`.
@@ -199,6 +203,10 @@ impl Typed {
             Command::Limit(service) => {
                 format!("{rswarm} service update -d --no-resolve-image --port-allow-add private {service}")
             }
+            Command::Prioritize(service) => {
+                format!("{rswarm} service update -d --no-resolve-image --priority high {service}")
+            }
+            Command::Clean => format!("{rswarm} system prune --cluster --force"),
             Command::ShowLists(service) => {
                 format!("rswarm service inspect --format '{{{{.ID}}}} {{{{json .Spec.EndpointSpec}}}}' {service}")
             }

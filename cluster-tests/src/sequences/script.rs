@@ -80,6 +80,10 @@ pub enum Action {
     Run,
     /// Gives the web service a list of clients, which its file does not have.
     LimitWeb,
+    /// Gives the database a high priority, which its file does not have.
+    Prioritize,
+    /// Removes the leftovers of all nodes. This excuses no loss.
+    Clean,
     Promote,
     RollBackWeb,
     RollBackStack,
@@ -164,8 +168,10 @@ fn themes(managers: u8, is_real: bool) -> Vec<Vec<Action>> {
         vec![ProtectStack, Upgrade, Upgrade, BackUp, Restore, Restore, declared],
         vec![ProtectStack, folder, Move, Drain, Restore, LoseAll],
         vec![Stop, Stop, Start, Start, Restart, Edit, Reboot],
+        vec![Prioritize, Prioritize, UpdateDatabase, Scale(2), Scale(1), Reboot],
     ];
     if is_real {
+        themes.push(vec![Clean, Clean, Clean, RemoveStack, Stop, Upgrade, RollBackStack]);
         themes.push(vec![Run, Run, Stop, Start, Restart, Share]);
         themes.push(vec![Sleep, UpdateWeb, BreakWeb, Rotate]);
         themes.push(vec![FormSite, FormSite, copies, Move, Drain, Activate, Reboot]);

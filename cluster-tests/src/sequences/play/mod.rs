@@ -148,8 +148,23 @@ fn is_harmless(step: Step) -> bool {
     use Action::*;
     let of_web = [UpdateWeb, BreakWeb, Canary, Sleep, Promote, RollBackWeb, RestartWeb, LimitWeb, Rotate];
     let of_stack = [Deploy, StackDeploy, FromCopy, Upload, Edit, UpdateDatabase, Share, Redeploy, RemoveStack];
-    let others =
-        [Scale(0), Scale(1), Neighbour, Join, Activate, Reboot, Rejoin, Move, BackUp, Stop, Start, Restart, Run];
+    let others = [
+        Scale(0),
+        Scale(1),
+        Neighbour,
+        Join,
+        Activate,
+        Reboot,
+        Rejoin,
+        Move,
+        BackUp,
+        Stop,
+        Start,
+        Restart,
+        Run,
+        Prioritize,
+        Clean,
+    ];
     let of_backups = [ProtectStack, Upgrade, AutoUpdate, BackUpStack, RestoreStack, MoveStack, UndoUpgrade];
     // A deployer's tasks must leave the managers.
     matches!(step.action, Tag(_) | Registry(_))
@@ -211,6 +226,8 @@ impl Player<'_> {
             Action::Restart => self.switch(StackVerb::Restart).await,
             Action::Run => drop(self.run(Command::Run(self.user.file.database())).await),
             Action::LimitWeb => self.limit_web().await,
+            Action::Prioritize => drop(self.run(Command::Prioritize(self.user.database())).await),
+            Action::Clean => drop(self.run(Command::Clean).await),
             Action::Promote => self.promote().await,
             Action::Rotate => self.rotate().await,
             Action::Join => self.join().await,

@@ -12,6 +12,7 @@ use rswarm_types::follow::ImageReport;
 use rswarm_types::node::Node;
 use rswarm_types::parse::ImageName;
 use rswarm_types::payload::Payload;
+use rswarm_types::pressure::Priority;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Availability, Clients, PortRule, ServiceSpec};
 use rswarm_types::standalone::StopOrder;
@@ -44,6 +45,7 @@ impl Simulated {
             }
             Command::Scale(service, _)
             | Command::Limit(service)
+            | Command::Prioritize(service)
             | Command::RollBack(service)
             | Command::Accept(service)
             | Command::DockerUpdate { service, .. } => self.update_service(service, typed).await,
@@ -106,6 +108,9 @@ impl Simulated {
                 let mut spec = ServiceSpec::clone(&service.spec);
                 spec.endpoint.access.add([PortRule { port: 0, clients: Clients::Private }]);
                 with_spec(&spec)
+            }
+            Command::Prioritize(_) => {
+                with_spec(&ServiceSpec { priority: Priority::High, ..ServiceSpec::clone(&service.spec) })
             }
             _ => with_spec(&service.spec),
         };
