@@ -148,6 +148,10 @@ impl Printer<'_> {
         if !data.error.is_empty() && told.insert(data.error.clone()) {
             note(&format!("{}: {}\n", if data.is_gone { "note" } else { "warning" }, data.error));
         }
+        for task in Vec::<TaskId>::from_pb(data.ended)? {
+            self.prefixes.remove(&task);
+            self.details.remove(&task);
+        }
         if data.has_details {
             let task = Wire::from_pb(data.task.unwrap_or_default())?;
             self.details.insert(task, data.details);

@@ -5811,6 +5811,8 @@ pub struct Standalone {
     pub last: ::core::option::Option<RunEnd>,
     #[prost(message, optional, boxed, tag = "690")]
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
+    #[prost(bool, tag = "6200")]
+    pub closes_input: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HostAccess {
@@ -8447,6 +8449,9 @@ pub struct StreamData {
     /// Since 0.6.0, only to clients: the tasks without a record whose lines follow.
     #[prost(message, repeated, tag = "6100")]
     pub former: ::prost::alloc::vec::Vec<LoggedTask>,
+    /// Since 0.6.0, only to clients that follow: the tasks whose last line has been sent.
+    #[prost(bytes = "bytes", repeated, tag = "6200")]
+    pub ended: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamTaken {
@@ -12166,6 +12171,8 @@ pub struct RunContainerRequest {
     pub is_only_made: bool,
     #[prost(message, optional, boxed, tag = "690")]
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
+    #[prost(bool, tag = "6200")]
+    pub closes_input: bool,
 }
 /// is_attached: as in RunContainerRequest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -150,6 +150,8 @@ pub struct Standalone {
     pub image: String,
     pub restart: RestartRule,
     pub auto_remove: bool,
+    /// Docker's `StdinOnce`: the container's input ends with that of its first attached client.
+    pub closes_input: bool,
     pub wanted_state: WantedState,
     pub stop: StopOrder,
     /// Wall time of the creation.

@@ -38,7 +38,8 @@ pub struct Exec {
 struct Known {
     /// Containers that a client is starting. The sender is dropped when the start has ended.
     starting: BTreeMap<String, watch::Receiver<()>>,
-    /// Containers whose input is closed when the first attached client disconnects, oldest first.
+    /// Containers whose input is closed when the first attached client disconnects, oldest first. A daemon that is held
+    /// below feature level 6 does not store this in their records.
     closing: VecDeque<String>,
     /// Clients that attached to a container before its start.
     waiting: BTreeMap<String, Vec<oneshot::Sender<()>>>,

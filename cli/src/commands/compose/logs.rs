@@ -87,6 +87,9 @@ impl<'a> Printer<'a> {
                 note(&format!("warning: {}\n", data.error));
                 is_incomplete = true;
             }
+            for task in Vec::<TaskId>::from_pb(data.ended)? {
+                self.prefixes.remove(&task);
+            }
             let mut lines = Vec::<LogLine>::from_pb(data.lines)?;
             lines.retain(|line| {
                 earlier.get(&line.task).is_none_or(|last| line.at_ns > *last)

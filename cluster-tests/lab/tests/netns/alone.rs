@@ -45,6 +45,9 @@ fn standalone_containers_need_no_swarm_and_survive_join_and_leave() {
     assert_eq!(must(host, &format!("create --name made {BUSYBOX} true")).trim().len(), 25);
     assert_eq!(rswarm(host, &format!("run --name failed {BUSYBOX} /none")).status.code(), Some(127));
 
+    let docker = format!("{} -H unix:///run/rswarm/docker.sock", rswarm_lab::docker::cli().unwrap());
+    sh(host, &format!("{docker} create -i --name reader --network none {BUSYBOX} cat"));
+
     let events = || must(host, "events --since 1h --until 0s --filter type=network");
     let told = events();
     host.restart().unwrap();
@@ -56,6 +59,9 @@ fn standalone_containers_need_no_swarm_and_survive_join_and_leave() {
     let state = "inspect --format '{{.State.Status}} {{.State.ExitCode}}'";
     let codes = || must(host, &format!("{state} made failed"));
     assert_eq!(codes(), "created 0\ncreated 127\n");
+    // The new daemon still closes the container's input, so `cat` ends.
+    assert_eq!(sh(host, &format!("echo hello | {docker} start -ai reader")).trim(), "hello");
+    must(host, "rm reader");
 
     must(manager, &format!("init --advertise-addr {}", manager.address()));
     must(

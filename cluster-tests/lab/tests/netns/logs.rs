@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use rswarm_api::pb;
+use rswarm_client::{Daemon, socket_channel};
 use rswarm_lab::Host;
 use rswarm_lab::cluster::{BUSYBOX, Cluster, must, rswarm};
 
@@ -92,4 +94,25 @@ fn logs_are_complete_and_a_stalled_reader_blocks_nothing() {
     assert_eq!(left.status.code(), Some(1));
     assert!(left.stdout.contains("@w1"), "{}", left.stdout);
     cluster.until("the replacement is heard", || hellos() >= 73);
+}
+
+#[tokio::test]
+async fn a_client_that_follows_a_service_learns_which_tasks_it_may_forget() {
+    let cluster = Cluster::new(1, 0);
+    cluster.create(&format!("--detach --name brief --restart-delay 1s {BUSYBOX} echo hello"));
+    let request = pb::LogsRequest { name: "brief".into(), follow: true, with_details: true, ..Default::default() };
+    let mut control = Daemon::new(socket_channel(&cluster.manager().socket())).control();
+    let mut stream = control.logs(tonic::Request::new(request)).await.expect("the service exists").into_inner();
+    let (mut heard, mut ended) = (BTreeSet::new(), BTreeSet::new());
+    let reading = async {
+        while heard.intersection(&ended).count() < 2 {
+            let data = stream.message().await.expect("the stream works").expect("the stream goes on");
+            for line in data.lines {
+                assert!(!ended.contains(&line.task), "a line came after its task's end");
+                heard.insert(line.task);
+            }
+            ended.extend(data.ended);
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), reading).await.expect("two tasks print a line and end");
 }

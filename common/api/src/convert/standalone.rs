@@ -13,7 +13,7 @@ wire_struct!(DiskLimit => pb::DiskLimit { measure, disk, value });
 wire_struct!(StopOrder => pb::StopOrder { signal, grace });
 wire_struct!(RunEnd => pb::RunEnd { code, error, at, is_failed_start });
 wire_struct!(Standalone => pb::Standalone {
-    id, image, auto_remove, wanted_state, created, runs, restarts, streak, last, host; spec, restart, stop
+    id, image, auto_remove, closes_input, wanted_state, created, runs, restarts, streak, last, host; spec, restart, stop
 });
 wire_struct!(ContainerNetworks => pb::Place { task, node, name, networks });
 

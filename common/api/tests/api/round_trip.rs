@@ -517,6 +517,7 @@ fn records_of_containers_survive() {
             image: "busybox".into(),
             restart,
             auto_remove: true,
+            closes_input: true,
             wanted_state: WantedState::Stopped,
             stop: StopOrder { signal: "HUP".into(), grace: Some(std::time::Duration::from_secs(1)) },
             created: TimestampMs(1),

@@ -31,6 +31,8 @@ pub enum Item {
         task: Option<TaskId>,
         text: String,
     },
+    /// These tasks send no more lines.
+    Ended(Vec<TaskId>),
     /// The node has no container of this task.
     Gone {
         node: NodeId,

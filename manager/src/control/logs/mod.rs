@@ -190,6 +190,7 @@ impl Reading {
                 Item::Details { task, details } => Verdict::Send(LogBatch::Details { task, details }.to_pb()),
                 Item::Problem { node, task, text } => self.judge(node, task, Some(&text)),
                 Item::Gone { node, task } => self.judge(node, Some(task), None),
+                Item::Ended(tasks) => Verdict::Send(pb::StreamData { ended: tasks.to_pb(), ..Default::default() }),
                 Item::Current => Verdict::Nothing,
             };
             let data = match verdict {

@@ -56,8 +56,17 @@ enum End {
 }
 
 impl Tap {
-    /// Reads until all lines have arrived, the rest is lost, or the reader is gone.
+    /// Reads the logs, and then lets a client that follows them forget their tasks.
     pub async fn run(mut self) {
+        self.read().await;
+        if self.follow && self.edge_domain.is_none() {
+            // Sending fails if the reader is gone. The message is then not needed.
+            let _ = self.out.send(Item::Ended(self.sources.into_keys().collect())).await;
+        }
+    }
+
+    /// Reads until all lines have arrived, the rest is lost, or the reader is gone.
+    async fn read(&mut self) {
         let mut give_up_at = Instant::now() + PATIENCE;
         let mut is_told = false;
         loop {

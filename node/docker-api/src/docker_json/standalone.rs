@@ -184,7 +184,7 @@ fn config(record: &Standalone, image: &Value, exposed: &[String]) -> Config {
         .with_some("ExposedPorts", set(exposed))
         .with("Tty", container.tty)
         .with("OpenStdin", container.open_stdin)
-        .with("StdinOnce", false)
+        .with("StdinOnce", record.closes_input)
         .with("Env", &env)
         .with("Cmd", &cmd)
         .with_some("Healthcheck", check)

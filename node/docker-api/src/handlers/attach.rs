@@ -99,10 +99,11 @@ pub async fn attach(engine: &Engine, mut asked: Request, name: &str) -> Result<R
         let past = if asked.is("logs") { super::logs::past(engine, &asked, id, is_framed).await? } else { Vec::new() };
         return send_past(engine, &mut asked, tty, past).await;
     }
+    let is_once = details.record.as_ref().is_some_and(|record| record.closes_input);
     let order = pb::AttachOrder {
         has_input: streams.stdin,
         window: None,
-        closes_input: streams.stdin && engine.sessions.is_input_closed(&id),
+        closes_input: streams.stdin && (is_once || engine.sessions.is_input_closed(&id)),
     };
     let what = What::Attach(order);
     let call = match details.state.as_str() {

@@ -263,6 +263,7 @@ pub async fn create(engine: &Engine, mut asked: Request) -> Result<Response, Api
         spec: Some(Wire::to_pb(&spec)),
         restart: Some(Wire::to_pb(&restart)),
         auto_remove,
+        closes_input,
         is_only_made: true,
         host: Wire::to_pb(&host),
         ..Default::default()

@@ -127,6 +127,14 @@ struct Details {
 }
 
 impl Details {
+    /// Forgets tasks that send no more lines, because a client may follow a service for months.
+    fn forget(&mut self, ended: &[TaskId]) {
+        for task in ended {
+            self.known.remove(task);
+            self.texts.remove(task);
+        }
+    }
+
     fn text(&mut self, line: &LogLine) -> &str {
         self.texts.entry(line.task).or_insert_with(|| {
             let mut all = self.known.get(&line.task).cloned().unwrap_or_default();
@@ -157,7 +165,8 @@ fn lines(
         loop {
             let mut out = BytesMut::new();
             let is_over = match told.message().await {
-                Ok(Some(data)) => {
+                Ok(Some(mut data)) => {
+                    details.forget(&Vec::from_pb(std::mem::take(&mut data.ended)).unwrap_or_default());
                     match LogBatch::from_pb(data) {
                         Ok(LogBatch::Lines(lines)) => {
                             let shown = lines.iter().filter_map(|line| options.shown(line, details.text(line)));
