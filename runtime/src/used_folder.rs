@@ -32,7 +32,6 @@ pub struct UsedFolder {
 /// The project of a [`UsedFolder`].
 #[derive(Clone, Debug)]
 pub struct Project {
-    /// `None` if the path lies outside the project's folder.
     pub folder: Option<PathBuf>,
     /// Number of times that the user has recreated the service by force. Each one accepts a new project folder.
     pub forced: u64,
@@ -144,7 +143,7 @@ impl Record {
     /// Returns whether the whole project's folder has been replaced, and no deploy has accepted that.
     fn is_in_new_project(&self, last: &Self) -> bool {
         let times = self.project_created.zip(last.project_created);
-        self.forced == last.forced && times.is_some_and(|(now, before)| now != before)
+        self.forced <= last.forced && times.is_some_and(|(now, before)| now != before)
     }
 
     /// Returns `None` unless the path is a folder or a regular file.

@@ -1,7 +1,7 @@
 //! Keeps containers and `cp` from using the empty mount point of a disk, or the empty place of a project's folder.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use rswarm_api::pb::EnterOrder;
@@ -112,7 +112,7 @@ impl RealHost {
             |mount: &&Mount| mount.kind == MountKind::Bind && !mount.read_only && !mount.bind.project_path.is_empty();
         let with_project = |mount: &Mount| {
             let path = on_host(&mount.source)?;
-            let folder = project_folder(&path, &mount.bind.project_path);
+            let folder = super::mounts::project_folder(mount).map(PathBuf::from);
             Some((path, Project { folder, forced: task.spec.task.force_update }))
         };
         task.spec.task.container.mounts.iter().filter(is_data).filter_map(with_project).collect()
@@ -200,10 +200,4 @@ async fn check_listed_disks(folder: PathBuf, is_read_only: bool) -> Result<(), S
         Ok(Some(disk)) => Err(disk.to_string()),
         Err(error) => Err(format!("cannot list the host's disks: {error}")),
     }
-}
-
-/// Returns `/srv/shop` for the path `/srv/shop/data`, which the project calls `./data`.
-fn project_folder(path: &Path, project_path: &str) -> Option<PathBuf> {
-    let inner = Path::new(project_path).strip_prefix(".").ok().filter(|inner| path.ends_with(inner))?;
-    path.ancestors().nth(inner.components().count()).map(Path::to_owned)
 }

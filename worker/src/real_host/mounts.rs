@@ -14,6 +14,12 @@ use rswarm_types::spec::{ANONYMOUS_LABEL, DOCKER_SOCKETS, Mount, MountKind, STAC
 use super::RealHost;
 use crate::project_files;
 
+/// Returns `/srv/shop` for a mount of `/srv/shop/data`, which its project calls `./data`.
+pub(super) fn project_folder(mount: &Mount) -> Option<&Path> {
+    let depth = Path::new(&mount.bind.project_path).components().count().checked_sub(1)?;
+    Path::new(&mount.source).ancestors().nth(depth)
+}
+
 impl RealHost {
     /// Returns a task's spec with rswarm's socket where Docker's is missing, and with lasting names for the unnamed
     /// volumes of a compose project.
@@ -38,11 +44,8 @@ impl RealHost {
             (mount.source, mount.bind.create_source) = (self.docker_socket.display().to_string(), false);
         }
         // The whole project is missing if it has moved, or if its disk is not mounted. A new folder would hide that.
-        let lacks_project = |mount: &Mount| {
-            let depth = Path::new(&mount.bind.project_path).components().count().checked_sub(1);
-            let project = depth.and_then(|depth| Path::new(&mount.source).ancestors().nth(depth));
-            mount.bind.create_source && project.is_some_and(|project| !project.exists())
-        };
+        let lacks_project =
+            |mount: &Mount| mount.bind.create_source && project_folder(mount).is_some_and(|project| !project.exists());
         while let Some(at) = spec.task.container.mounts.iter().position(lacks_project) {
             Arc::make_mut(&mut spec).task.container.mounts[at].bind.create_source = false;
         }

@@ -27,6 +27,7 @@ fn nodes_protect_the_data_of_projects() {
     down(&cluster);
     removing_the_record_accepts_a_lost_disk(&cluster, &folder);
     a_new_volume_does_not_expire_the_backups_of_a_removed_one(&cluster, &folder);
+    a_restart_waits_in_a_fresh_clone_until_up_accepts_it(&cluster, &folder);
 }
 
 #[track_caller]
@@ -191,6 +192,26 @@ fn a_restart_waits_for_a_lost_folder(cluster: &Cluster, folder: &Path) {
     let tasks = cluster.run("service ps --no-trunc shop_db");
     on_host(tasks.split_once("run on that node: ").unwrap().1.split(['"', '\n']).next().unwrap());
     cluster.await_running("shop_db", 1);
+}
+
+fn a_restart_waits_in_a_fresh_clone_until_up_accepts_it(cluster: &Cluster, folder: &Path) {
+    let project = folder.with_file_name("wiki");
+    let clone = || {
+        fs::create_dir_all(project.join("data")).unwrap();
+        fs::write(project.join("data/README"), "The database lives here.").unwrap();
+        let deploy = "{restart_policy: {delay: 100ms}, update_config: {monitor: 100ms}}";
+        let db = format!("image: {BUSYBOX}, command: sleep 999, stop_signal: SIGKILL, volumes: ['./data:/data']");
+        fs::write(project.join("compose.yaml"), format!("services: {{db: {{{db}, deploy: {deploy}}}}}")).unwrap();
+    };
+    clone();
+    up(cluster, &project);
+    fs::rename(&project, folder.with_file_name("old-wiki")).unwrap();
+    clone();
+    cluster.run(&format!("kill {}", cluster.running("wiki_db")[0].id));
+    cluster
+        .until("the task waits", || cluster.run("service ps --no-trunc wiki_db").contains("a new copy of the project"));
+    cluster.run(&format!("up --accept-data /data --project-directory {}", project.display()));
+    cluster.await_running("wiki_db", 1);
 }
 
 fn the_journal_outlives_down_unless_its_database_changes(cluster: &Cluster, folder: &Path) {

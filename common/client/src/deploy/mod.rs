@@ -255,6 +255,9 @@ impl<C: Caller> Preparation<'_, C> {
         let settling = Settling { present: &present, lookup: self.lookup(meaning), is_unattended, refreshed };
         let looked_up = daemon.settle_images(&mut stack, &settling, built, C::login, &mut self.notes).await?;
 
+        if let Some(facts) = facts.as_ref().filter(|_| !options.accept_data.is_empty()) {
+            origin::recreate_in_new_folder(&mut stack, facts);
+        }
         let mut change = pb::StackChange { looked_up, others: others.to_pb(), ..request(&stack, options, C::login)? };
         change.project = facts.to_pb();
         if let Project::Stored { basis, .. } = self.project {

@@ -65,6 +65,18 @@ pub(super) fn facts(
     }
 }
 
+/// Recreates the services that write to a project's folder that was replaced. Their containers still have the earlier
+/// folder, and their node starts only a recreated service on the new one.
+pub(super) fn recreate_in_new_folder(stack: &mut Stack, facts: &ProjectFacts) {
+    if !facts.vanished.contains(&stack.name) {
+        return;
+    }
+    for spec in &mut stack.services {
+        let is_inside = spec.written_folders().any(|path| Path::new(path).starts_with(&facts.origin.folder));
+        spec.task.force_update += u64::from(is_inside);
+    }
+}
+
 fn last_creation(stack: &str, present: &[ServiceView]) -> Option<TimestampMs> {
     let own = present.iter().filter(|view| view.service.spec.stack() == Some(stack));
     own.map(|view| view.service.meta.created_at).max()
