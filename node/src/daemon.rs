@@ -224,6 +224,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     let launch = Launch::new(&daemon.settings.run_dir, &daemon.exe);
     let open = |path: &Path, last| serve::open_socket((path, group), last);
     let listeners = Arc::new(Listeners::open(launch, &docker_sockets, open).await?);
+    rswarm_worker::remove_unfinished_history(&daemon.settings.data_dir);
     daemon.tasks.spawn(crate::event_journal::keep(Arc::clone(&daemon)).boxed());
     daemon.make_default_network();
     let owner = Owner::new(Arc::clone(&daemon), inbox, is_first_since_boot);

@@ -39,8 +39,6 @@ pub struct Incidents {
 
 /// Reads a file of the history. A damaged file counts as empty, because nothing depends on it.
 pub fn read<M: Message + Default>(file: &Path) -> M {
-    // Only a crash leaves this file. If it cannot be removed, the next write replaces it.
-    let _ = std::fs::remove_file(file.with_extension(UNFINISHED));
     let decoded =
         std::fs::read(file).and_then(|bytes| M::decode_length_delimited(&bytes[..]).map_err(io::Error::other));
     decoded.unwrap_or_else(|error| {
@@ -49,6 +47,16 @@ pub fn read<M: Message + Default>(file: &Path) -> M {
         }
         M::default()
     })
+}
+
+/// Removes the half-written files that a crash has left in the history. Call this before a worker starts.
+pub fn remove_unfinished_history(data_dir: &Path) {
+    // Errors do no harm: the next write replaces such a file.
+    for entry in std::fs::read_dir(data_dir.join(HISTORY)).into_iter().flatten().flatten() {
+        if entry.path().extension().is_some_and(|end| end == UNFINISHED) {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
 }
 
 /// Replaces a file of the history. Blocks the thread.

@@ -61,7 +61,7 @@ pub use build_sandbox::BuildSandbox;
 pub use enter::{BuildOrder, Caller, ENTER_QUEUE};
 pub use health::{CheckLog, CheckRun};
 pub use hollow::Pretence;
-pub use incidents::HISTORY;
+pub use incidents::{HISTORY, remove_unfinished_history};
 pub use ledger::{LedgerError, LedgerPlace, MemoryLedger};
 pub use local::cpus;
 pub use network::taken_ports;

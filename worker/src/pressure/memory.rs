@@ -25,6 +25,8 @@ struct Watched {
     started_ms: u64,
     score: Option<i32>,
     kills: u64,
+    /// The host's number of kills when `kills` was read. A container may appear only after the look at its kill.
+    host_kills: Option<u64>,
     /// Held memory at the last reading; 0 = not read.
     used: u64,
 }
@@ -61,8 +63,8 @@ pub struct Watch {
     watched: BTreeMap<TaskId, Watched>,
     growth: Growth,
     kills: Vec<(MemoryKill, Instant)>,
-    /// The host's number of kills at the last look at the containers; `None` before the first one.
-    known_kills: Option<u64>,
+    /// The host's number of kills at the first look at the containers.
+    first_kills: Option<u64>,
 }
 
 impl Watch {
@@ -72,7 +74,7 @@ impl Watch {
             watched: BTreeMap::new(),
             growth: Growth::default(),
             kills: Vec::new(),
-            known_kills: None,
+            first_kills: None,
         }
     }
 
@@ -91,7 +93,9 @@ impl Watch {
     /// Reads those counters of the containers that matter at the moment. Blocks, but does not wait for anything.
     pub fn look(&mut self, host: &RealHost, tasks: &Table<AssignedTask>, reading: &Reading) {
         let (containers, now_ms, is_tight) = (host.containers(), self.now_ms(), rules::is_tight(reading.memory));
-        let known_kills = self.known_kills.replace(reading.kills.unwrap_or_default());
+        let host_kills = reading.kills.unwrap_or_default();
+        let is_first = self.first_kills.is_none();
+        let has_new_kill = *self.first_kills.get_or_insert(host_kills) != host_kills;
         // Builds and backups have containers without a task. They must die before a database that grows.
         let has_build = is_tight && host.runtime.observe().len() > containers.len();
         self.watched.retain(|id, _| containers.contains_key(id));
@@ -103,11 +107,11 @@ impl Watch {
             {
                 own = Watched { started_ms: started_at_ms, ..Watched::default() };
             }
-            if known_kills != self.known_kills {
+            if (is_first || has_new_kill) && own.host_kills.replace(host_kills) != Some(host_kills) {
                 let folders = host.runtime.cgroup_folders(&id);
                 let before = std::mem::replace(&mut own.kills, folders.oom_kills().unwrap_or_default());
-                // An earlier daemon has reported the kills that the first look finds.
-                if own.kills > before && known_kills.is_some() {
+                // An earlier daemon has reported the kills from before the first look.
+                if own.kills > before && !is_first {
                     // The agent publishes the event for a container that has ended.
                     let events = if container.is_running() { own.kills - before } else { 0 };
                     // The kill comes before the failure that the agent has noted.

@@ -29,8 +29,8 @@ use memory::{Reading, Watch};
 /// Time between two readings of the node, and while its memory is tight.
 const PERIOD: Duration = Duration::from_secs(1);
 const TIGHT_PERIOD: Duration = Duration::from_millis(200);
-/// A pause is at least this many times as long as the reading before it, which limits the cost of many containers.
-const PAUSE_FACTOR: u32 = 20;
+/// Limits the cost of reading many containers. The reading's own time is no measure: it is longest when memory runs out.
+const PAUSE_PER_TASK: Duration = Duration::from_millis(4);
 /// Time between two looks at the containers of a node with enough memory, and between two readings of the disk.
 const CALM_PERIOD: Duration = Duration::from_secs(5);
 /// Time in which a killed container ends, so that its end is not taken for the loss of one process.
@@ -88,7 +88,7 @@ impl Node {
                     sleep(KILL_SETTLES).await;
                 }
                 tasks = timeout(SAMPLE_PART_TIMEOUT, self.worker.table_tasks()).await.unwrap_or(tasks);
-                let (host, known, began) = (Arc::clone(&self.host), tasks.clone(), Instant::now());
+                let (host, known) = (Arc::clone(&self.host), tasks.clone());
                 let looking = rswarm_runtime::blocking(move || {
                     watch.look(&host, &known, &reading);
                     watch
@@ -99,7 +99,9 @@ impl Node {
                     .unwrap_or_else(|_| Watch::new());
                 looked = Some(Instant::now());
                 if rules::is_tight(reading.memory) {
-                    pause = (began.elapsed() * PAUSE_FACTOR).clamp(TIGHT_PERIOD, CALM_PERIOD);
+                    pause = PAUSE_PER_TASK
+                        .saturating_mul(u32::try_from(tasks.len()).unwrap_or(u32::MAX))
+                        .clamp(TIGHT_PERIOD, CALM_PERIOD);
                 }
             }
             let growing = watch.growing().and_then(|id| tasks.get(id)).map(short_name).unwrap_or_default();

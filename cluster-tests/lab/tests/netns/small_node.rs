@@ -165,5 +165,8 @@ fn builds_do_not_fill_the_disk(node: &Node) {
     node.shows("rswarm status", "m1 has run out of disk space: ");
     node.0.run("volume rm uploads");
     node.0.run("service rm app");
-    node.shows("rswarm system prune --cluster --force; sync; echo [$(rswarm status | grep disk)]", "[]");
+    node.shows(
+        "rswarm system prune --cluster --force; sync -f /var/lib/rswarm; echo [$(rswarm status | grep disk)]",
+        "[]",
+    );
 }
