@@ -12,6 +12,8 @@ use crate::daemon::Daemon;
 
 /// Maximum wait for an older event of the other source, so that events stay in order.
 const ORDER_WAIT: Duration = Duration::from_millis(50);
+/// Maximum wait until the node has read its saved events.
+const SAVED_WAIT: Duration = Duration::from_secs(10);
 /// Pause between two attempts to reconnect to a source.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Maximum time that the daemon may be unreachable, for example during an upgrade.
@@ -95,7 +97,7 @@ impl EventStream {
                 (Some(_), None) if !cluster.is_open => break,
                 (None, Some(_)) if !here.is_open => break,
                 // The node is still reading its saved events, which may be older.
-                (None, Some(_)) if !here.is_connected => Duration::MAX,
+                (None, Some(_)) if !here.is_connected && !self.is_quiet => SAVED_WAIT,
                 // The previous wait has shown that the other source has no older event.
                 _ if self.is_quiet => Duration::ZERO,
                 _ => ORDER_WAIT,
