@@ -236,6 +236,11 @@ impl Download {
         self.encoder.is_some()
     }
 
+    /// Leaves out the edge's own text.
+    pub fn drop_text(&mut self) {
+        self.text = None;
+    }
+
     /// Returns the id of the task that answers, or nothing.
     pub fn task(&self) -> &str {
         self.from.as_ref().map_or("", |(_, lease)| &lease.target.task)

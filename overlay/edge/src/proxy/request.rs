@@ -65,6 +65,7 @@ pub fn answer(client: Arc<Client>, request: Request<Incoming>) -> impl Future<Ou
     }
     async move {
         let (began, version) = (Instant::now(), request.version());
+        let is_head = request.method() == Method::HEAD;
         let kind = Kind::new(request.method(), protocol(request.headers()));
         let mut record = Record {
             log: Some(&client.proxy.log),
@@ -93,6 +94,10 @@ pub fn answer(client: Arc<Client>, request: Request<Incoming>) -> impl Future<Ou
         let duration = began.elapsed();
         client.proxy.metrics.of_port(client.port).count(response.status(), kind, duration);
         record.finish(&response, duration);
+        // An answer to HEAD has no body, but hyper removes it only in HTTP/1.
+        if is_head && version == Version::HTTP_2 {
+            response.body_mut().drop_text();
+        }
         response.body_mut().open[0] = Some(open);
         if version == Version::HTTP_11 {
             client.activity.interim.finish(number).await;

@@ -273,3 +273,12 @@ async fn a_refused_upload_over_http2_is_not_reset_at_once() {
         sender.send(vec![0_u8; 100_000].into()).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn a_refusal_of_head_over_http2_has_no_body() {
+    let bench = with(vec![Middleware::AllowClients(vec!["192.0.2.0/24".parse().unwrap()])]).await;
+    let mut request = get("shop.test/", &[]);
+    *request.method_mut() = http::Method::HEAD;
+    let response = bench.secure(true).await.fetch(request).await.unwrap();
+    assert_eq!((response.status().as_u16(), response.body().as_str()), (403, ""));
+}
