@@ -159,8 +159,9 @@ impl Watch {
                 return edge::converge(client, again, specs, &rest()).await;
             }
             DeployState::RolledBack => {
+                // Only this error has the failed task's exit code, which the log of a CI job needs.
+                errors.drain(..).for_each(|cause| note(&format!("{cause}\n")));
                 note(&format!("Deploy {number} failed; rolling back stack {stack} to deploy {}\n", deploy.restores));
-                errors.clear();
                 errors.extend(converge(client, &present(client, stack).await?.0, &rest()).await.err());
                 format!(
                     "deploy {number} failed, and stack {stack} was rolled back to deploy {}: {reason}",
