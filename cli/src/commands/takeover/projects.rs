@@ -168,7 +168,10 @@ pub async fn add(plan: &mut Plan, docker: &Docker, name: &str) -> Result<()> {
     for service in opened.files()?.outline.services.iter().filter(|service| !parts.contains(&service.name)) {
         let in_docker =
             if service.image.is_empty() { format!("{name}-{}", service.key) } else { service.image.clone() };
-        if let Some(found) = find(&docker.host, &format!("/images/{in_docker}/json")).await? {
+        // The image of an unused profile may lack its variables.
+        if rswarm_image::Reference::parse(&in_docker).is_ok()
+            && let Some(found) = find(&docker.host, &format!("/images/{in_docker}/json")).await?
+        {
             let docker_id = text(&found["Id"]).into();
             plan.spare_images.push(Image { name: compose::image_of(service), docker_id, may_lose_digest: false });
         }
