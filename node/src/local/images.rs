@@ -271,6 +271,7 @@ impl LocalApi {
         };
         let why = match timeout(RECORD_TIMEOUT, Box::pin(record)).await {
             Ok(Ok(())) => return None,
+            Ok(Err(error)) if Reason::of(&error) == Some(Reason::NotInSwarm) => return None,
             // The names on a worker that may not change the cluster count only there.
             Ok(Err(error)) if error.code() == Code::PermissionDenied => {
                 return Some(
