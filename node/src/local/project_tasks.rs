@@ -23,7 +23,7 @@ const STARTED_WITHIN: Duration = Duration::from_secs(300);
 /// Maximum time of a stop, in addition to a grace period that the user has chosen.
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum time to ask the managers about a name that this node does not know.
-const FOUND_WITHIN: Duration = Duration::from_secs(1);
+const FOUND_WITHIN: Duration = Duration::from_secs(5);
 /// Maximum time to ask them about a container that has ended.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
