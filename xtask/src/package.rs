@@ -141,6 +141,10 @@ impl Package {
         let licence = std::fs::read_to_string(root.join("LICENSE"))? + if libc.is_none() { GLIBC_NOTICE } else { "" };
         write(&stage.join("usr/share/doc/rswarm/copyright"), &licence)?;
         put(&root.join("CHANGELOG.md"), &stage.join("usr/share/doc/rswarm/changelog"), 0o644)?;
+        // Errors name pages of the manual, and a host in trouble may have no internet.
+        for page in sh::files(&root.join("docs"), &[".md"])? {
+            put(&page, &stage.join("usr/share/doc/rswarm").join(page.strip_prefix(&root)?), 0o644)?;
+        }
         for (shell, place) in [
             ("bash", "usr/share/bash-completion/completions/rswarm"),
             ("zsh", "usr/share/zsh/vendor-completions/_rswarm"),

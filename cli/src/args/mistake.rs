@@ -10,7 +10,11 @@ use rswarm_types::parse::nearest;
 const ELSEWHERE: [(&str, &[&str], &str); 30] = [
     ("", &["install"], "install rswarm on a machine with: rswarm node add USER@HOST"),
     ("", &["upgrade"], "upgrade the nodes with: rswarm node upgrade"),
-    ("", &["uninstall"], "to remove rswarm from a host, follow docs/operations/upgrades.md#remove-rswarm-from-a-host"),
+    (
+        "",
+        &["uninstall"],
+        "to remove rswarm from a host, follow docs/operations/upgrades.md#remove-rswarm-from-a-host in the source, or in the package's /usr/share/doc/rswarm",
+    ),
     ("", &["deploy"], "a compose file is deployed with: rswarm stack deploy -c FILE STACK"),
     ("", &["scale"], "services are scaled with: rswarm service scale SERVICE=REPLICAS"),
     (
@@ -251,7 +255,7 @@ mod tests {
             ("service update --env A=1 web", "error: unexpected argument '--env' found; did you mean '--env-add'?\n"),
             (
                 "uninstall",
-                "error: to remove rswarm from a host, follow docs/operations/upgrades.md#remove-rswarm-from-a-host\n",
+                "error: to remove rswarm from a host, follow docs/operations/upgrades.md#remove-rswarm-from-a-host in the source, or in the package's /usr/share/doc/rswarm\n",
             ),
             ("service stop web", "error: a service is stopped with: rswarm service scale web=0\n"),
             ("stack logs shop", "error: each service of a stack has a log: rswarm service logs shop_SERVICE\n"),

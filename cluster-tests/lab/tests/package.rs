@@ -48,6 +48,8 @@ COMP_WORDS=(rswarm service sca) COMP_CWORD=2 COMP_TYPE=9
 _clap_complete_rswarm rswarm sca service
 echo "completed: ${COMPREPLY[*]}"
 zcat /usr/share/man/man1/rswarm-service-scale.1.gz | grep -c '^\.SH'
+page=$(rswarm uninstall 2>&1 | grep -o 'docs/[a-z/]*.md')
+dpkg -L rswarm | grep -qx "/usr/share/doc/rswarm/$page" || echo "the package lacks $page"
 echo 'log-level = "debug"' >> /etc/rswarm/config.toml
 dpkg -i /packages/*.deb > /dev/null
 asked again
