@@ -87,14 +87,14 @@ pub fn thaw(path: &str) {
     }
 }
 
-/// Removes a cgroup and those below it. Waits up to two seconds for their processes to end.
+/// Removes a cgroup and those below it. Waits for their processes to end.
 pub fn remove(path: &str) -> Result<()> {
     let began = Instant::now();
     loop {
         let mut left = folders(path)?;
         left.retain(|folder| std::fs::remove_dir(folder).is_err() && folder.exists());
         let Some(folder) = left.first() else { return Ok(()) };
-        if began.elapsed() > Duration::from_secs(2) {
+        if began.elapsed() > crate::wait::REMOVAL_WAIT {
             bail!("cannot remove cgroup {}", folder.display());
         }
         std::thread::sleep(Duration::from_millis(20));

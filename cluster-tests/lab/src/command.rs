@@ -86,9 +86,13 @@ pub fn run(command: &mut Command, line: &str, deadline: Duration) -> Result<Outp
 /// # Errors
 /// Returns an error with the tool's output if it fails.
 pub fn tool(args: &[&str]) -> Result<String> {
+    tool_within(args, TOOL_DEADLINE)
+}
+
+pub(crate) fn tool_within(args: &[&str], deadline: Duration) -> Result<String> {
     let line = args.join(" ");
     let mut command = Command::new(args.first().context("an empty command")?);
-    run(command.args(&args[1..]).env("PATH", path()), &line, TOOL_DEADLINE)?.text()
+    run(command.args(&args[1..]).env("PATH", path()), &line, deadline)?.text()
 }
 
 /// Runs a tool that reads a script from its standard input.

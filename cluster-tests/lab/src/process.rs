@@ -90,7 +90,7 @@ pub fn kill_group(leader: u32) {
 /// Kills the processes that `find` returns, repeatedly, until it returns none.
 ///
 /// # Errors
-/// Returns an error if processes are left after ten seconds.
+/// Returns an error if processes are left after some minutes.
 pub fn kill_all(find: impl Fn() -> BTreeSet<u32>) -> Result<()> {
     let began = Instant::now();
     loop {
@@ -98,7 +98,7 @@ pub fn kill_all(find: impl Fn() -> BTreeSet<u32>) -> Result<()> {
         if found.is_empty() {
             return Ok(());
         }
-        ensure!(began.elapsed() < Duration::from_secs(10), "processes {found:?} cannot be killed");
+        ensure!(began.elapsed() < crate::wait::REMOVAL_WAIT, "processes {found:?} cannot be killed");
         for process in found {
             // ESRCH means that the process has already ended.
             let _ = signal::kill(pid(process), Signal::SIGKILL);

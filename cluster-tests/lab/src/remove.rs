@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use nix::mount::{MntFlags, umount2};
 
-use super::command::tool;
+use super::command::tool_within;
 use super::host::{namespace, network_file};
+use super::wait::REMOVAL_WAIT;
 use super::{cgroup, files, process, switch};
 
 /// Words in the error for a lab that was not removed completely.
@@ -112,14 +113,14 @@ fn mounts() -> Vec<PathBuf> {
 
 fn delete_namespace(name: &str) -> Result<()> {
     if Path::new("/run/netns").join(name).exists() {
-        tool(&["ip", "netns", "delete", name])?;
+        tool_within(&["ip", "netns", "delete", name], REMOVAL_WAIT)?;
     }
     Ok(())
 }
 
 fn remove_folder(path: &Path) -> Result<()> {
     if path.exists() {
-        tool(&["rm", "-rf", "--one-file-system", &super::shown(path)])?;
+        tool_within(&["rm", "-rf", "--one-file-system", &super::shown(path)], REMOVAL_WAIT)?;
     }
     Ok(())
 }

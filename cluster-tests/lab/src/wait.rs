@@ -9,6 +9,9 @@ use anyhow::{Result, bail};
 const PERIOD: Duration = Duration::from_millis(25);
 const PERIOD_MAX: Duration = Duration::from_millis(250);
 
+/// Limit for each step of a lab's removal. On a busy machine, the kernel needs long to flush a killed container's files.
+pub(crate) const REMOVAL_WAIT: Duration = Duration::from_secs(240);
+
 /// Factor for all time limits, from `RSWARM_TEST_PATIENCE`. Emulated machines need more time.
 pub fn patience() -> u32 {
     std::env::var("RSWARM_TEST_PATIENCE").ok().and_then(|times| times.parse().ok()).unwrap_or(1)
