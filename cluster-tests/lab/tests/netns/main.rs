@@ -30,6 +30,7 @@ mod laptop;
 mod local_networks;
 mod logs;
 mod managers;
+mod manual;
 mod mistakes;
 mod mtu;
 mod network;
