@@ -9,6 +9,7 @@ from itertools import zip_longest
 from pathlib import Path
 
 from mkdocs.structure.files import File
+from pygments.lexers.shell import BashSessionLexer
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -22,6 +23,7 @@ OUTSIDE = {
     ROOT / "SECURITY.md": "security-policy.md",
     ROOT / "LICENSE": "license.txt",
     HERE / "manual.css": "manual.css",
+    HERE / "copy.js": "copy.js",
     # The theme loads these two scripts, but Debian 12's package lacks them.
     HERE / "manual.js": "js/theme_extra.js",
     Path("/usr/share/javascript/jquery/jquery.min.js"): "js/jquery-3.6.0.min.js",
@@ -30,6 +32,8 @@ OUTSIDE = {
 FENCED = re.compile(r"^( *)(`{3,}|~{3,})[^`\n]*\n(.*?)^\1\2$", re.M | re.S)
 # The tags that give a page its structure.
 BLOCK = re.compile(r"<(/?(?:[ou]l|blockquote)|li|pre|tr|h[1-6r])\b( start=\"\d+\")?[^>]*>")
+# Comments have the commands that prepare the test of an example.
+COMMENT = re.compile(r"^<!--.*?-->\n", re.M | re.S)
 log = logging.getLogger("mkdocs.hooks")
 
 
@@ -39,7 +43,9 @@ def name_in_site(path):
 
 
 def on_config(config):
-    config["nav"] = [{"Contents": "index.md"}]
+    # Pygments has no setting for prompts such as `n2$`, and would take an output that starts with # for a command.
+    BashSessionLexer._ps1rgx = re.compile(r"^(\w*\$ )(.*\n?)")
+    config["nav"] = [{"Introduction": "index.md"}]
     for section in (DOCS / "index.md").read_text("utf-8").split("\n## ")[1:]:
         pages = [{title: name_in_site(DOCS / link)} for title, link in re.findall(r"\[(.+?)\]\((.+?)\)", section)]
         config["nav"].append({section.splitlines()[0]: pages})
@@ -63,7 +69,7 @@ def on_page_markdown(markdown, page, **_):
         target = name_in_site(Path(page.file.abs_src_path).parent / link[1])
         return "](" + os.path.relpath(target, Path(page.file.src_path).parent)
 
-    return re.sub(r"\]\(([^):#]+)(?=[#)])", corrected, FENCED.sub(without_nested_fence, markdown))
+    return re.sub(r"\]\(([^):#]+)(?=[#)])", corrected, FENCED.sub(without_nested_fence, COMMENT.sub("", markdown)))
 
 
 def without_nested_fence(block):
@@ -90,7 +96,8 @@ def on_page_content(html, page, config, **_):
     # Only the strict build needs this package.
     from markdown_it import MarkdownIt
 
-    wanted = MarkdownIt("commonmark").enable("table").render(Path(page.file.abs_src_path).read_text("utf-8"))
+    source = COMMENT.sub("", Path(page.file.abs_src_path).read_text("utf-8"))
+    wanted = MarkdownIt("commonmark").enable("table").render(source)
     for ours, theirs in zip_longest(blocks(html), blocks(wanted)):
         if ours != theirs:
             advice = "put an empty line around lists and tables, and indent what is inside an item by four spaces"

@@ -150,8 +150,11 @@ pub fn cross_compiler(arch: Arch) -> &'static [Package] {
 pub const MKDOCS: &str = "/usr/bin/mkdocs";
 
 /// Packages for the manual's site.
-pub const DOCS: &[Package] =
-    &[package("mkdocs", MKDOCS), package("python3-markdown-it", "/var/lib/dpkg/info/python3-markdown-it.list")];
+pub const DOCS: &[Package] = &[
+    package("mkdocs", MKDOCS),
+    package("python3-markdown-it", "/var/lib/dpkg/info/python3-markdown-it.list"),
+    package("python3-pygments", "/usr/bin/pygmentize"),
+];
 
 /// Packages for publishing a release.
 pub const PUBLISHING: &[Package] = &[package("curl", "curl")];
