@@ -2,7 +2,7 @@
 
 use rswarm_types::pressure::Priority;
 use rswarm_types::service::UpdateState;
-use rswarm_types::spec::{Availability, ServiceSpec};
+use rswarm_types::spec::{Availability, ServiceSpec, UpdateConfig, UpdateOrder};
 use rswarm_types::{Bytes, NodeId};
 
 use super::MINUTE;
@@ -52,7 +52,8 @@ fn one_too_many() -> ServiceSpec {
 #[test]
 fn a_slot_that_found_no_node_holds_up_no_update() {
     let (mut lab, web) = lab(one_too_many());
-    for _ in 0..2 {
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StopFirst, UpdateOrder::StartFirst, UpdateOrder::StartFirst] {
+        lab.update(web, |spec| spec.update = Some(UpdateConfig { order, ..UpdateConfig::default() }));
         bump(&mut lab, web);
         lab.run_for(5 * MINUTE);
         let versions: Vec<u64> = lab.running(web).iter().map(|task| task.spec_version).collect();
