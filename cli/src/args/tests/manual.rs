@@ -19,6 +19,16 @@ fn pages() -> Vec<(String, String)> {
         .collect()
 }
 
+/// Returns the lines of a code block that are typed into a shell. Leaves out `bash` blocks, which are for commands that
+/// need a variable, or that the program handles before this parser.
+fn commands(block: &str) -> Vec<&str> {
+    match block.split_once('\n') {
+        Some(("" | "sh", text)) => text.lines().collect(),
+        Some(("console", text)) => text.lines().filter_map(|line| Some(line.split_once("$ ")?.1)).collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// Returns the arguments of each call of `rswarm` in a shell line.
 fn calls(line: &str) -> Vec<Vec<String>> {
     let line = line.split("  #").next().unwrap_or_default();
@@ -31,8 +41,8 @@ fn calls(line: &str) -> Vec<Vec<String>> {
 fn every_command_in_a_code_block_of_the_manual_parses() {
     let (mut count, mut wrong) = (0, Vec::new());
     for (page, text) in pages() {
-        for block in text.split("```").skip(1).step_by(2).filter(|block| block.starts_with('\n')) {
-            for line in block.replace("\\\n", " ").lines().filter(|line| line.contains("rswarm ")) {
+        for block in text.split("```").skip(1).step_by(2) {
+            for line in commands(&block.replace("\\\n", " ")) {
                 for words in calls(line) {
                     count += 1;
                     if let Err(error) = parse(words.iter().map(Into::into)) {
