@@ -80,6 +80,7 @@ struct Asked {
 }
 
 /// What to do with an item of a node's log stream.
+#[expect(clippy::large_enum_variant, reason = "nearly every verdict has data, and none is stored")]
 enum Verdict {
     Send(pb::StreamData),
     /// Send nothing to the client, because no lines are missing.
