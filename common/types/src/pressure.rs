@@ -1,4 +1,4 @@
-//! What a node is short of, and whom the kernel should kill first.
+//! The shortages of a node, and the order in which the kernel kills containers.
 
 use std::fmt;
 use std::time::Duration;
@@ -169,7 +169,7 @@ impl Claim {
     }
 }
 
-/// When nodes remove their own leftovers.
+/// The settings with which nodes remove their own leftovers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CleanupSpec {
     /// Percentage of the disk in use; [`Self::NEVER`] turns cleaning off. `None` = the default.

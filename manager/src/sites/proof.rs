@@ -59,7 +59,7 @@ pub fn change_of_site(state: &State, node: &Node, name: &str) -> Result<SiteChan
     Ok(SiteChange { node: node.id, site: Some(site), doubt, is_proved, ..SiteChange::default() })
 }
 
-/// What the leader does for a node whose site is in doubt.
+/// The next step of the leader for a node whose site is in doubt.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     /// Let the node ping these nodes.

@@ -1,4 +1,4 @@
-//! Who may connect to a service's published ports.
+//! The clients that may connect to a service's published ports.
 
 use std::fmt;
 use std::net::IpAddr;
