@@ -101,12 +101,18 @@ fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<String> {
 /// Returns whether a prepared task may start. Only its node can tell where a new image has its `VOLUME`s.
 pub(super) fn may_start(state: &State, task: &Task) -> bool {
     let is_known = task.status.state >= TaskState::Ready || !state.awaits_image(&task.spec);
-    is_known && awaited_restore(state, &task.spec).is_none() && moved_volume(state, task).is_none()
+    is_known && awaited_restore(state, &task.spec).is_none() && late_obstacle(state, task).is_none()
 }
 
-fn moved_volume(state: &State, task: &Task) -> Option<Obstacle> {
-    let is_waiting = task.desired == DesiredState::Ready && state.is_guarded(&task.spec);
-    if is_waiting { state.moved_volume(task) } else { None }
+/// Returns an obstacle that has appeared since a task was placed: its image has moved a `VOLUME`, or its predecessor
+/// has only now reported a start with other data.
+fn late_obstacle(state: &State, task: &Task) -> Option<Obstacle> {
+    if task.desired != DesiredState::Ready || task.node.is_none() || !state.is_guarded(&task.spec) {
+        return None;
+    }
+    let is_current = state.service(task.service).is_some_and(|own| own.spec_version == task.spec_version);
+    let other_data = if is_current { state.other_data(&task.spec) } else { Vec::new() };
+    other_data.into_iter().next().or_else(|| state.moved_volume(task))
 }
 
 /// Returns why a service's present version waits for the save point of its stack.
@@ -138,5 +144,5 @@ pub(crate) fn awaited_backup(state: &State, service: &Service) -> Option<String>
 /// Returns the text that explains to users why a task on a node, or its update, waits at the gate.
 pub(crate) fn remark(state: &State, task: &Task) -> Option<String> {
     let service = state.service(task.service).filter(|_| task.is_live())?;
-    awaited_backup(state, service).or_else(|| Some(held(&task.spec, &moved_volume(state, task)?)))
+    awaited_backup(state, service).or_else(|| Some(held(&task.spec, &late_obstacle(state, task)?)))
 }

@@ -26,11 +26,20 @@ impl Draft {
             return self.note_written_folders(&task.spec);
         }
         let is_news = self.state.task(task.id).is_none_or(|old| !has_started(old) || old.has_run() != task.has_run());
-        // A restarted task of an earlier version must not undo what the present one has recorded.
-        let is_current = self.state.service(task.service).is_some_and(|own| own.spec_version == task.spec_version);
-        if is_news && (is_current || self.state.data_of(&task.spec).is_none()) {
+        if is_news && (self.is_current(task) || self.state.data_of(&task.spec).is_none() || self.is_latest_run(task)) {
             self.record_start(task);
         }
+    }
+
+    fn is_current(&self, task: &Task) -> bool {
+        self.state.service(task.service).is_some_and(|own| own.spec_version == task.spec_version)
+    }
+
+    /// Returns whether a task of an earlier version has the service's latest data: a deploy has overtaken its start.
+    /// A restarted task must not undo what a later version has recorded.
+    fn is_latest_run(&self, task: &Task) -> bool {
+        let is_later = |other: &Arc<Task>| other.spec_version > task.spec_version && has_started(other);
+        task.has_run() && !self.state.tasks_of_service(task.service).any(is_later)
     }
 
     pub(super) fn record_start(&mut self, task: &Task) {
@@ -40,6 +49,9 @@ impl Draft {
         // A task that never becomes healthy serves nobody, so the service can still return to its earlier data.
         if task.has_run() {
             self.drop_replaced(task, &present, &mut data);
+        }
+        // The consents are meant for the present version.
+        if task.has_run() && self.is_current(task) {
             self.use_consents(task, &mut data);
             // The consent to lose an anonymous volume ends with that mount.
             let is_temporary =
