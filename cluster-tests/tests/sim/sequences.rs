@@ -126,3 +126,18 @@ fn a_sidecar_starts_only_beside_a_task_that_has_their_shared_data() {
 fn a_list_of_clients_outlasts_deploys_whose_file_lacks_it() {
     check_texts(&["1+1 Deploy LimitWeb UpdateWeb BreakWeb Edit", "1+0 Up LimitWeb/deployer BreakWeb/nowait Reboot"]);
 }
+
+#[test]
+fn a_deploy_that_overtakes_a_start_does_not_leave_its_rows_behind() {
+    check_seed(
+        1685,
+        "1+0 RollBackDatabase Use(WithMovedVolume) Use(WithVolume) Mount(Named)/declines Mount(ProjectFolder) \
+         Mount(FixedName) Mount(Named)/nowait/declines Mount(Anonymous) Mount(Named)/nowait",
+    );
+}
+
+#[test]
+fn a_service_without_running_tasks_is_updated_without_canaries() {
+    check_seed(1167, "1+0 ProtectStack Drain RestartWeb Canary");
+    check_seed(1411, "3+0 Canary Stop Edit");
+}

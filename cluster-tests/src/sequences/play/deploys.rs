@@ -120,8 +120,10 @@ impl Player<'_> {
         let changes_data = self.user.history.iter().any(|old| old.store != file.store)
             && (self.user.file.store != file.store || self.user.asked.is_none());
         let backups = self.backups_after(&deploy);
+        let skips_canaries = self.is_web_still_down();
         let answer = self.insist(Command::Deploy(deploy)).await?;
         if answer.is_ok() {
+            self.user.promoted.extend(skips_canaries.then_some(file.web_version));
             self.user.backups = backups;
             if changes_data && file.store.is_named() {
                 self.user.permits.grant(&[Place::Orders], &Permit::Replaced(file.store));
@@ -135,6 +137,12 @@ impl Player<'_> {
             }
         }
         Ok(answer)
+    }
+
+    /// Returns whether no task of the web server has run since it had 0 replicas, as when all nodes are drained.
+    fn is_web_still_down(&self) -> bool {
+        let has_run = |moment| self.rows().since(moment).iter().any(|task| task.service == "web");
+        self.user.web_restarted.is_some_and(|moment| !has_run(moment))
     }
 
     fn note_deployed(&mut self, file: File) {
@@ -297,6 +305,8 @@ impl Player<'_> {
         // Scaling to 0 rolls back canaries that wait, so the file no longer says which version runs.
         (self.user.asked, self.user.has_stopped_web) = (None, true);
         for count in [0, 2] {
+            let moment = self.rows().now();
+            self.user.web_restarted = Some(moment);
             self.run(Command::Scale(format!("{STACK}_web"), count)).await;
             self.wait(SHORT_WAIT).await;
         }

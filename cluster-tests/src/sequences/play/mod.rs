@@ -69,6 +69,8 @@ struct User {
     has_waited: bool,
     /// A rollback may have returned to 0 replicas. A service without tasks is updated without canaries.
     may_lack_web: bool,
+    /// The moment at which the user last scaled the web server up from 0.
+    web_restarted: Option<u64>,
     /// `None` = unknown after a rollback.
     secret: Option<u64>,
     /// Versions of the web server that may have all traffic.

@@ -165,7 +165,9 @@ impl Player<'_> {
             }
             let is_right = |task: &Writer| task.version == version && task.has_data_of(asked);
             let right = tasks.iter().filter(|task| is_right(task)).count();
-            let needed = if service == "web" && user.on_trial == Some(version) { 1 } else { tasks.len() };
+            // A stopped service has no task, and so no canary. The check above finds other missing tasks.
+            let has_canary = service == "web" && user.on_trial == Some(version) && !tasks.is_empty();
+            let needed = if has_canary { 1 } else { tasks.len() };
             // After the automatic rollback of a broken version, the next change ends its report.
             if right < needed && problems.is_empty() && !(service == "web" && asked.is_broken) {
                 let expected = format!("{service} with version {version} and {{{}}}", asked.summary());
