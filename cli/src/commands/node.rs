@@ -173,6 +173,9 @@ async fn update(client: &Client, args: Update) -> Result<()> {
     let outlook = if is_drain { drain::outlook(client, &args.node).await? } else { drain::Outlook::default() };
     change_site(client, &args).await?;
     change(client, &args.node, |_, spec| specs::change_node(&args, spec).map(|()| true)).await?;
+    if args.role.as_deref().is_some_and(|word| word.eq_ignore_ascii_case("manager")) {
+        warn_of_missing_workers(client).await;
+    }
     outlook.notes.iter().for_each(|text| note(&format!("{text}\n")));
     if args.wait {
         drain::wait(client, &args.node, outlook.moving).await?;
@@ -203,13 +206,26 @@ async fn change_role(client: &Client, nodes: &[String], role: Role) -> Result<()
             (Err(error), _) => failed.push(error),
         }
     }
-    for name in promoted {
+    for name in &promoted {
         match until_it_votes(client, name).await {
             Ok(()) => line(&format!("Node {name} promoted to a manager in the swarm."))?,
             Err(error) => failed.push(error),
         }
     }
+    if !promoted.is_empty() {
+        warn_of_missing_workers(client).await;
+    }
     Error::gather(failed)
+}
+
+/// Names the services that a promotion has left without a node. Errors are ignored, because the role has changed.
+async fn warn_of_missing_workers(client: &Client) {
+    if let Ok(nodes) = nodes(client).await
+        && let Ok(services) = super::services(client).await
+        && let Some(warning) = render::node::missing_workers(&nodes, &services)
+    {
+        note(&warning);
+    }
 }
 
 /// Waits until a promoted node is a manager. If the promotion fails, the node stays a worker.

@@ -1,7 +1,10 @@
 //! The output of `node ls`.
 
 pub use rswarm_client::status::manager_status;
+use rswarm_types::constraint::Constraint;
+use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
+use rswarm_types::spec::{Availability, Role};
 
 use crate::errors::Result;
 use crate::filter::Filters;
@@ -9,7 +12,7 @@ use crate::human::capital;
 use crate::json::Object;
 use crate::listing::{Listing, labels_text};
 use crate::template::LABELS;
-use crate::view::NodeView;
+use crate::view::{NodeView, ServiceView};
 
 /// The default columns in a cluster with one site.
 macro_rules! columns { () => { "{{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}{{if .ManagerNote}} ({{.ManagerNote}}){{end}}\t{{.EngineVersion}}" }; }
@@ -75,4 +78,27 @@ fn record(view: &NodeView) -> Object {
         .with("Paths", node.site_paths())
         .with("Labels", labels_text(&node.spec.labels))
         .with(LABELS, &node.spec.labels)
+}
+
+/// Returns a warning if services may run only on workers, and no worker accepts tasks.
+pub fn missing_workers(nodes: &[NodeView], services: &[ServiceView]) -> Option<String> {
+    let has_worker = nodes.iter().map(|view| &view.node).any(|node| {
+        node.spec.role == Role::Worker
+            && node.spec.availability == Availability::Active
+            && node.status.state == NodeState::Ready
+    });
+    let needs_worker = |text: &String| Constraint::parse(text).is_ok_and(|rule| rule.role() == Some(Role::Worker));
+    let specs = services.iter().map(|view| &view.service.spec);
+    let names: Vec<&str> = specs
+        .filter(|spec| spec.task.placement.constraints.iter().any(needs_worker))
+        .map(|spec| spec.name.as_str())
+        .collect();
+    (!has_worker && !names.is_empty()).then(|| {
+        format!(
+            "warning: no worker is available, and these services may not run on managers: {}\n         \
+             add a worker, demote a manager, or remove their constraint on node.role\n         \
+             for a deployer's stack: rswarm stack allow --managers STACK, and deploy it again\n",
+            names.join(", ")
+        )
+    })
 }

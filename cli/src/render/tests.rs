@@ -580,6 +580,23 @@ fn info_and_version_show_the_state_of_the_node() {
 }
 
 #[test]
+fn services_that_need_a_worker_are_named_when_none_is_available() {
+    let services = [("web", "node.role==worker"), ("agent", "node.role==manager")].map(|(name, constraint)| {
+        let mut view = ServiceView::default();
+        let spec = std::sync::Arc::make_mut(&mut view.service.spec);
+        spec.name = name.into();
+        spec.task.placement.constraints = vec![constraint.into()];
+        view
+    });
+    // w2 is down.
+    let mut nodes = [node(1, "w1", 0, 2), node(2, "w2", 0, 1)];
+    assert_eq!(node::missing_workers(&nodes, &services), None);
+    nodes[0].node.spec.role = rswarm_types::spec::Role::Manager;
+    assert!(node::missing_workers(&nodes, &services).unwrap().contains("on managers: web\n"));
+    assert_eq!(node::missing_workers(&nodes, &services[1..]), None);
+}
+
+#[test]
 fn cluster_status_fits_on_a_screen_and_lists_problems() {
     let nodes = [node(1, "m1", 1, 2), node(2, "w1", 0, 2), node(3, "w2", 0, 1)];
     let service = |name: &str, running, desired| {
