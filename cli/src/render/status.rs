@@ -42,8 +42,7 @@ pub fn text(
     part("Nodes", format!("{ready} of {} ready", nodes.len()), of_nodes.collect());
 
     let go_on = services.iter().filter(|view| {
-        !view.service.spec.runs_to_an_end()
-            || view.service.spec.is_compose() && !view.service.spec.mode.is_job() && view.completed == 0
+        !view.service.spec.runs_to_an_end() || is_short(view) || !view.service.spec.mode.is_job() && view.completed == 0
     });
     // Additional tasks, such as canaries, must not hide those that another service lacks.
     let (running, desired) = go_on.fold((0, 0), |(r, d), view| (r + view.running.min(view.desired), d + view.desired));

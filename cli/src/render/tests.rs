@@ -597,6 +597,14 @@ fn services_that_need_a_worker_are_named_when_none_is_available() {
 }
 
 #[test]
+fn cluster_status_counts_a_failed_task_that_is_not_restarted() {
+    let mut view = ServiceView { desired: 1, ..ServiceView::default() };
+    std::sync::Arc::make_mut(&mut view.service.spec).task.restart.condition = RestartCondition::OnFailure;
+    let text = status::text(&[], &[view], &std::collections::BTreeMap::new(), &[], false);
+    assert!(text.contains("0 of 1 tasks run"), "{text}");
+}
+
+#[test]
 fn cluster_status_fits_on_a_screen_and_lists_problems() {
     let nodes = [node(1, "m1", 1, 2), node(2, "w1", 0, 2), node(3, "w2", 0, 1)];
     let service = |name: &str, running, desired| {
@@ -652,7 +660,7 @@ fn a_service_with_missing_tasks_shows_what_is_happening() {
             "web.1 is preparing",
         ),
         (vec![task(1, Orphaned, "the node was removed", ""), task(2, Preparing, "", "")], "web.1 is preparing"),
-        (vec![task(1, Failed, "boom", ""), task(2, Preparing, "", "")], "web.1 failed and starts again: boom"),
+        (vec![task(1, Failed, "task: boom", ""), task(2, Preparing, "", "")], "web.1 failed and starts again: boom"),
         (vec![task(1, Failed, "boom", ""), task(2, Pending, "no node", "")], "no node"),
         (vec![task(1, Failed, "boom", ""), task(2, Running, "", "node n2 is down")], "node n2 is down"),
         (

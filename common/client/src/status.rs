@@ -1,7 +1,7 @@
 //! Describes the state and the problems of nodes and services.
 
 use rswarm_api::pb;
-use rswarm_types::message::StopReason;
+use rswarm_types::message::{StopReason, bare_error};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::UpdateState;
 use rswarm_types::spec::{Availability, Role, ServiceMode};
@@ -35,7 +35,7 @@ pub fn reason(tasks: &[Task]) -> Option<String> {
     else {
         let is_empty = |task: &&Task| live().all(|other| other.slot != task.slot);
         let failed = tasks.iter().filter(|task| !task.status.error.is_empty()).filter(is_empty);
-        return failed.max_by_key(|task| task.created).map(|last| last.status.error.clone());
+        return failed.max_by_key(|task| task.created).map(|last| bare_error(&last.status.error).to_owned());
     };
     let is_before =
         |task: &&Task| (task.slot, task.spec_version) == (next.slot, next.spec_version) && task.id != next.id;
@@ -43,7 +43,7 @@ pub fn reason(tasks: &[Task]) -> Option<String> {
     let failed = before.filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
     let (name, state) = (next.short_name(), next.status.state);
     Some(match failed {
-        Some(failed) => format!("{name} failed and starts again: {}", failed.status.error),
+        Some(failed) => format!("{name} failed and starts again: {}", bare_error(&failed.status.error)),
         None => format!("{name} is {state}"),
     })
 }
