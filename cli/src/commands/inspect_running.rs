@@ -12,11 +12,12 @@ use rswarm_api::pb::{self, ContainerUsage, ProcessesOrder, UsageOrder};
 use rswarm_types::message::Cause;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PortConfig, Protocol};
+use rswarm_types::task::Task;
 
 use super::container::{TASKS, each};
 use crate::args::container::Names;
 use crate::args::inspect_running::{Port, Rename, Stats, Top, Update};
-use crate::client::Client;
+use crate::client::{Client, reference};
 use crate::enter::{ContainerCall, ask};
 use crate::errors::{Error, Result};
 use crate::listing::ListArgs;
@@ -29,6 +30,8 @@ use crate::specs::container_update;
 const CLEAR: &str = "\x1b[2J\x1b[H";
 /// How often `stats` updates its output.
 const SHOW_PERIOD: Duration = Duration::from_secs(1);
+/// Maximum time to ask the managers for the id and name of a task. `stats` also works without them.
+const NAMED_WITHIN: Duration = Duration::from_secs(1);
 
 pub async fn top(client: &Client, args: Top) -> Result<()> {
     let Some((container, ps_args)) = args.container_and_options.split_first() else { return Ok(()) };
@@ -54,7 +57,10 @@ pub async fn stats(client: &Client, args: Stats) -> Result<()> {
     let mut samples = SelectAll::new();
     for name in names {
         let here = known.containers.iter().find(|container| container.id == name || container.name == name);
-        let (id, shown) = here.map_or((name.clone(), name.clone()), |c| (c.id.clone(), c.name.clone()));
+        let (id, shown) = match here {
+            Some(container) => (container.id.clone(), container.name.clone()),
+            None => id_and_name(client, &name).await.unwrap_or_else(|| (name.clone(), name.clone())),
+        };
         if here.is_none_or(|container| matches!(container.state.as_str(), "running" | "paused")) {
             let (call, place) = (ContainerCall::open(client, &name, What::Usage(UsageOrder {})).await?, watched.len());
             samples.push(news(call).map(move |sample| (place, sample)).boxed());
@@ -89,6 +95,18 @@ pub async fn stats(client: &Client, args: Stats) -> Result<()> {
             }
         }
     }
+}
+
+/// Returns the id and name of the task that the user has named by its id, name or slot.
+async fn id_and_name(client: &Client, asked: &str) -> Option<(String, String)> {
+    let mut control = client.daemon().control();
+    let answer = tokio::time::timeout(NAMED_WITHIN, control.get_task(reference(asked))).await.ok()?.ok()?;
+    let task: Task = Wire::from_pb(answer.into_inner()).ok()?;
+    if asked == task.short_name() || asked == task.name() {
+        return Some((task.id.to_string(), asked.to_owned()));
+    }
+    // The name of a service, such as `db`, can also be the start of an unrelated task's id.
+    asked.starts_with(&task.id.short()).then(|| (task.id.to_string(), task.name()))
 }
 
 /// Returns the usage samples of a container. The stream ends after the first error.
