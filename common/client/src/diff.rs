@@ -275,9 +275,14 @@ fn pairs(map: &BTreeMap<String, String>) -> Vec<String> {
     map.iter().map(|(key, value)| format!("{key}={value}")).collect()
 }
 
+/// Returns whether deploys add this label by themselves.
+pub(crate) fn is_internal_label(key: &str) -> bool {
+    [STACK_LABEL, IMAGE_LABEL, BUILT_LABEL].contains(&key)
+}
+
 /// Returns the labels without those that every deploy adds.
 fn own_labels(labels: &BTreeMap<String, String>) -> Vec<String> {
-    let own = labels.iter().filter(|(key, _)| ![STACK_LABEL, IMAGE_LABEL, BUILT_LABEL].contains(&key.as_str()));
+    let own = labels.iter().filter(|(key, _)| !is_internal_label(key));
     own.map(|(key, value)| format!("{key}={value}")).collect()
 }
 

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::daemon::{Daemon, reference, unreadable};
 use crate::deploy::Hidden;
-use crate::diff::Difference;
+use crate::diff::{Difference, is_internal_label};
 use crate::human::service_image;
 use crate::plan::{Entry, sign};
 use crate::shell;
@@ -91,6 +91,9 @@ pub fn result(deploy: &Deploy) -> &'static str {
 pub fn entries(deploy: &Deploy) -> Vec<Entry> {
     let mut all: Vec<Entry> = Vec::new();
     for FieldChange { object, field, before, after } in &deploy.changes {
+        if field.strip_prefix("Label ").is_some_and(is_internal_label) {
+            continue;
+        }
         if field == FATE_FIELD {
             let fate = match after.as_str() {
                 "created" => Fate::Created,
@@ -145,6 +148,7 @@ mod tests {
             ["shop_web", IMAGE_FIELD, "nginx:1.27", image.as_str()],
             ["shop_worker", FATE_FIELD, "", "created"],
             ["shop_worker", IMAGE_FIELD, "", "app"],
+            ["shop_web", "Label com.docker.stack.image", "nginx:1.27", "nginx:1.28"],
             ["shop_web", "Variable KEY", "", ""],
             ["", "Further changes", "", "7"],
         ];
