@@ -455,7 +455,7 @@ fn a_task_that_will_not_be_restarted_ends_the_wait() {
     assert_eq!(play(vec![(0, last.clone())]).1, Verdict::Wait(None));
     last.tasks[1].desired_reason = "not restarted again: its 2 attempts are used up".into();
     let Verdict::Failed(text) = play(vec![(0, last)]).1 else { panic!("it is over") };
-    assert!(text.starts_with("task web.2 is failed: non-zero exit (4)\n       not restarted again: its 2"), "{text}");
+    assert!(text.starts_with("task web.2 failed: non-zero exit (4)\n       not restarted again: its 2"), "{text}");
     assert!(text.ends_with("look at: rswarm service ps --explain web"), "{text}");
 }
 

@@ -176,7 +176,12 @@ fn given_up(task: &Task) -> Option<Verdict> {
     is_final.then(|| {
         let Task { desired_reason, status, .. } = task;
         let (name, why) = (task.short_name(), reason(task));
-        Verdict::Failed(format!("task {name} is {}: {why}\n       {desired_reason}{}", status.state, look(task)))
+        let verb = match status.state {
+            TaskState::Failed => "failed",
+            TaskState::Rejected => "was rejected",
+            _ => "is complete",
+        };
+        Verdict::Failed(format!("task {name} {verb}: {why}\n       {desired_reason}{}", look(task)))
     })
 }
 

@@ -17,8 +17,8 @@ grep -o 'attempts.*' err.log
 grep -c 'no config' <(rswarm service logs broken_worker 2>&1)
 rswarm stack rm broken >/dev/null
 #> try 1: exit code 1
-#> error: task broken_worker.1 is failed: non-zero exit (4)
+#> error: task broken_worker.1 failed: non-zero exit (4)
 #> try 2: exit code 1
-#> error: task broken_worker.1 is failed: non-zero exit (4)
+#> error: task broken_worker.1 failed: non-zero exit (4)
 #> attempts (--restart-max-attempts) are used up
 #> 3
