@@ -379,6 +379,7 @@ pub(crate) fn cause(task: &Task) -> String {
         _ if !task.desired_reason.is_empty() => format!("it was stopped: {}", task.desired_reason),
         _ if !error.is_empty() => error.to_owned(),
         TaskState::Complete => "the program exited with code 0".into(),
+        TaskState::Failed => "its node gave no reason".into(),
         state => format!("it is {state}"),
     }
 }

@@ -103,7 +103,7 @@ fn a_scheduled_job_is_a_fault_from_its_failure_until_its_next_success() {
         (meanwhile, told(lab))
     };
     assert_eq!(run(&mut lab, TaskState::Complete), (0, vec![]));
-    let failed = "job-failed service nightly: the last run failed: nightly.1 on n2: it is failed".to_owned();
+    let failed = "job-failed service nightly: the last run failed: nightly.1 on n2: its node gave no reason".to_owned();
     assert_eq!(run(&mut lab, TaskState::Failed), (0, vec![failed]));
     assert!(all(&lab.state, TimestampMs(lab.now))[0].is_fault);
     assert_eq!(run(&mut lab, TaskState::Complete), (1, vec![]));
