@@ -171,7 +171,7 @@ async fn create_token(client: &Client, args: CreateToken) -> Result<()> {
                 if lifetime_ms == 0 { "never expires".to_owned() } else { format!("expires in {}", args.expires) };
             let (name, variable) = (&args.name, token::VARIABLE);
             note(&format!(
-                "Created token {name}, which {end}. It is shown only once; clients read it from {variable}:\n"
+                "Created token {name}, which {end}. It is shown only once; clients read it from {variable}.\n"
             ));
             line(&secret)
         }
