@@ -89,12 +89,20 @@ pub(super) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
     };
     // Each node has its own volume for a global service, and those cannot be managed.
     let services = change.services.iter().filter(|service| !service.spec.mode.is_global());
-    let mounts = services.flat_map(|service| service.spec.named_volumes());
-    let written = mounts.filter(|mount| mount.is_plain_volume() && !mount.read_only).map(|mount| &mount.source);
-    let names: BTreeSet<&String> = written
-        .filter(|name| !known.contains(name) && !has_backup(name) && !change.without_backup.contains(name))
-        .collect_tree();
-    names.into_iter().cloned().collect()
+    let mut names = BTreeSet::new();
+    for service in services {
+        for mount in service.spec.named_volumes().filter(|mount| mount.is_plain_volume() && !mount.read_only) {
+            let name = &mount.source;
+            if known.contains(&name) || has_backup(name) || change.without_backup.contains(name) {
+                continue;
+            }
+            let [first, last] = [1, service.spec.tasks_at_most().max(1)].map(|slot| {
+                service.spec.volume_name(mount, service.id, Slot::Number(slot)).unwrap_or_else(|| name.clone())
+            });
+            names.insert(if first == last { first } else { format!("{first} to {last}") });
+        }
+    }
+    names.into_iter().collect()
 }
 
 /// Returns a warning for each volume whose backups, standby copies or automatic failover the deployment turns off.
@@ -157,6 +165,17 @@ mod tests {
         assert_eq!(unprotected(&lab.state, &change), ["pgdata"]);
         lab.create(50, database(1));
         assert!(unprotected(&lab.state, &change).is_empty());
+    }
+
+    #[test]
+    fn the_volumes_of_slots_are_mentioned_by_their_names() {
+        for (replicas, expected) in [(1, "pgdata-1"), (3, "pgdata-1 to pgdata-3")] {
+            let mut spec = database(replicas);
+            spec.task.container.mounts[0].source = "pgdata-{{.Task.Slot}}".into();
+            let service = StackService { id: ServiceId(50), spec: spec.into(), auth: RegistryAuth::default() };
+            let change = StackChange { services: vec![service], ..StackChange::default() };
+            assert_eq!(unprotected(&Lab::new(1).state, &change), [expected]);
+        }
     }
 
     #[test]
