@@ -128,7 +128,9 @@ async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Resul
     if !client.daemon().is_limited() {
         let data = managed(client, stack).await?;
         for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
-            note(&format!("Backing up {}\n", row.name));
+            if !flags.quiet {
+                note(&format!("Backing up {}\n", row.name));
+            }
             failed.extend(first_backup(client, &row.volume, &wait).await.err());
         }
         save_cluster(client, &data.record.backup).await;
@@ -148,7 +150,9 @@ pub async fn after_deploy(
     let data = protected_data(client, stack, specs).await?;
     // A restore would not run the jobs again that may have migrated the data.
     if specs.iter().any(|spec| spec.mode.is_job()) && data.as_ref().is_some_and(StackData::predates_its_images) {
-        note("Backing up the migrated data\n");
+        if !flags.quiet {
+            note("Backing up the migrated data\n");
+        }
         return back_up_all(client, stack, &Waiting { detach: false, quiet: true, timeout: flags.timeout }).await;
     }
     let has_new_data = data.is_some_and(|data| data.protected().iter().any(|row| row.backed_up == 0));
