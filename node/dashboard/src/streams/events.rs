@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use rswarm_api::pb;
 use rswarm_client::human::{ellipsis, image_name};
 use rswarm_client::visible::one_line;
+use rswarm_types::message::FAILED_ON;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, ServiceId, TaskId};
 use serde::Serialize;
@@ -16,6 +17,8 @@ use crate::view::{Text, Tone, count, href, text};
 
 /// Length of a task's error. The service's page has all of it.
 const ERROR_CHARS_MAX: usize = 400;
+/// Maximum time between a task's failure and its entry in the node's history.
+const NOTED_WITHIN_MS: u64 = 1_000;
 
 #[derive(Debug, Serialize)]
 pub struct Event {
@@ -57,6 +60,18 @@ impl Told {
         }
         events
     }
+}
+
+/// Returns whether [`Told`] has an event for each failure that an entry of a node's history counts.
+pub fn is_told_by_tasks(mirror: &Mirror, subject: &Subject, incident: &pb::Incident) -> bool {
+    let period = incident.at.saturating_sub(NOTED_WITHIN_MS)..=incident.last_at.saturating_add(NOTED_WITHIN_MS);
+    let failed = subject.tasks(mirror).into_iter().filter(|row| phase(row) == Some("failed"));
+    let told = failed.map(|row| &row.task).filter(|task| {
+        let name = if task.spec.mode.is_global() { task.spec.name.clone() } else { task.short_name() };
+        let node = task.node.map(|node| mirror.node_name(node)).unwrap_or_default();
+        period.contains(&task.status.at.0) && incident.text.starts_with(&format!("{name} {FAILED_ON} {node}: "))
+    });
+    told.count() as u64 >= incident.count.max(1)
 }
 
 fn phase(row: &TaskRow) -> Option<&'static str> {
@@ -162,6 +177,25 @@ mod tests {
         let events = told.changes(&mirror, &subject);
         assert_eq!(events.len(), 1);
         assert_eq!(json!(events[0].text)[0], "shop_web.1 has failed on w1: exit code 1");
+    }
+
+    #[test]
+    fn an_incident_is_left_out_only_if_the_tasks_tell_all_of_it() {
+        let mut mirror = example::cluster();
+        let (id, subject) = web(&mirror);
+        let task = mirror.tasks_of(id)[0].task.id;
+        let status = &mut Arc::make_mut(mirror.tasks.get_mut(&task).unwrap()).task.status;
+        (status.state, status.at) = (TaskState::Failed, rswarm_types::TimestampMs(60_000));
+        mirror.index_tasks();
+        let is_told = |at: u64, count: u64, words: &str| {
+            let incident = pb::Incident { at, last_at: at, count, text: words.into(), ..Default::default() };
+            is_told_by_tasks(&mirror, &subject, &incident)
+        };
+        let failure = "shop_web.1 failed on w1: non-zero exit (1)";
+        assert!(is_told(60_002, 1, failure));
+        assert!(!is_told(60_002, 9, failure), "the other records are gone");
+        assert!(!is_told(10_000, 1, failure), "an earlier task");
+        assert!(!is_told(60_002, 1, "shop_web.1 on w1 reached its memory limit"));
     }
 
     #[test]

@@ -252,14 +252,16 @@ async fn watch_tasks(shared: Arc<Shared>) -> Result<(), Status> {
     }
 }
 
-/// Tells the kills and failures that the nodes remember, also those of tasks whose records are gone.
+/// Tells the kills and failures that the nodes remember, unless the tasks' records already show them.
 async fn tell_incidents(shared: Arc<Shared>) -> Result<(), Status> {
     let Subject::Services(services) = &shared.subject else { return Ok(()) };
     for service in services {
         let request = pb::IncidentsRequest { since: shared.since_ns / NS_PER_MS, service: service.clone() };
         let call = shared.context.daemon.read(request, |mut c, r| c.list_incidents(r));
         match timeout(DAEMON_TIMEOUT, call).await.unwrap_or_else(|_| Err(too_slow())) {
-            Ok(list) => {
+            Ok(mut list) => {
+                let mirror = shared.context.mirror()?;
+                list.incidents.retain(|incident| !events::is_told_by_tasks(&mirror, &shared.subject, incident));
                 for pb::Incident { at, count, topic, text, .. } in list.incidents {
                     let again = if count > 1 { format!(" ({count} times from here on)") } else { String::new() };
                     shared.tell(Event::incident(format!("{at} {topic}"), at, text + &again));
