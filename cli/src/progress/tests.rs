@@ -199,6 +199,15 @@ fn a_paused_update_is_a_failure_with_its_message() {
 }
 
 #[test]
+fn an_update_that_lacks_a_login_goes_on_with_a_new_one() {
+    let tasks = [(1, 1, 704, 2, 7, "registry a.test rejected the credentials: log in and add --with-registry-auth")];
+    let paused = "update paused due to failure or early termination of task 0000000000000000000000001";
+    let (_, verdict) = play(vec![(0, message(1, ANY, Some((1, paused)), &tasks))]);
+    let Verdict::Failed(text) = verdict else { panic!("{verdict:?}") };
+    assert!(text.contains("go on with: rswarm service update --with-registry-auth web,"), "{text}");
+}
+
+#[test]
 fn a_rollback_is_reported() {
     let tasks = [(1, 1, PREPARING, 1, 7, "")];
     let (out, _) = play(vec![(0, message(1, ANY, Some((3, "manual")), &tasks))]);

@@ -306,6 +306,8 @@ pub(super) fn paused(view: &ServiceView, status: &UpdateStatus, tasks: &[Task]) 
     // If the task has run, its log may say more.
     let has_run = named(status, tasks).is_some_and(|task| task.running_since > TimestampMs(0));
     let look = if has_run { format!("look at: rswarm service logs {name}\n       ") } else { String::new() };
+    let lacks_login = Cause::RegistryLogin.is_in(&message) || Cause::RegistryLogin.is_in(&why);
+    let flag = if lacks_login { " --with-registry-auth" } else { "" };
     let service = &view.service;
     let good = service.revisions.iter().rev().find(|revision| revision.was_up);
     // After a `scale`, the previous spec has identical tasks, so suggest an older revision.
@@ -323,6 +325,6 @@ pub(super) fn paused(view: &ServiceView, status: &UpdateStatus, tasks: &[Task]) 
     };
     format!(
         "service {what} paused{message}{why}\n       {look}\
-         go on with: rswarm service update {name}, or {back}"
+         go on with: rswarm service update{flag} {name}, or {back}"
     )
 }

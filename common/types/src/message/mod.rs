@@ -66,6 +66,8 @@ pub const OWNS_TABLE: &str = "owns the table";
 pub enum Cause {
     OutOfMemory,
     NoImage,
+    /// A registry wants a login for a service's image, or refuses the one that the service has.
+    RegistryLogin,
     /// The container's command starts with a dash.
     FlagAsProgram,
     /// The image lacks the program of the container or of its health check.
@@ -96,6 +98,7 @@ impl Cause {
         match self {
             Self::OutOfMemory => has(OUT_OF_MEMORY),
             Self::NoImage => has("No such image"),
+            Self::RegistryLogin => has("--with-registry-auth"),
             Self::FlagAsProgram => has("exec: \"-"),
             Self::NoProgram => has(": executable file not found in "),
             Self::NoFile => has("no such file or directory"),
