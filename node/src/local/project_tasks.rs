@@ -58,7 +58,7 @@ impl LocalApi {
                 };
                 (spec, Some((worker, id)))
             }
-            Err(error) if error.code() == Code::NotFound => (elsewhere(&managers, container).await, None),
+            Err(error) if error.code() == Code::NotFound => (elsewhere(&managers, container).await?, None),
             Err(error) => return Err(error),
         };
         Ok(spec.filter(|spec| spec.is_compose() && !spec.is_one_off()).map(|spec| ProjectService {
@@ -91,20 +91,28 @@ async fn of_ended(managers: &Daemon, id: TaskId, name: &str) -> Result<Option<Ar
     }
 }
 
-/// Finds the service of a container that is on another node, or that `compose create` has not started yet. Without an
-/// answer, the caller reports an unknown container.
-async fn elsewhere(managers: &Daemon, container: &str) -> Option<Arc<ServiceSpec>> {
+/// Finds the service of a container that is on another node, or that `compose create` has not started yet. Fails if the
+/// managers do not answer in time, because the container may exist.
+async fn elsewhere(managers: &Daemon, container: &str) -> Result<Option<Arc<ServiceSpec>>, Status> {
+    let late = || {
+        Status::unavailable(format!(
+            "container {container} is not on this node, and the managers did not answer within {FOUND_WITHIN:?}\n       \
+             try again, or look at: rswarm status"
+        ))
+    };
     let mut control = managers.control();
     let listing = rswarm_client::lists::services(control.clone(), tonic::Request::new(Default::default()));
-    let mut services = tokio::time::timeout(FOUND_WITHIN, listing).await.ok()?.ok()?.into_inner();
+    // A node that has no cluster, or may not ask its managers, knows only its own containers.
+    let Ok(services) = tokio::time::timeout(FOUND_WITHIN, listing).await.map_err(|_| late())? else { return Ok(None) };
+    let mut services = services.into_inner();
     let task = tokio::time::timeout(FOUND_WITHIN, control.get_task(pb::Ref { name: container.to_owned() })).await;
-    let owner = task.ok()?.ok().map(|task| task.into_inner().service);
+    let owner = task.map_err(|_| late())?.ok().map(|task| task.into_inner().service);
     services.retain(|view| {
         let Service { id, spec, .. } = &view.service;
         let has_name = spec.container_name(Slot::Number(1)) == container.trim_start_matches('/');
         spec.is_compose() && (has_name || owner == Some(id.to_pb()) || TaskId(id.0).container_id() == container)
     });
-    services.pop().filter(|_| services.is_empty()).map(|view| view.service.spec)
+    Ok(services.pop().filter(|_| services.is_empty()).map(|view| view.service.spec))
 }
 
 impl ProjectService {
