@@ -147,7 +147,7 @@ async fn pause(client: &Client, names: Vec<String>, is_paused: bool) -> Result<(
 async fn save(client: &Client, names: Vec<String>) -> Result<()> {
     let mut failed = Vec::new();
     for name in names {
-        match save_to(client, &name).await {
+        match save_to(client, &name, false).await {
             Ok(()) => line(&name)?,
             Err(error) => failed.push(error),
         }
@@ -156,10 +156,12 @@ async fn save(client: &Client, names: Vec<String>) -> Result<()> {
 }
 
 /// Starts a backup of the cluster, and waits for its end. The leader ends one that takes too long or loses its node.
-pub(super) async fn save_to(client: &Client, name: &str) -> Result<()> {
+pub(super) async fn save_to(client: &Client, name: &str, is_quiet: bool) -> Result<()> {
     let request = pb::SetBackupTargetRequest { name: name.to_owned(), saves_cluster: true, ..Default::default() };
     client.change(request, async |mut c, r| c.set_backup_target(r).await).await?;
-    note(&format!("saving the cluster to {name}; the backup continues if you stop this command\n"));
+    if !is_quiet {
+        note(&format!("saving the cluster to {name}; the backup continues if you stop this command\n"));
+    }
     waits_for(format!("restic is saving the cluster to {name}"));
     loop {
         let Some(target) = targets(client).await?.into_iter().find(|target| target.name == name) else {

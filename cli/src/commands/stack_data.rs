@@ -133,7 +133,7 @@ async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Resul
             }
             failed.extend(first_backup(client, &row.volume, &wait).await.err());
         }
-        save_cluster(client, &data.record.backup).await;
+        save_cluster(client, &data.record.backup, flags.quiet).await;
     }
     show(client, stack, &ListArgs::default()).await?;
     Error::gather(failed)
@@ -194,9 +194,9 @@ pub async fn backup(client: &Client, args: &Backup) -> Result<()> {
 }
 
 /// After a total loss, only the backup of the cluster tells which data and which images belong to a stack.
-async fn save_cluster(client: &Client, target: &str) {
+async fn save_cluster(client: &Client, target: &str, is_quiet: bool) {
     if !target.is_empty()
-        && let Err(error) = super::backup_target::save_to(client, target).await
+        && let Err(error) = super::backup_target::save_to(client, target, is_quiet).await
     {
         note(&format!(
             "warning: {error}\n         save the stack's services too: rswarm backup-target save {target}\n"
@@ -211,7 +211,7 @@ pub async fn back_up_all(client: &Client, stack: &str, wait: &Waiting) -> Result
         failed.extend(cluster_volume::back_up(client, &row.volume, wait).await.err());
     }
     if !wait.detach {
-        save_cluster(client, &data.record.backup).await;
+        save_cluster(client, &data.record.backup, wait.quiet).await;
     }
     show(client, stack, &ListArgs::default()).await?;
     Error::gather(failed)
