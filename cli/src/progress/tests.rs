@@ -190,7 +190,7 @@ fn a_paused_update_is_a_failure_with_its_message() {
     let tasks = [(1, 1, 704, 2, 7, "boom")];
     let (_, verdict) = play(vec![(0, message(1, ANY, Some((1, "update paused due to failure of task x")), &tasks))]);
     let Verdict::Failed(text) = verdict else { panic!("{verdict:?}") };
-    assert!(text.starts_with("service update paused due to failure of task x\n"), "{text}");
+    assert!(text.starts_with("service update paused: update paused due to failure of task x\n"), "{text}");
     assert!(text.contains("rswarm service update web") && text.contains("rswarm service rollback web"), "{text}");
     let (_, verdict) = play(vec![(0, message(1, ANY, Some((4, "")), &tasks))]);
     let Verdict::Failed(text) = verdict else { panic!("{verdict:?}") };
@@ -227,8 +227,7 @@ fn a_rolled_back_update_is_a_failure_unless_the_rollback_was_requested() {
         (9, at_version(8, "old", message(1, ANY, status(5, UNDONE), &[good]))),
     ]);
     assert!(out.contains("rolling back update"), "{out}");
-    let why = "due to failure or early termination of task 0000000000000000000000001";
-    assert_eq!(verdict, Verdict::Failed(format!("service rolled back {why} (web.1: non-zero exit (7))")));
+    assert_eq!(verdict, Verdict::Failed(format!("service rolled back: {UNDONE} (web.1: non-zero exit (7))")));
     let by_hand = vec![
         (0, message(1, ANY, status(3, "manually requested rollback"), &[good])),
         (9, message(1, ANY, status(5, "rollback completed"), &[good])),
@@ -250,7 +249,7 @@ fn an_update_that_ended_before_the_first_check_is_reported() {
     let good = (2, 1, RUNNING, 1, 7, "");
     let over = |version| at_version(version, "old", message(1, ANY, Some((5, UNDONE)), &[good]));
     assert_eq!(first_look(over(7)), Verdict::Converged, "it was over before the command");
-    assert!(matches!(first_look(over(9)), Verdict::Failed(text) if text.starts_with("service rolled back")));
+    assert!(matches!(first_look(over(9)), Verdict::Failed(text) if text.starts_with("service rolled back: ")));
     // Another client changed the service, and that update succeeded.
     let other = |image: &str| {
         let mut progress = at_version(9, image, message(1, ANY, Some((2, "update completed")), &[good]));
@@ -277,7 +276,7 @@ fn an_update_that_another_change_replaces_is_a_failure() {
     // After a rollback, later changes do not hide its reason.
     let undone = at_version(8, "old", message(1, ANY, Some((3, UNDONE)), &[]));
     let (_, verdict) = play(vec![(0, under_way(7, "a")), (1, undone), (2, under_way(9, "c"))]);
-    assert!(matches!(&verdict, Verdict::Failed(text) if text.starts_with("service rolled back")), "{verdict:?}");
+    assert!(matches!(&verdict, Verdict::Failed(text) if text.starts_with("service rolled back: ")), "{verdict:?}");
 }
 
 #[test]

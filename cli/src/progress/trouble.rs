@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::STOP_GRACE_MS;
-use rswarm_types::message::{Cause, ROLLED_BACK, StopReason, bare_error, blames};
+use rswarm_types::message::{Cause, StopReason, bare_error, blames};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
@@ -277,12 +277,7 @@ pub(super) fn replaced(view: &ServiceView) -> String {
 
 /// Returns the error for an update that the managers have rolled back, with the reason of the failed task.
 pub(super) fn undone(status: &UpdateStatus, tasks: &[Task]) -> String {
-    format!("service rolled back{}{}", continuation(&status.message, ROLLED_BACK), said_by_its_task(status, tasks))
-}
-
-/// Returns a status message as the rest of a sentence that has already said `start`.
-fn continuation(message: &str, start: &str) -> String {
-    message.strip_prefix(start).map_or_else(|| format!(": {message}"), str::to_owned)
+    format!("service rolled back: {}{}", status.message, said_by_its_task(status, tasks))
 }
 
 /// Returns the task that a status message blames.
@@ -300,13 +295,12 @@ fn said_by_its_task(status: &UpdateStatus, tasks: &[Task]) -> String {
 pub(super) fn paused(view: &ServiceView, status: &UpdateStatus, tasks: &[Task]) -> String {
     let what = if status.state == UpdateState::Paused { "update" } else { "rollback" };
     let message = if status.message.is_empty() { "a task failed" } else { &status.message };
-    let message = continuation(message, &format!("{what} paused"));
     let why = said_by_its_task(status, tasks);
     let name = &view.service.spec.name;
     // If the task has run, its log may say more.
     let has_run = named(status, tasks).is_some_and(|task| task.running_since > TimestampMs(0));
     let look = if has_run { format!("look at: rswarm service logs {name}\n       ") } else { String::new() };
-    let lacks_login = Cause::RegistryLogin.is_in(&message) || Cause::RegistryLogin.is_in(&why);
+    let lacks_login = Cause::RegistryLogin.is_in(message) || Cause::RegistryLogin.is_in(&why);
     let flag = if lacks_login { " --with-registry-auth" } else { "" };
     let service = &view.service;
     let good = service.revisions.iter().rev().find(|revision| revision.was_up);
@@ -324,7 +318,7 @@ pub(super) fn paused(view: &ServiceView, status: &UpdateStatus, tasks: &[Task]) 
         _ => format!("back with: rswarm service rollback {name}"),
     };
     format!(
-        "service {what} paused{message}{why}\n       {look}\
+        "service {what} paused: {message}{why}\n       {look}\
          go on with: rswarm service update{flag} {name}, or {back}"
     )
 }

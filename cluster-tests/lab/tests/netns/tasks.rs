@@ -59,7 +59,7 @@ fn a_failing_update_pauses_within_seconds_and_is_rolled_back_by_hand() {
     // Test the automatic rollback.
     let back =
         refused(cluster.manager(), "service update --update-failure-action rollback --args /no/such/program web");
-    back.says(1, &["service rolled back due to failure or early termination of task"]);
+    back.says(1, &["service rolled back: update rolled back due to failure or early termination of task"]);
     assert_eq!(cluster.run("service inspect --format {{.UpdateStatus.State}} web"), "rollback_completed\n");
     assert_eq!(cluster.running("web").len(), 3);
     // Start each new task before the old one stops, so that at least three tasks are always running.

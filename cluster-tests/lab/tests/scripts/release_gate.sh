@@ -29,7 +29,7 @@ deploy sick >pipe &
 until [ "$(state)" = rollback_completed ]; do sleep 0.05; done
 exec 4<pipe 3>&-
 grep -ao 'sick: .*' <&4
-grep -o 'service rolled back due to failure' sick.log
+grep -o 'service rolled back: update rolled back due to failure' sick.log
 release
 deploy sick_stop_first | tail -n 1
 release
@@ -47,7 +47,7 @@ rswarm stack rm gate >/dev/null
 #> Creating service gate_web
 #> good: 0
 #> sick: 1
-#> service rolled back due to failure
+#> service rolled back: update rolled back due to failure
 #> RELEASE=1
 #> sick_stop_first: 1
 #> RELEASE=1
