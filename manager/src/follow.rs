@@ -4,7 +4,7 @@
 use rswarm_store::State;
 use rswarm_types::finding::Code;
 use rswarm_types::follow::{Follow, short_commit};
-use rswarm_types::history::DeployState;
+use rswarm_types::history::{Deploy, DeployState, Origin};
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::source::TrackedPath;
 use rswarm_types::spec::{Platform, ServiceSpec};
@@ -79,6 +79,30 @@ pub fn unfit_node(state: &State, service: &Service, platforms: &[Platform]) -> O
     nodes.into_iter().find(|node| !node.description.platform.runs(platforms)).map(|node| node.display_name())
 }
 
+/// Returns a warning if a rollback by hand has undone values outside Git, because the next sync deploys them again.
+pub(crate) fn undone_variables(state: &State, stack: &str) -> Option<String> {
+    let follow = state.follow(stack).filter(|follow| !follow.pause.is_empty())?;
+    let mut entries = state.deploys_of(stack);
+    let rollback = entries.pop().filter(|latest| latest.origin == Origin::Rollback)?;
+    entries.retain(|entry| entry.number > rollback.restores);
+    let mut names = Vec::new();
+    for (name, value) in &follow.variables {
+        let uses =
+            |entry: &Deploy| entry.source.as_ref().is_some_and(|source| source.variables.get(name) == Some(value));
+        if !uses(rollback) && entries.iter().any(|entry| uses(entry)) {
+            names.push(name.as_str());
+        }
+    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "the next sync brings back the values of {} that the rollback has undone; to deploy others: \
+             rswarm stack sync --set {}=VALUE {stack}",
+            names.join(", "),
+            names.join("=VALUE --set ")
+        )
+    })
+}
+
 /// Returns the problem of a followed stack. Only its deployers get the reason for a refusal, which can quote its files.
 pub(crate) fn of_stack(state: &State, follow: &Follow) -> Option<Finding> {
     let Follow { stack, pause, poll_error, refusal, commit, .. } = follow;
@@ -88,7 +112,8 @@ pub(crate) fn of_stack(state: &State, follow: &Follow) -> Option<Finding> {
     let sync = format!("deploy the newest commit: rswarm stack sync {stack}");
     let look = format!("find out why: rswarm stack sync --show {stack}");
     let (code, is_fault, problem, advice) = if !pause.is_empty() {
-        (Code::GitPaused, false, format!("new commits are not deployed: {pause}"), sync)
+        let advice = undone_variables(state, stack).unwrap_or(sync);
+        (Code::GitPaused, false, format!("new commits are not deployed: {pause}"), advice)
     } else if !poll_error.is_empty() {
         (
             Code::GitUnreachable,
@@ -156,4 +181,46 @@ pub(crate) fn of_service(service: &Service) -> Option<Finding> {
     let advice = format!("rswarm service update --image {} {}", watch.available, spec.name);
     (!watch.available.is_empty())
         .then(|| finding(Code::ImageOutdated, false, service, "its tag has a newer image", advice))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use rswarm_types::ServiceId;
+    use rswarm_types::command::{Body, StackChange, StackService};
+    use rswarm_types::follow::{FollowChange, OneDeploy};
+    use rswarm_types::history::StackRollback;
+    use rswarm_types::service::RegistryAuth;
+    use rswarm_types::source::StackSource;
+    use rswarm_types::spec::STACK_LABEL;
+
+    use super::*;
+    use crate::orchestrate::harness::Lab;
+
+    #[test]
+    fn a_rollback_names_the_values_that_a_sync_would_bring_back() {
+        let variables =
+            |tag: &str| BTreeMap::from([("HOST".to_owned(), "db".to_owned()), ("TAG".to_owned(), tag.to_owned())]);
+        let mut lab = Lab::new(1);
+        for tag in ["good", "bad"] {
+            let mut spec = ServiceSpec { name: "shop_web".into(), ..ServiceSpec::default() };
+            spec.labels.insert(STACK_LABEL.into(), "shop".into());
+            spec.task.container.image = format!("nginx:{tag}");
+            let services =
+                vec![StackService { id: ServiceId(50), spec: Arc::new(spec), auth: RegistryAuth::default() }];
+            let source = Some(Arc::new(StackSource { variables: variables(tag), ..StackSource::default() }));
+            let change = StackChange { name: "shop".into(), services, source, ..StackChange::default() };
+            lab.run(Body::DeployStack(Box::new(change))).unwrap();
+        }
+        let once = Some(OneDeploy { variables: variables("bad"), ..OneDeploy::default() });
+        let start = FollowChange { stack: "shop".into(), once, ..FollowChange::default() };
+        lab.run(Body::Follow(Box::new(start))).unwrap();
+        assert_eq!(undone_variables(&lab.state, "shop"), None);
+
+        lab.run(Body::RollBackStack(StackRollback { name: "shop".into(), to: 1, ..StackRollback::default() })).unwrap();
+        let advice = of_stack(&lab.state, lab.state.follow("shop").unwrap()).unwrap().advice;
+        assert!(advice.ends_with("rswarm stack sync --set TAG=VALUE shop"), "{advice}");
+    }
 }

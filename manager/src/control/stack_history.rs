@@ -56,6 +56,7 @@ impl ControlService {
         let mut warnings = lock_warnings(&before, &after, Some(&name));
         warnings.extend(crate::troubles::data::of_stack(&before, &after, &name));
         warnings.extend(super::port_access::of_stack(&before, &after, &name));
+        warnings.extend(crate::follow::undone_variables(&after, &name));
         Ok(pb::StackAnswer { warnings, version, restores, ..stack_answer(answer)? })
     }
 }

@@ -101,6 +101,7 @@ impl ControlService {
         warnings.extend(lock_warnings(before, &after, Some(name)));
         warnings.extend(data::of_stack(before, &after, name));
         warnings.extend(port_access::of_stack(before, &after, name));
+        warnings.extend(crate::follow::undone_variables(&after, name));
         // A new version of a secret or config also changes the services of other stacks that may use it.
         let service_of = |id: ServiceId| after.service(id).or(before.service(id));
         let stack_of = |id: ServiceId| service_of(id).and_then(|service| rules::stack_of_service(service));
