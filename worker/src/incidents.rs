@@ -121,6 +121,16 @@ impl Incidents {
         self.note(now, service, &text.replace(&task.id.to_string(), ""), text);
     }
 
+    /// Adds that a task gets the node's own image, because the registry has not delivered the newest one.
+    pub fn note_old_image(&self, now: TimestampMs, node: &str, task: &AssignedTask, why: &str) {
+        let (name, image) = (&task.spec.name, &task.spec.task.container.image);
+        // A download ahead of an update belongs to no service. The new task asks the registry again.
+        if !name.is_empty() {
+            let text = format!("{name} uses the image {image} that {node} already had, which may be outdated: {why}");
+            self.note(now, Some(task.service), &format!("old image {image}"), text);
+        }
+    }
+
     /// Returns the incidents that a question selects.
     pub fn answer(&self, question: &LoadQuestion) -> Vec<pb::Incident> {
         let Some(since) = question.incidents_since else { return Vec::new() };
@@ -179,5 +189,19 @@ mod tests {
             (0, OF_SERVICE_MAX, "0")
         );
         assert_eq!(told(0, true).pop().unwrap().0, "n1 came back after a reboot");
+    }
+
+    #[test]
+    fn an_old_image_is_noted_for_a_task_but_not_for_a_download_ahead() {
+        let incidents = Incidents::open(None);
+        for name in ["", "web"] {
+            let mut spec = rswarm_types::spec::ServiceSpec { name: name.into(), ..Default::default() };
+            spec.task.container.image = "app:1".into();
+            let task = AssignedTask { service: ServiceId(1), spec: spec.into(), ..AssignedTask::default() };
+            incidents.note_old_image(TimestampMs(1), "n1", &task, "timeout");
+        }
+        let question = LoadQuestion { incidents_since: Some(0), services: vec![ServiceId(1)], ..Default::default() };
+        let texts: Vec<String> = incidents.answer(&question).into_iter().map(|own| own.text).collect();
+        assert_eq!(texts, ["web uses the image app:1 that n1 already had, which may be outdated: timeout"]);
     }
 }

@@ -95,6 +95,7 @@ impl RealHost {
             && let Err(why) = self.follow_registry(task).await
         {
             tracing::warn!(image = reference, why, "cannot get the tag's newest image; using the one on this node");
+            self.incidents.note_old_image(self.wall(), &self.facts.hostname, task, &why);
         }
         *searched = Some(began);
         Ok(())
