@@ -182,7 +182,15 @@ fn failure(task: &AssignedTask, error: &ImageError, were_others_asked: bool) -> 
         ImageError::Registry(error) if !task.is_standalone() => error.for_service(),
         _ => chain(error),
     };
-    if were_others_asked && matches!(error, ImageError::Registry(_)) {
+    // A digest shows that the image has existed. If it came from a build, the registry's advice does not help.
+    let may_be_built = task.spec.task.container.image.contains('@')
+        && matches!(error, ImageError::Registry(RegistryError::NotFound { .. } | RegistryError::OutOfScope { .. }));
+    if were_others_asked && may_be_built {
+        text = format!(
+            "no reachable node has the image; if it was built in the cluster, cleaning may have removed it, so build \
+             and deploy that version again; otherwise: {text}"
+        );
+    } else if were_others_asked && matches!(error, ImageError::Registry(_)) {
         text.push_str("; no other node has it either");
     }
     if matches!(error, ImageError::Registry(RegistryError::NotFound { .. })) {
@@ -195,4 +203,23 @@ fn failure(task: &AssignedTask, error: &ImageError, were_others_asked: bool) -> 
         _ => FetchState::Unusable,
     };
     FetchFailure { state, text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_digest_that_nobody_has_may_be_a_removed_build() {
+        for (image, may_be_built) in [("shop-web@sha256:abc", true), ("shop-wbe", false)] {
+            let mut spec = ServiceSpec::default();
+            spec.task.container.image = image.into();
+            let task = AssignedTask { service: ServiceId(1), spec: Arc::new(spec), ..AssignedTask::default() };
+            let error = RegistryError::OutOfScope { reference: image.into(), registry: "registry.test".into() };
+            let FetchFailure { state, text } = failure(&task, &ImageError::Registry(error), true);
+            assert_eq!(state, FetchState::Undelivered);
+            assert_eq!(text.contains("cleaning may have removed it"), may_be_built, "{text}");
+            assert!(text.contains("--with-registry-auth"), "{text}");
+        }
+    }
 }
