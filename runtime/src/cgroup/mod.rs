@@ -263,15 +263,15 @@ impl Hierarchies {
         failure.map_or(Ok(all), Err)
     }
 
-    /// Returns whether the kernel has killed a process of the cgroup because of its memory limit.
-    pub fn has_run_out_of_memory(&self, cgroup: &str) -> bool {
+    /// Returns how many processes of the cgroup the kernel has killed for lack of memory.
+    pub fn oom_kills(&self, cgroup: &str) -> u64 {
         let count = |path: PathBuf| -> u64 {
             let text = fs::read_to_string(path).unwrap_or_default();
             text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok()).unwrap_or(0)
         };
         match self.v1_with("memory") {
-            Some(point) => count(below(point, cgroup).join("memory.oom_control")) > 0,
-            None => self.v2.as_ref().is_some_and(|point| count(below(point, cgroup).join("memory.events")) > 0),
+            Some(point) => count(below(point, cgroup).join("memory.oom_control")),
+            None => self.v2.as_ref().map_or(0, |point| count(below(point, cgroup).join("memory.events"))),
         }
     }
 

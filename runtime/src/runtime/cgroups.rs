@@ -2,7 +2,14 @@
 
 use std::sync::OnceLock;
 
-use super::Runtime;
+use rswarm_types::TimestampMs;
+
+use super::{Inner, Runtime};
+
+/// File in a container's run folder: the number of kills for lack of memory that it has survived, and when, in ms.
+const SURVIVED_KILLS: &str = "survived-kills";
+/// Time in which a program may still fail because it has lost a process.
+const KILL_AFTERMATH_MS: u64 = 10_000;
 
 impl Runtime {
     /// Returns whether the kernel ignores the memory reservations of containers.
@@ -64,5 +71,43 @@ impl Runtime {
             }
         }
         Ok(())
+    }
+
+    /// Records that a container still runs after this number of kills, so that they do not explain a later failure.
+    ///
+    /// # Errors
+    ///
+    /// If the container's run folder cannot be written.
+    pub fn note_survived_kills(&self, id: &str, kills: u64, now: TimestampMs) -> std::io::Result<()> {
+        std::fs::write(self.inner.run_dir(id).join(SURVIVED_KILLS), format!("{kills} {}", now.0))
+    }
+}
+
+impl Inner {
+    /// Returns whether a kill for lack of memory explains a container's failure at this time.
+    pub(super) fn has_fatal_kill(&self, id: &str, ended_ns: u64) -> bool {
+        let kills = self.hierarchies.oom_kills(&self.cgroup(id));
+        let record = || std::fs::read_to_string(self.run_dir(id).join(SURVIVED_KILLS)).unwrap_or_default();
+        kills > 0 && survived_kills(&record(), ended_ns / 1_000_000) != Some(kills)
+    }
+}
+
+/// Returns the number in a record of [`SURVIVED_KILLS`], unless the container ended soon after it.
+fn survived_kills(record: &str, ended_ms: u64) -> Option<u64> {
+    let (kills, at_ms) = record.split_once(' ')?;
+    let outlived_ms = ended_ms.saturating_sub(at_ms.parse().ok()?);
+    kills.parse().ok().filter(|_| outlived_ms > KILL_AFTERMATH_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kill_counts_as_survived_only_after_its_aftermath() {
+        assert_eq!(survived_kills("2 1000", 1_001 + KILL_AFTERMATH_MS), Some(2));
+        assert_eq!(survived_kills("2 1000", 1_500), None);
+        assert_eq!(survived_kills("2 1000", 900), None);
+        assert_eq!(survived_kills("", 60_000), None);
     }
 }

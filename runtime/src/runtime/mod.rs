@@ -107,7 +107,7 @@ pub struct Exit {
     /// Exit code, or 128 + N after signal N.
     pub code: i32,
     pub signal: Option<i32>,
-    /// Whether the container failed after the kernel killed one of its processes because of insufficient memory.
+    /// Whether the container failed soon after the kernel killed one of its processes for lack of memory.
     pub oom: bool,
     /// Nanoseconds since 1970.
     pub at_ns: u64,

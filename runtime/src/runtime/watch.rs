@@ -77,7 +77,7 @@ pub(super) fn outcome(inner: &Inner, id: &str, exit: Option<RawExit>) -> Outcome
     let cgroup = inner.cgroup(id);
     match exit {
         Some(raw) => {
-            let oom = raw.wait_status != 0 && inner.hierarchies.has_run_out_of_memory(&cgroup);
+            let oom = raw.wait_status != 0 && inner.has_fatal_kill(id, raw.at_ns);
             // The kernel kills a container's other processes only if the first one was process 1 of its pid namespace.
             if inner.dir(id).order().is_ok_and(|order| !order.plan.host.has_own_pids())
                 && let Err(error) = inner.hierarchies.kill(&cgroup)

@@ -110,6 +110,12 @@ impl Watch {
             if (is_first || has_new_kill) && own.host_kills.replace(host_kills) != Some(host_kills) {
                 let folders = host.runtime.cgroup_folders(&id);
                 let before = std::mem::replace(&mut own.kills, folders.oom_kills().unwrap_or_default());
+                if own.kills > before
+                    && container.is_running()
+                    && let Err(error) = host.runtime.note_survived_kills(&id, own.kills, host.wall())
+                {
+                    tracing::warn!(task.id = id, %error, "cannot record that a container has survived a kill");
+                }
                 // An earlier daemon has reported the kills from before the first look.
                 if own.kills > before && !is_first {
                     // The agent publishes the event for a container that has ended.
