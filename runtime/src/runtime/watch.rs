@@ -3,11 +3,13 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
+use rswarm_image::is_disk_full;
 use rustix::process::{WaitId, WaitIdOptions};
 
 use super::{ContainerState, Exit, ExitEvent, Inner, Outcome};
-use crate::state::RawExit;
+use crate::state::{RawExit, StateDir};
 use crate::sys;
 
 /// Maximum time to wait for a file descriptor or memory. The container counts as running, and is not replaced, until then.
@@ -86,10 +88,43 @@ pub(super) fn outcome(inner: &Inner, id: &str, exit: Option<RawExit>) -> Outcome
             }
             Outcome::Exited(Exit { code: raw.code(), signal: raw.signal(), oom, at_ns: raw.at_ns })
         }
-        None => Outcome::Lost(match inner.hierarchies.kill(&cgroup) {
-            Ok(()) => "the container's shim died without an exit code; the container's remaining processes were killed"
-                .to_owned(),
-            Err(error) => format!("the container's shim died without an exit code; {error}"),
-        }),
+        None => {
+            let cause = cause_of_loss(try_write(&inner.dir(id)));
+            Outcome::Lost(match inner.hierarchies.kill(&cgroup) {
+                Ok(()) => format!("{cause}; the container's remaining processes were killed"),
+                Err(error) => format!("{cause}; {error}"),
+            })
+        }
+    }
+}
+
+/// Repeats the write with which the reaper saves an exit status, because the reaper cannot report its error.
+fn try_write(dir: &StateDir) -> io::Result<()> {
+    let path = dir.join("exit.tmp");
+    fs::write(&path, "\n").and_then(|()| fs::remove_file(&path))
+}
+
+/// Explains a missing exit status with the result of [`try_write`].
+fn cause_of_loss(written: io::Result<()>) -> String {
+    match written {
+        Err(error) if is_disk_full(&error) => format!("the node's disk is full, so the exit code was lost: {error}"),
+        _ => "the container's shim died without an exit code".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::message::Cause;
+
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_not_blamed_on_the_shim() {
+        let cause = cause_of_loss(Err(io::Error::from_raw_os_error(libc::ENOSPC)));
+        assert!(Cause::DiskFull.is_in(&cause) && !cause.contains("shim"), "{cause}");
+
+        let dir = tempfile::tempdir().unwrap();
+        assert!(cause_of_loss(try_write(&StateDir(dir.path().to_owned()))).contains("shim died"));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }
