@@ -6,10 +6,11 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use rswarm_types::shell::quoted;
 use rswarm_types::spec::path_name;
+use rswarm_types::stack::ProjectOrigin;
 use serde::{Deserialize, Serialize};
 
 use crate::disks::entries;
@@ -33,8 +34,8 @@ pub struct UsedFolder {
 #[derive(Clone, Debug)]
 pub struct Project {
     pub folder: Option<PathBuf>,
-    /// Number of times that the user has recreated the service by force. Each one accepts a new project folder.
-    pub forced: u64,
+    /// The identity of the new project folder that the user has accepted with `--accept-data`.
+    pub accepted: Option<String>,
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -46,8 +47,6 @@ struct Record {
     /// Creation time of the project's folder, if the file system knows it.
     #[serde(default)]
     project_created: Option<SystemTime>,
-    #[serde(default)]
-    forced: u64,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "the type's comment covers all methods")]
@@ -65,7 +64,9 @@ impl UsedFolder {
         let (problem, create) = match self.present()? {
             Some(now) if now.is_same_folder(&last) => return Ok(()),
             Some(_) if is_empty(&self.path)? => ("an empty one has replaced it", String::new()),
-            Some(now) if now.is_in_new_project(&last) => ("a new copy of the project has replaced it", String::new()),
+            Some(now) if now.is_in_new_project(&last) && !self.project.is_accepted() => {
+                ("a new copy of the project has replaced it", String::new())
+            }
             Some(_) => return Ok(()),
             None if last.is_file => ("it is missing", format!("install -D -m 644 /dev/null {} && ", word(&self.path))),
             None => ("it is missing", format!("mkdir -p {} && ", word(&self.path))),
@@ -130,8 +131,13 @@ impl UsedFolder {
         if let Some(folder) = &self.project.folder {
             now.project_created = fs::metadata(folder)?.created().ok();
         }
-        now.forced = self.project.forced;
         Ok(Some(now))
+    }
+}
+
+impl Project {
+    fn is_accepted(&self) -> bool {
+        self.accepted.is_some() && self.accepted == self.folder.as_deref().and_then(identity)
     }
 }
 
@@ -140,10 +146,10 @@ impl Record {
         (self.is_file, self.inode, self.created) == (other.is_file, other.inode, other.created)
     }
 
-    /// Returns whether the whole project's folder has been replaced, and no deploy has accepted that.
+    /// Returns whether the whole project's folder has been replaced.
     fn is_in_new_project(&self, last: &Self) -> bool {
         let times = self.project_created.zip(last.project_created);
-        self.forced <= last.forced && times.is_some_and(|(now, before)| now != before)
+        times.is_some_and(|(now, before)| now != before)
     }
 
     /// Returns `None` unless the path is a folder or a regular file.
@@ -158,7 +164,6 @@ impl Record {
             inode: about.ino(),
             created: about.created().ok(),
             project_created: None,
-            forced: 0,
         };
         Ok((about.is_file() || about.is_dir()).then_some(record))
     }
@@ -187,6 +192,11 @@ fn is_empty(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
+fn identity(folder: &Path) -> Option<String> {
+    let about = fs::metadata(folder).ok()?;
+    Some(ProjectOrigin::identity_of(about.ino(), about.created().ok()?.duration_since(UNIX_EPOCH).ok()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,15 +206,15 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (project, data) = (root.path().join("shop"), root.path().join("shop/data"));
         let used =
-            |forced| UsedFolder::new(root.path(), &data, "db.1", Project { folder: Some(project.clone()), forced });
+            |accepted| UsedFolder::new(root.path(), &data, "db.1", Project { folder: Some(project.clone()), accepted });
         let fill = || fs::create_dir_all(&data).and_then(|()| fs::write(data.join("README"), "text")).unwrap();
         let created = || fs::metadata(&project).unwrap().created().unwrap();
         fill();
-        used(0).remember().unwrap();
+        used(None).remember().unwrap();
 
         fs::rename(&data, project.join("damaged")).unwrap();
         fill();
-        used(0).check().unwrap();
+        used(None).check().unwrap();
 
         let first = created();
         fs::rename(&project, root.path().join("old")).unwrap();
@@ -214,12 +224,13 @@ mod tests {
             fs::remove_dir_all(&project).unwrap();
             fill();
         }
-        let refusal = used(0).check().unwrap_err().to_string();
+        let refusal = used(None).check().unwrap_err().to_string();
         assert!(refusal.starts_with("a new copy of the project has replaced it"), "{refusal}");
-        used(1).check().unwrap();
+        used(identity(&root.path().join("old"))).check().unwrap_err();
+        used(identity(&project)).check().unwrap();
 
         fs::remove_dir_all(&data).unwrap();
         fs::rename(root.path().join("old/damaged"), &data).unwrap();
-        used(0).check().unwrap();
+        used(None).check().unwrap();
     }
 }

@@ -142,7 +142,7 @@ async fn all_containers(client: &Client) -> Result<Vec<pb::Container>> {
 pub fn origin(folder: &Path) -> ProjectOrigin {
     let identity = folder.metadata().ok().and_then(|found| {
         let created = found.created().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
-        Some(format!("{} {}", found.ino(), created.as_nanos()))
+        Some(ProjectOrigin::identity_of(found.ino(), created))
     });
     ProjectOrigin {
         host: rustix::system::uname().nodename().to_string_lossy().into_owned(),

@@ -1,6 +1,7 @@
 //! The record of a stack. It outlives the stack's services for as long as their data exists.
 
 use std::path::Path;
+use std::time::Duration;
 
 use crate::NodeId;
 use crate::spec::{file_volume, folder_volume};
@@ -8,6 +9,8 @@ use crate::units::TimestampMs;
 
 /// The value of `--backup` and of `x-rswarm.backup` that turns backups off.
 pub const NO_BACKUP: &str = "none";
+/// Label of a service whose user has accepted a new project folder. Its value is a [`ProjectOrigin::identity`].
+pub const ACCEPTED_FOLDER_LABEL: &str = "rswarm.stack.accepted-folder";
 
 /// The facts about a stack that belong to none of its services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -203,6 +206,12 @@ impl StackRecord {
 }
 
 impl ProjectOrigin {
+    /// Returns the identity of a folder. `created` counts from the Unix epoch.
+    #[must_use]
+    pub fn identity_of(inode: u64, created: Duration) -> String {
+        format!("{inode} {}", created.as_nanos())
+    }
+
     /// Returns whether both are one folder, perhaps under two names.
     #[must_use]
     pub fn is_same_folder(&self, other: &Self) -> bool {

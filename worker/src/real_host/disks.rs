@@ -13,6 +13,7 @@ use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
 use rswarm_types::limits::BOOT_WAIT_MS;
 use rswarm_types::spec::{Mount, MountKind};
+use rswarm_types::stack::ACCEPTED_FOLDER_LABEL;
 
 use super::RealHost;
 use crate::host::{Container, Host as _, PrepareError};
@@ -113,7 +114,7 @@ impl RealHost {
         let with_project = |mount: &Mount| {
             let path = on_host(&mount.source)?;
             let folder = super::mounts::project_folder(mount).map(PathBuf::from);
-            Some((path, Project { folder, forced: task.spec.task.force_update }))
+            Some((path, Project { folder, accepted: task.spec.labels.get(ACCEPTED_FOLDER_LABEL).cloned() }))
         };
         task.spec.task.container.mounts.iter().filter(is_data).filter_map(with_project).collect()
     }

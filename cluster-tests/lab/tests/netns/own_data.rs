@@ -207,7 +207,7 @@ fn a_restart_waits_in_a_fresh_clone_until_up_accepts_it(cluster: &Cluster, folde
     up(cluster, &project);
     fs::rename(&project, folder.with_file_name("old-wiki")).unwrap();
     clone();
-    cluster.run(&format!("kill {}", cluster.running("wiki_db")[0].id));
+    cluster.run("service update -d --force wiki_db");
     cluster
         .until("the task waits", || cluster.run("service ps --no-trunc wiki_db").contains("a new copy of the project"));
     cluster.run(&format!("up --accept-data /data --project-directory {}", project.display()));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rswarm_stack::{Build, IMAGE_LABEL, Pull, Stack};
 use rswarm_types::parse::{ImageName, with_tag};
 use rswarm_types::spec::ServiceSpec;
+use rswarm_types::stack::ACCEPTED_FOLDER_LABEL;
 use rswarm_types::tag::{TagRecord, TagSource};
 use tonic::{Code, Status};
 
@@ -261,6 +262,10 @@ impl<'a> Settling<'a> {
             // Keep the counter of `service update --force`, because any change to it replaces all tasks.
             if let Some(old) = spec_named(self.present, &spec.name) {
                 spec.task.force_update = old.task.force_update;
+                // A stopped service has not started on the accepted folder yet.
+                if let Some(identity) = old.labels.get(ACCEPTED_FOLDER_LABEL) {
+                    spec.labels.insert(ACCEPTED_FOLDER_LABEL.into(), identity.clone());
+                }
             }
             if is_scheduled && spec.auto_update().is_some() {
                 let name = &spec.name;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use rswarm_stack::{Found, Home, Stack};
 use rswarm_types::TimestampMs;
-use rswarm_types::stack::{ProjectFacts, ProjectOrigin};
+use rswarm_types::stack::{ACCEPTED_FOLDER_LABEL, ProjectFacts, ProjectOrigin};
 
 use super::{Caller, Options};
 use crate::view::ServiceView;
@@ -66,14 +66,17 @@ pub(super) fn facts(
 }
 
 /// Recreates the services that write to a project's folder that was replaced. Their containers still have the earlier
-/// folder, and their node starts only a recreated service on the new one.
+/// folder, and their node uses the new one only if their label names it.
 pub(super) fn recreate_in_new_folder(stack: &mut Stack, facts: &ProjectFacts) {
     if !facts.vanished.contains(&stack.name) {
         return;
     }
     for spec in &mut stack.services {
         let is_inside = spec.written_folders().any(|path| Path::new(path).starts_with(&facts.origin.folder));
-        spec.task.force_update += u64::from(is_inside);
+        if is_inside {
+            spec.task.force_update += 1;
+            spec.labels.insert(ACCEPTED_FOLDER_LABEL.into(), facts.origin.identity.clone());
+        }
     }
 }
 
