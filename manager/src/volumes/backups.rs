@@ -12,12 +12,14 @@ use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Schedule;
 use rswarm_types::stack::StackRecord;
 use rswarm_types::task::Slot;
+use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{BackupResult, BackupSettings};
 use rswarm_types::volume::{
     BackupRun, BackupStatus, Consistency, EntryId, Phase, Purpose, Step, VolumeChange, VolumeGroup,
 };
 use rswarm_types::{NodeId, TimestampMs};
 
+use super::usage;
 use crate::jobs::schedule;
 
 /// Time after which a failed backup is retried, if the schedule has no earlier run. Each attempt freezes the tasks.
@@ -80,7 +82,13 @@ fn is_wanted_by_stack(state: &State, group: &VolumeGroup) -> bool {
         stack.open_save_point().is_some_and(|point| tried.index <= point.asked || tried <= group.extended)
             && state.unsaved_groups(stack).iter().any(|other| other.id == group.id)
     };
-    inherited.is_some_and(is_new) || state.stacks().any(is_awaited)
+    inherited.is_some_and(is_new) && !awaits_container(state, group) || state.stacks().any(is_awaited)
+}
+
+/// Returns whether a node is still creating a container for a group. Its data is on record by then, but may not exist.
+fn awaits_container(state: &State, group: &VolumeGroup) -> bool {
+    let mut tasks = usage::services(state, &group.volumes).into_iter().flat_map(|own| state.tasks_of_service(own.id));
+    tasks.any(|task| task.is_live() && task.status.state == TaskState::Starting && task.status.pid == 0)
 }
 
 /// Returns whether the last backup is a save point whose new images have had the time to migrate their data. Otherwise,

@@ -5,10 +5,13 @@ use rswarm_types::command::{StackChange, StackService};
 use rswarm_types::parse::parse_mount;
 use rswarm_types::spec::{COMPOSE_LABEL, STACK_LABEL};
 use rswarm_types::stack::StackEdit;
-use rswarm_types::volume::{FolderInPlace, RestoreSource};
+use rswarm_types::task::TaskStatus;
+use rswarm_types::task_state::TaskState;
+use rswarm_types::volume::{BackupTarget, FolderInPlace, RestoreSource};
 
 use super::*;
 use crate::orchestrate::harness::replicated;
+use crate::volumes::backups;
 
 const DATA: &str = "shop_folder.data";
 
@@ -63,5 +66,27 @@ fn the_mark_of_a_confirmed_owner_decides_whether_it_has_a_folder() {
         let mark = Mark { volumes: vec![DATA.into()], in_place: in_place.clone(), ..world.marked(1).mark.unwrap() };
         world.report(A, VolumeReport { mark: Some(mark), ..world.plain() });
         assert_eq!((world.folders(), world.group().phase), (in_place, Phase::Ready));
+    }
+}
+
+#[test]
+fn the_first_backup_waits_until_the_container_has_started() {
+    let (mut lab, web) = (World::with_folder().lab, ServiceId(50));
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    lab.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+    let services = vec![StackService { id: web, spec: lab.service(web).spec.clone(), auth: Default::default() }];
+    let change = StackChange { name: "shop".into(), services, backup: "far".into(), ..Default::default() };
+    lab.run(Body::DeployStack(Box::new(change))).unwrap();
+    lab.update(web, |spec| spec.task.force_update = 1);
+    let ready = (0..100).find_map(|_| {
+        lab.pass();
+        lab.agents();
+        lab.tasks(web).into_iter().find(|task| task.status.state == TaskState::Ready)
+    });
+    let (task, epoch) = (ready.unwrap().id, lab.node(A).session_epoch);
+    for (state, due) in [(TaskState::Starting, 0), (TaskState::Running, 1)] {
+        let statuses = vec![(task, TaskStatus { state, ..TaskStatus::default() })];
+        lab.run(Body::Report { node: A, epoch, statuses }).unwrap();
+        assert_eq!(backups::due(&lab.state, TimestampMs(0)).len(), due, "{state:?}");
     }
 }
