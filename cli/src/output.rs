@@ -1,10 +1,14 @@
 //! Writes data to stdout, and everything else to stderr.
 
 use std::io::{self, ErrorKind, IsTerminal as _, Write};
+use std::sync::OnceLock;
 
 use crate::errors::{Error, Result};
 use crate::patience;
 use crate::visible::visible_lines;
+
+/// The choice of `compose --ansi`, unless it is `auto`.
+static USES_ANSI: OnceLock<bool> = OnceLock::new();
 
 /// Writes data to stdout, without changes.
 ///
@@ -39,6 +43,16 @@ pub fn write(bytes: &[u8]) -> Result<()> {
 /// Returns whether text on stdout should have colours.
 pub fn is_coloured() -> bool {
     io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty())
+}
+
+/// Sets the answer of [`can_redraw`] for the rest of the process.
+pub fn choose_ansi(is_used: bool) {
+    USES_ANSI.get_or_init(|| is_used);
+}
+
+/// Returns whether progress on stderr may use control codes.
+pub fn can_redraw() -> bool {
+    USES_ANSI.get().copied().unwrap_or_else(|| io::stderr().is_terminal())
 }
 
 /// Writes a message to stderr. Escapes control characters other than line breaks.

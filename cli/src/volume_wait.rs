@@ -3,7 +3,6 @@
 //! Each look is a separate call, so a change of the leader only delays the next one.
 
 use std::collections::BTreeSet;
-use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use rswarm_types::volume::VolumeGroup;
@@ -11,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
-use crate::output::{draw, note};
+use crate::output::{can_redraw, draw, note};
 use crate::patience::{hush, waits_for};
 use crate::progress::volume::{Goal, Stage, Standing, judge};
 use crate::progress::{Frame, Screen};
@@ -38,7 +37,7 @@ impl Meter {
         if is_quiet {
             hush();
         }
-        Self { is_quiet, screen: std::io::stderr().is_terminal().then(Screen::default), printed: BTreeSet::new() }
+        Self { is_quiet, screen: can_redraw().then(Screen::default), printed: BTreeSet::new() }
     }
 
     /// Shows the stages of these volumes. Without any, clears the terminal's lines.

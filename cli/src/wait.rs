@@ -1,7 +1,6 @@
 //! Waits until services have converged, and shows their progress.
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -19,7 +18,7 @@ use crate::client::Client;
 use crate::commands::some_nodes;
 use crate::errors::{Error, Result};
 use crate::human::now;
-use crate::output::{draw, note};
+use crate::output::{can_redraw, draw, note};
 use crate::patience::{SILENCE_MAX, hush, waits_for};
 use crate::progress::{Frame, Goal, Outcome, Patience, Plain, Screen, Tracker, Verdict, weigh};
 use crate::view::{NodeNames, NodeView, Progress, node_names};
@@ -203,7 +202,7 @@ impl Display {
             hush();
             return Self::Nowhere;
         }
-        match std::io::stderr().is_terminal() {
+        match can_redraw() {
             true => Self::Terminal(Screen::default()),
             false => Self::Lines((0..services).map(|_| Plain::default()).collect()),
         }

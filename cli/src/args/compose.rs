@@ -48,7 +48,7 @@ pub struct Compose {
     pub project: Project,
     #[command(flatten)]
     pub progress: ProgressFlag,
-    /// No effect: the output has no colours (accepted for compatibility with Compose)
+    /// When to redraw the progress with ANSI control codes
     #[arg(long, value_name = "WHEN", value_parser = ["auto", "always", "never"], hide = true)]
     pub ansi: Option<String>,
     /// No effect: the cluster decides how much it does at once (accepted for compatibility with Compose)

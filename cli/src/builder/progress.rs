@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
-use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use rswarm_api::pb;
@@ -40,7 +39,7 @@ impl Style {
     /// Returns an error if the flag or `BUILDKIT_PROGRESS` has an unknown value.
     pub fn of(flag: &ProgressFlag, is_quiet: bool) -> Result<Self> {
         let wanted = flag.progress.clone().or_else(|| std::env::var("BUILDKIT_PROGRESS").ok()).unwrap_or_default();
-        let is_terminal = io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|name| name != "dumb");
+        let is_terminal = output::can_redraw() && std::env::var_os("TERM").is_none_or(|name| name != "dumb");
         let style = match wanted.as_str() {
             "" | "auto" if is_terminal => Self::Terminal,
             "" | "auto" | "plain" => Self::Plain,

@@ -27,7 +27,7 @@ use crate::args::compose::{Compose, Verb, Version};
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::host::Host;
-use crate::output::out;
+use crate::output::{choose_ansi, note, out};
 
 pub async fn run(host: &Host, args: Compose) -> Result<()> {
     dispatch(host, args).await.map_err(|error| match error {
@@ -39,6 +39,12 @@ pub async fn run(host: &Host, args: Compose) -> Result<()> {
 
 async fn dispatch(host: &Host, args: Compose) -> Result<()> {
     args.later.refuse()?;
+    if let Some(when) = args.ansi.as_deref().filter(|when| *when != "auto") {
+        choose_ansi(when == "always");
+    }
+    if let Some(warning) = args.parallel.and_then(parallel_warning) {
+        note(warning);
+    }
     let Compose { project: flags, progress, dry_run, verb, .. } = args;
     if dry_run && !matches!(verb, Some(Verb::Up(_) | Verb::Create(_))) {
         return Err(Error::Usage("--dry-run is supported only for up and create".into()));
@@ -91,5 +97,20 @@ async fn dispatch(host: &Host, args: Compose) -> Result<()> {
             args.later.refuse()?;
             images::build(&connect().await?, &with_files(&args.services)?, &args, progress).await
         }
+    }
+}
+
+/// Returns the warning for a value of `--parallel`. In Compose, only a positive number is a limit.
+fn parallel_warning(limit: i32) -> Option<&'static str> {
+    (limit > 0).then_some("warning: --parallel has no effect, because the cluster decides how much it does at once\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parallel_warning;
+
+    #[test]
+    fn only_a_limit_of_parallel_work_gets_a_warning() {
+        assert!(parallel_warning(1).is_some() && parallel_warning(-1).is_none());
     }
 }
