@@ -131,6 +131,7 @@ pub fn replicas(view: &ServiceView) -> String {
     let completed = view.completed;
     match (view.service.spec.mode, view.service.spec.task.placement.max_replicas_per_node) {
         _ if view.service.is_stopped() => format!("{counts} (stopped)"),
+        _ if view.service.skips_run => format!("{counts} (not run after rollback)"),
         (ServiceMode::ReplicatedJob { completions, .. }, _) => {
             format!("{counts} ({completed}/{completions} completed)")
         }
@@ -152,5 +153,14 @@ mod tests {
         assert!(of_manager(&view).is_some_and(|text| text.ends_with("does not answer the others")));
         view.manager_note = "not running: no space left on device".into();
         assert!(of_manager(&view).is_some_and(|text| text.ends_with("(not running: no space left on device)")));
+    }
+
+    #[test]
+    fn a_job_that_a_rollback_has_restored_lacks_no_completions() {
+        let mut view = ServiceView::default();
+        std::sync::Arc::make_mut(&mut view.service.spec).mode =
+            ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 1 };
+        view.service.skips_run = true;
+        assert_eq!(replicas(&view), "0/0 (not run after rollback)");
     }
 }

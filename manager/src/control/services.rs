@@ -186,7 +186,7 @@ pub(super) fn counts(state: &State, service: &Service) -> Counts {
         }
     }
     let desired = match mode {
-        _ if service.is_stopped() => 0,
+        _ if service.is_stopped() || service.skips_run => 0,
         ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::ReplicatedJob { completions, max_concurrent: 0 } => completions,
         ServiceMode::ReplicatedJob { completions, max_concurrent } => completions.min(max_concurrent),
