@@ -11,7 +11,7 @@ use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{FolderState, StackEdit, StackRecord, StackVerb};
 use tonic::Code;
 
-use super::{check_nodes, cluster_volume};
+use super::{access, check_nodes, cluster_volume};
 use crate::args::cluster_volume::Waiting;
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack_data::{Backup, Data, Move};
@@ -124,15 +124,18 @@ async fn managed(client: &Client, stack: &str) -> Result<StackData> {
 /// Waits until all data of a stack has a backup, and prints the list.
 async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Result<()> {
     let (wait, mut failed) = (Waiting { detach: false, quiet: true, timeout: flags.timeout }, Vec::new());
-    // Only admins start backups. The leader makes the first ones in any case.
-    if !client.daemon().is_limited() {
-        let data = managed(client, stack).await?;
-        for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
-            if !flags.quiet {
-                note(&format!("Backing up {}\n", row.name));
-            }
-            failed.extend(first_backup(client, &row.volume, &wait).await.err());
-        }
+    let (data, is_admin) = (managed(client, stack).await?, access::rights(client).await?.is_admin());
+    for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
+        note(&format!("Backing up {}\n", row.name));
+        // Only admins start backups. The leader makes the first ones in any case.
+        let result = if is_admin {
+            first_backup(client, &row.volume, &wait).await
+        } else {
+            await_first_backup(client, &row.volume, &wait).await
+        };
+        failed.extend(result.err());
+    }
+    if is_admin {
         save_cluster(client, &data.record.backup, flags.quiet).await;
     }
     show(client, stack, &ListArgs::default()).await?;
@@ -149,7 +152,10 @@ pub async fn after_deploy(
 ) -> Result<()> {
     let data = protected_data(client, stack, specs).await?;
     // A restore would not run the jobs again that may have migrated the data.
-    if specs.iter().any(|spec| spec.mode.is_job()) && data.as_ref().is_some_and(StackData::predates_its_images) {
+    if specs.iter().any(|spec| spec.mode.is_job())
+        && data.as_ref().is_some_and(StackData::predates_its_images)
+        && access::rights(client).await?.is_admin()
+    {
         if !flags.quiet {
             note("Backing up the migrated data\n");
         }
@@ -159,15 +165,18 @@ pub async fn after_deploy(
     if names_target || has_new_data { first_backups(client, stack, flags).await } else { Ok(()) }
 }
 
-/// Returns the data of a stack with a backup target, if the caller may start its backups.
+/// Returns the data of a stack with a backup target, if the caller may read it.
 async fn protected_data(client: &Client, stack: &str, specs: &[ServiceSpec]) -> Result<Option<StackData>> {
     let may_have_data = specs.iter().any(|spec| spec.is_compose() || !spec.task.container.mounts.is_empty());
-    if !may_have_data || client.daemon().is_limited() {
+    if !may_have_data {
         return Ok(None);
     }
     let data = match client.daemon().read(reference(stack), |mut c, r| c.get_stack_data(r)).await {
         // Managers before 0.6.0 have no records, and deny or do not know this call.
         Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::PermissionDenied) => {
+            if error.code() == Code::PermissionDenied && check_nodes(client, RECORD_LEVEL).await.is_ok() {
+                note(&format!("warning: cannot wait for the first backups of stack {stack}: {}\n", error.message()));
+            }
             return Ok(None);
         }
         answer => StackData::of(answer.map_err(|status| client.explain(status))?)?,
@@ -184,6 +193,15 @@ async fn first_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<(
         return Ok(());
     }
     cluster_volume::back_up(client, volume, wait).await
+}
+
+async fn await_first_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<()> {
+    let before = cluster_volume::record(client, volume).await?;
+    if before.volumes.is_empty() {
+        note(&format!("warning: cannot wait for the first backup of volume {volume}: your roles do not show it\n"));
+        return Ok(());
+    }
+    cluster_volume::finish(client, volume, Goal::FirstBackup, &before, wait).await
 }
 
 pub async fn backup(client: &Client, args: &Backup) -> Result<()> {

@@ -15,6 +15,8 @@ pub enum Goal {
     Failover,
     /// The result of a backup.
     Backup,
+    /// The result of the backup that the leader starts for new data.
+    FirstBackup,
     /// No backup runs.
     NoBackup,
     /// The owner has taken on its role.
@@ -58,6 +60,7 @@ pub fn judge(goal: &Goal, before: &VolumeGroup, volume: &ClusterVolume) -> Stand
         Goal::Restore => ("restore", matches!(group.origin, Origin::Restored { .. })),
         Goal::Failover => ("failover", matches!(group.origin, Origin::Moved { .. } | Origin::Promoted { .. })),
         Goal::Backup => return backup(before, group, volume),
+        Goal::FirstBackup => return first_backup(group, volume),
         Goal::NoBackup if group.backup.running.is_some() => {
             return Standing::Works(Stage::new("waiting for the end of an earlier backup"));
         }
@@ -112,6 +115,14 @@ fn arrival(group: &VolumeGroup, volume: &ClusterVolume, message: String) -> Stan
         _ if !view.start_error.is_empty() => failed(&view.start_error),
         _ if !view.starting.is_empty() => Standing::Settles { text: view.starting.clone(), is_required: false },
         _ => Standing::Done(message),
+    }
+}
+
+fn first_backup(group: &VolumeGroup, volume: &ClusterVolume) -> Standing {
+    match (&group.backup.running, &group.backup.last) {
+        (Some(run), _) => Standing::Works(backup_stage(run, volume)),
+        (None, Some(last)) if last.entry >= group.extended => backup(&VolumeGroup::default(), group, volume),
+        (None, _) => Standing::Settles { text: "its first backup has not started yet".into(), is_required: false },
     }
 }
 
@@ -172,5 +183,18 @@ mod tests {
         let text = "the move of volume data failed: n3 has no space\n       the volume stays on n2";
         assert_eq!(judged(&Goal::Move, &before, &group, ""), Standing::Failed(text.into()));
         assert!(matches!(judged(&Goal::Backup, &before, &group, ""), Standing::Failed(_)));
+    }
+
+    #[test]
+    fn a_first_backup_counts_only_if_it_has_all_volumes_of_the_group() {
+        let standing = |index, error: &str| {
+            let mut group = VolumeGroup { extended: EntryId { era: 0, index: 5 }, ..VolumeGroup::default() };
+            let entry = EntryId { era: 0, index };
+            group.backup.last = Some(BackupResult { entry, error: error.into(), ..BackupResult::default() });
+            judged(&Goal::FirstBackup, &group, &group, "")
+        };
+        assert!(matches!(standing(4, ""), Standing::Settles { .. }));
+        assert!(matches!(standing(6, ""), Standing::Done(_)));
+        assert_eq!(standing(6, "no space"), Standing::Failed("the backup of volume data failed: no space".into()));
     }
 }
