@@ -146,6 +146,9 @@ impl Planner<'_> {
             group.volumes.iter().cloned().partition(|name| contained.contains(name));
         self.spare_other_stacks(&mut volumes, group, to)?;
         self.note_others(&VolumeGroup { volumes: volumes.clone(), ..VolumeGroup::default() }, "are restored");
+        if self.wish.request.is_dry_run && snapshots::has_data(group) {
+            self.note_spared(&volumes, group);
+        }
         if others.is_empty() {
             return Ok(volumes);
         }
@@ -164,6 +167,18 @@ impl Planner<'_> {
             false => self.note(format!("warning: {lacks}, which will be empty")),
         }
         Ok(volumes)
+    }
+
+    /// Names the volumes that a stack's restore would leave out. A dry run does not say which command has asked.
+    fn note_spared(&mut self, volumes: &[String], group: &VolumeGroup) {
+        let state = self.state.clone();
+        for stack in state.stacks().map(|stack| stack.name.as_str()) {
+            let is_own = state.groups_of_stack(stack).iter().any(|own| own.id == group.id)
+                && !state.belongs_elsewhere(self.name, stack);
+            for name in volumes.iter().filter(|name| is_own && state.belongs_elsewhere(name, stack)) {
+                self.note(format!("but \"stack restore {stack}\" leaves {name} as it is: it is not that stack's data"));
+            }
+        }
     }
 
     /// Leaves the present data of other stacks out of a stack's restore.

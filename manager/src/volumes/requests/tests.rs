@@ -1,11 +1,14 @@
 use rswarm_api::Wire;
 use rswarm_api::pb::change_volume_request as asked;
-use rswarm_types::KeptId;
+use rswarm_types::command::{StackChange, StackService};
+use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::volume::{
     BackupSettings, BackupTarget, DrainPolicy, FailoverSettings, StandbySettings, VolumeReport, VolumeSettings,
 };
+use rswarm_types::{KeptId, ServiceId};
 
 use super::*;
+use crate::orchestrate::harness::{Lab, database};
 use crate::volumes::views::tests::{seen, with_database};
 
 fn planned(state: &State, name: &str, action: Action, seen: &Seen) -> Result<Plan, String> {
@@ -165,4 +168,30 @@ fn a_restore_follows_what_the_backup_contains() {
     };
     assert!(restore("pgdata/dump").unwrap_err().contains("only dump is backed up"));
     assert!(restore("pgdata").unwrap().answer.notes.contains(&"that data lacks logs, which will not change".into()));
+}
+
+#[test]
+fn a_dry_run_says_which_volumes_the_restore_of_a_stack_leaves_out() {
+    let mut lab = Lab::new(1);
+    for (id, stack) in [(50, "blog"), (51, "shop")] {
+        let mut spec = database(1);
+        (spec.name, spec.task.container.mounts[0].source) = (format!("{stack}_db"), format!("{stack}_data"));
+        spec.labels.insert(STACK_LABEL.into(), stack.into());
+        let services = vec![StackService { id: ServiceId(id), spec: spec.into(), auth: Default::default() }];
+        let change = StackChange { name: stack.into(), services, ..Default::default() };
+        lab.run(Body::DeployStack(Box::new(change))).unwrap();
+    }
+    lab.settle();
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    let volumes = vec!["blog_data".into(), "shop_data".into()];
+    let adoption = VolumeChange::Adopt { id: GroupId(1), volumes, owner: Some(NodeId(2)) };
+    for change in [VolumeChange::SetTarget(Box::new(target)), adoption] {
+        lab.run(Body::Volume(Box::new(change))).unwrap();
+    }
+    let action = Some(Action::Restore(asked::Restore { target: "far".into(), ..Default::default() }));
+    let request = pb::ChangeVolumeRequest { name: "shop_data".into(), is_dry_run: true, action };
+    let wish = Wish { request: &request, seen: &Seen::default(), call: Call::default(), new_group: GroupId(9) };
+    let mut notes = plan(&lab.state, wish).unwrap().answer.notes;
+    notes.retain(|note| note.contains("stack restore"));
+    assert_eq!(notes, ["but \"stack restore shop\" leaves blog_data as it is: it is not that stack's data"]);
 }
