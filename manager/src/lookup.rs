@@ -5,6 +5,7 @@
 use rswarm_api::{Wire, WireError, pb};
 use rswarm_store::State;
 use rswarm_types::service::Service;
+use rswarm_types::spec::{Control, Role};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, ServiceId, TaskId};
@@ -18,6 +19,15 @@ pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Resul
     }
     if !request.task.is_empty() {
         reply.tasks.extend(find_task(state, Wire::from_pb(request.task)?));
+    }
+    let may_read = state
+        .node(asker)
+        .is_some_and(|node| node.membership.role == Role::Manager || node.spec.control != Control::None);
+    if !may_read {
+        // A node takes the images of its own tasks from their containers.
+        for task in &mut reply.tasks {
+            task.image.clear();
+        }
     }
     for volume in request.volumes {
         if let Some(node) = other_node_with(state, &volume, asker) {
@@ -101,4 +111,24 @@ fn has_ended(state: &State, service: ServiceId, slot: &str, asker: NodeId) -> bo
         return service.spec.mode.is_job();
     }
     tasks.any(|task| task.is_live() && task.has_run() && task.node != Some(asker))
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::spec::{COMPOSE_LABEL, STACK_LABEL};
+
+    use super::*;
+    use crate::orchestrate::harness::{Lab, replicated};
+
+    #[test]
+    fn only_a_node_that_may_read_the_cluster_learns_the_images_of_a_project() {
+        let (mut lab, worker, mut spec) = (Lab::new(1), NodeId(2), replicated("shop_web", 1));
+        spec.labels.extend([(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), worker.to_string())]);
+        lab.create(50, spec);
+        for (control, image) in [(Control::None, ""), (Control::Read, "nginx:1.27")] {
+            lab.update_node(worker, |spec| spec.control = control);
+            let request = pb::LookupRequest { project: "shop".into(), ..Default::default() };
+            assert_eq!(answer(&lab.state, worker, request).unwrap().tasks[0].image, image);
+        }
+    }
 }
