@@ -126,7 +126,9 @@ async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Resul
     let (wait, mut failed) = (Waiting { detach: false, quiet: true, timeout: flags.timeout }, Vec::new());
     let (data, is_admin) = (managed(client, stack).await?, access::rights(client).await?.is_admin());
     for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
-        note(&format!("Backing up {}\n", row.name));
+        if !flags.quiet {
+            note(&format!("Backing up {}\n", row.name));
+        }
         // Only admins start backups. The leader makes the first ones in any case.
         let result = if is_admin {
             first_backup(client, &row.volume, &wait).await
