@@ -14,6 +14,7 @@ use rswarm_types::spec::{
     Placement, Privileges, PublishMode, Resources, RestartPolicy, STACK_LABEL, ServiceMode, ServiceSpec, TaskSpec,
     TmpfsOptions, UpdateConfig, VolumeOptions, format_wait,
 };
+use rswarm_types::stack::ACCEPTED_FOLDER_LABEL;
 use rswarm_types::volume::VolumeSettings;
 use rswarm_types::{Bytes, NanoCpus};
 
@@ -277,7 +278,7 @@ fn pairs(map: &BTreeMap<String, String>) -> Vec<String> {
 
 /// Returns whether deploys add this label by themselves.
 pub(crate) fn is_internal_label(key: &str) -> bool {
-    [STACK_LABEL, IMAGE_LABEL, BUILT_LABEL].contains(&key)
+    [STACK_LABEL, IMAGE_LABEL, BUILT_LABEL, ACCEPTED_FOLDER_LABEL].contains(&key)
 }
 
 /// Returns the labels without those that every deploy adds.
