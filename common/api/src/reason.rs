@@ -33,14 +33,12 @@ pub enum Reason {
     NotExecutable,
     /// The called manager does not accept the caller as a manager.
     NotManager,
-    /// A container does not stand for its service, which has replicas or is in a cluster with older nodes.
-    OnlyTask,
 }
 
 /// A reason, its name on the wire, and a test that recognizes it in the error texts of versions that do not send it.
 type Row = (Reason, &'static str, fn(&str) -> bool);
 
-const REASONS: [Row; 13] = [
+const REASONS: [Row; 12] = [
     (Reason::NoLeader, "no-leader", |text| text.starts_with("no leader")),
     (Reason::NotInSwarm, "not-in-swarm", |text| text.contains("not part of a swarm")),
     (Reason::Locked, "locked", |text| text.contains("rswarm unlock")),
@@ -53,7 +51,6 @@ const REASONS: [Row; 13] = [
     (Reason::ContainerRunning, "container-running", |text| text.contains("is running\n")),
     (Reason::NotExecutable, "not-executable", |text| text.contains("executable file not found")),
     (Reason::NotManager, "not-manager", |text| text.contains("only managers of this cluster may call this")),
-    (Reason::OnlyTask, "only-task", |_| false),
 ];
 
 impl Reason {

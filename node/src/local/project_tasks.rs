@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_api::{Reason, Wire, pb};
+use rswarm_api::{Wire, pb};
 use rswarm_client::Daemon;
 use rswarm_client::run_state::{has_stopped, start_result};
 use rswarm_types::TaskId;
@@ -173,10 +173,9 @@ impl ProjectService {
         };
         let spec = self.managers.service(name).await.map_err(|error| refusal(error.message()))?.service.spec.clone();
         if spec.mode == ServiceMode::Global || spec.tasks_at_most() > 1 {
-            return Err(Reason::OnlyTask.on(refusal("its replicas stop and start together")));
+            return Err(refusal("its replicas stop and start together"));
         }
         match self.managers.switch(stack, verb, vec![name.clone()], order).await {
-            Err(error) if error.code() == Code::Unimplemented => Err(Reason::OnlyTask.on(refusal(error.message()))),
             Err(error) if error.code() != Code::AlreadyExists => Err(refusal(error.message())),
             done => done,
         }

@@ -132,18 +132,15 @@ fn is_of_project(details: &pb::ContainerDetails) -> bool {
 /// Stops the service of a project's container that runs, so that the cluster does not replace what the client kills.
 /// Returns `false` for other containers, and for those of a service with replicas.
 async fn kill_service(engine: &Engine, name: &str, details: &pb::ContainerDetails) -> Result<bool, ApiError> {
-    if !is_of_project(details) || !matches!(details.state.as_str(), "running" | "paused") {
+    if !is_of_project(details) || details.state != "running" {
         return Ok(false);
     }
     let stop = Some(pb::StopOrder { signal: "SIGKILL".into(), grace: Some(0) });
     let request = pb::StopContainerRequest { name: name.to_owned(), stop };
-    let stopped = engine.daemon.node(request, |mut c, r| async move { c.stop_container(r).await }).await;
-    stopped.map(|_| true).or_else(|status| check_plain_kill(name, status).map(|()| false))
-}
-
-/// Checks that a plain kill may follow this refusal to stop a service. The cluster then replaces the container.
-fn check_plain_kill(name: &str, refusal: Status) -> Result<(), ApiError> {
-    if Reason::of(&refusal) == Some(Reason::OnlyTask) { Ok(()) } else { Err(missing(name, refusal)) }
+    match engine.daemon.node(request, |mut c, r| async move { c.stop_container(r).await }).await {
+        Err(status) if status.code() == Code::AlreadyExists => Ok(false),
+        stopped => stopped.map(|_| true).map_err(|status| missing(name, status)),
+    }
 }
 
 /// Returns the id of the container's image.
@@ -578,16 +575,4 @@ pub async fn wait(engine: &Engine, asked: &Request, name: &str) -> Result<Respon
         Poll::Ready(end) => streamed("application/json", futures::stream::iter([end])),
         Poll::Pending => streamed("application/json", futures::stream::once(end)),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_kill_fails_if_the_managers_cannot_stop_the_service() {
-        let refusal = || Status::already_exists("cannot stop this container of service shop_db");
-        assert!(check_plain_kill("db", refusal()).is_err_and(|error| error.code == StatusCode::CONFLICT));
-        assert!(check_plain_kill("db", Reason::OnlyTask.on(refusal())).is_ok());
-    }
 }
