@@ -121,6 +121,9 @@ pub struct GitFlags {
     /// Deploy a commit for the leader, without a user who reads the warnings
     #[arg(long, hide = true, requires = "checkout")]
     pub unattended: bool,
+    /// Refuse a commit that empties a variable
+    #[arg(long, hide = true, requires = "checkout")]
+    pub without_consent: bool,
 }
 
 /// The consent to start on other data.

@@ -39,10 +39,10 @@ impl ControlService {
         let unprotected = stack_volumes::unprotected(&before, &change);
         let environment = self.core.consensus.environment();
         let answer = self.change_at(ask, move |state| {
-            let is_unattended =
-                state.follow(&change.name).is_some_and(|own| own.is_deployed_with(token) && !own.is_asked());
+            let follow = state.follow(&change.name).filter(|own| own.is_deployed_with(token));
+            let is_unattended = follow.is_some_and(|own| !own.is_asked());
             resolve(state, &mut change, environment, is_unattended)?;
-            if is_unattended || only_sets_variables(state, &change.name, token) {
+            if follow.is_some_and(|own| !state.has_consent(own)) {
                 check_harmless(state, &change).map_err(refuse)?;
             }
             Ok(Body::DeployStack(Box::new(change)))
@@ -130,13 +130,6 @@ impl ControlService {
         ask.permit.require("stack.remove", AccessRole::Deployer, Some(&name))?;
         stack_answer(self.change(ask, |_| Ok(Body::RemoveStack { name })).await?)
     }
-}
-
-/// Returns whether this deploy comes from `stack sync --set`. Its user wants a variable, and has agreed to no harm.
-fn only_sets_variables(state: &State, stack: &str, token: Option<rswarm_types::TokenId>) -> bool {
-    let once = state.follow(stack).filter(|own| own.is_deployed_with(token)).and_then(|own| own.once.as_ref());
-    once.is_some_and(|once| !once.variables.is_empty() && once.accept_data.is_empty())
-        && state.deploys_of(stack).iter().any(|deploy| !deploy.commit.is_empty())
 }
 
 /// Refuses a deploy whose warnings about data nobody would read.

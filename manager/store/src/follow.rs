@@ -11,6 +11,7 @@ use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::registry_login::{self, RegistryLogin};
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::ServiceSpec;
+use rswarm_types::stack::NO_BACKUP;
 use rswarm_types::{Refusal, TimestampMs};
 
 use crate::rules;
@@ -43,6 +44,15 @@ impl State {
                 follow.author
             ))
         })
+    }
+
+    /// Returns whether a user has agreed that the next commit may leave data behind or empty a variable. A user who only
+    /// sets a variable, or repeats the set-up for a new token, has not.
+    pub fn has_consent(&self, follow: &Follow) -> bool {
+        let once = follow.once.clone().unwrap_or_default();
+        let is_first = self.deploys_of(&follow.stack).iter().all(|deploy| deploy.commit.is_empty());
+        let has_other_aim = !once.variables.is_empty() || repeated(follow).is_some() && once.backup != NO_BACKUP;
+        follow.is_asked() && (is_first || !has_other_aim || !once.accept_data.is_empty())
     }
 
     /// Returns whether a stack's commits are deployed with an admin's rights.
@@ -141,6 +151,31 @@ impl State {
     }
 }
 
+/// Returns the record that a set-up replaces, if both follow the same files.
+pub(crate) fn repeated(follow: &Follow) -> Option<&Follow> {
+    follow.replaced.first().filter(|old| old.spec.url == follow.spec.url && old.spec.files == follow.spec.files)
+}
+
 fn content(secret: &Payload) -> Arc<[u8]> {
     secret.versions.last().map(|version| Arc::clone(&version.content.bytes)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::follow::OneDeploy;
+
+    use super::*;
+
+    #[test]
+    fn a_new_variable_or_a_repeated_set_up_is_no_consent() {
+        let mut state = State::empty();
+        let sync = Follow { stack: "shop".into(), version: 1, ..Follow::default() };
+        let once = Some(OneDeploy { variables: [("TAG".into(), "2".into())].into(), ..OneDeploy::default() });
+        let set = Follow { once, ..sync.clone() };
+        assert!(state.has_consent(&set), "the first commit is like a deploy by hand");
+        state.put_deploy(Deploy { stack: "shop".into(), number: 1, commit: "a".into(), ..Deploy::default() });
+        let again = Follow { replaced: vec![sync.clone()], ..sync.clone() };
+        let poll = Follow { answered: 1, ..sync.clone() };
+        assert_eq!([sync, set, again, poll].map(|follow| state.has_consent(&follow)), [true, false, false, false]);
+    }
 }

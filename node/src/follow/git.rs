@@ -131,7 +131,8 @@ async fn deploy(
     };
     let variables = follow.variables.iter().map(|(name, value)| (format!("{SET_PREFIX}{name}"), value.clone()));
     let variables = variables.chain([("RSWARM_TOKEN".to_owned(), secret)]).collect();
-    let arguments = arguments(follow, [repository.root(), &folder]);
+    let has_consent = consensus.peek(|now| now.state.has_consent(follow));
+    let arguments = arguments(follow, [repository.root(), &folder], has_consent);
     let Ended { code, said, printed } = super::command_line(daemon, &arguments, variables).await?;
     match said.replace(&format!("{FOLDER}/"), "") {
         said if code == 0 && follow.is_dry_run() => {
@@ -149,7 +150,7 @@ async fn deploy(
 }
 
 /// Returns the command that deploys a checkout: its root, and the project's folder in it.
-fn arguments(follow: &Follow, checkout: [&Path; 2]) -> Vec<String> {
+fn arguments(follow: &Follow, checkout: [&Path; 2], has_consent: bool) -> Vec<String> {
     let spec = &follow.spec;
     let mut arguments = ["stack", "deploy", "--detach", "--quiet", "--rollback-on-failure"].map(str::to_owned).to_vec();
     arguments.extend(checkout.map(|path| format!("--checkout={}", path.display())));
@@ -158,6 +159,7 @@ fn arguments(follow: &Follow, checkout: [&Path; 2]) -> Vec<String> {
     }
     arguments.extend(spec.flags.iter().map(|option| option.flag().to_owned()));
     arguments.extend((!follow.is_asked()).then(|| "--unattended".to_owned()));
+    arguments.extend((!has_consent).then(|| "--without-consent".to_owned()));
     arguments.extend(follow.is_dry_run().then(|| "--dry-run".to_owned()));
     if let Some(once) = &follow.once {
         // After an interrupted attempt, the branch may have a commit that the user has not seen.

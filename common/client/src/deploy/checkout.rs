@@ -85,7 +85,7 @@ pub(super) fn check_variables(
     kept: &Opened,
     home: Option<Home>,
     given: &BTreeMap<String, String>,
-    is_unattended: bool,
+    lacks_consent: bool,
 ) -> Result<(), Status> {
     let load = |home| source::load(&stack.name, &kept.source, home);
     let old = load(home).or_else(|_| load(None)).map(|(old, _)| old).unwrap_or_default();
@@ -112,7 +112,7 @@ pub(super) fn check_variables(
     };
     for (is_of_service, (old, new)) in of_services.map(|pair| (true, pair)).chain([(false, of_files)]) {
         for name in old.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name) {
-            if is_unattended && new.get(name).is_some_and(String::is_empty) {
+            if lacks_consent && new.get(name).is_some_and(String::is_empty) {
                 let advice = format!("to deploy this commit anyway: rswarm stack sync {}", stack.name);
                 return refuse(format!("variable {name} would become empty"), advice);
             }

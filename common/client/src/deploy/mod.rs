@@ -227,7 +227,7 @@ impl<C: Caller> Preparation<'_, C> {
                     kept,
                     home.clone(),
                     &folder.env,
-                    options.is_unattended,
+                    options.lacks_consent,
                 )?;
             }
             source.iter_mut().for_each(|source| checkout::track(&stack, source, kept.as_ref(), options, self.caller));

@@ -66,6 +66,8 @@ pub struct Options {
     pub refreshed: Vec<String>,
     /// The leader deploys a commit that no user is waiting for.
     pub is_unattended: bool,
+    /// No user has agreed that the commit may empty a variable.
+    pub lacks_consent: bool,
     pub force_recreate: bool,
     /// [`Caller::locate`] chooses a new home, so the old one may be gone.
     pub replaces_home: bool,

@@ -153,6 +153,14 @@ impl Draft {
             self.state.put_follow(Follow { rejection: why, plan, version, answered: version, asked: now, ..old });
             return Ok(Answer::Done);
         }
+        // A set-up whose owner has lost the rights must not return, because it could not even sync.
+        let is_orphan = |old: &Follow| self.state.rights_of_follow(old, self.wall).is_err();
+        if !why.is_empty()
+            && self.state.level() >= COMMITS_LEVEL
+            && crate::follow::repeated(&follow).is_some_and(is_orphan)
+        {
+            follow.replaced.clear();
+        }
         if let Some(old) = follow.replaced.pop_if(|_| !why.is_empty()) {
             self.state.put_follow(Follow { rejection: why, version: now, asked: now, answered: now, ..old });
             return Ok(Answer::Done);
