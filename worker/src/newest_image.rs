@@ -180,7 +180,7 @@ impl ClusterImages {
     pub(crate) async fn answer_resolve(&self, order: pb::ResolveImageOrder, mut caller: Caller) {
         let resolving = Box::pin(async {
             let auth = RegistryAuth::from_docker_header(&order.registry_auth).map_err(|error| chain(&error))?;
-            self.store.resolve(&order.image, auth.as_ref()).await.map_err(|error| chain(&error))
+            Ok::<_, String>(self.store.resolve(&order.image, auth.as_ref()).await)
         });
         let resolved = tokio::select! {
             resolved = resolving => resolved,
@@ -188,12 +188,20 @@ impl ClusterImages {
             () = async { while caller.says.next().await.is_some() {} } => return,
         };
         match resolved {
-            Ok(resolved) => {
+            Ok(Ok(resolved)) => {
                 let reference = resolved.pinned();
                 let platforms =
                     resolved.platforms.into_iter().map(|(os, architecture)| pb::Platform { os, architecture });
                 let answer = pb::ResolvedImage { reference, platforms: platforms.collect(), warning: String::new() };
                 caller.send(&answer.encode_to_vec()[..]).await;
+            }
+            Ok(Err(error)) if error.is_passing() => {
+                let answer = pb::ResolvedImage { warning: chain(&error), ..Default::default() };
+                caller.send(&answer.encode_to_vec()[..]).await;
+            }
+            Ok(Err(error)) => {
+                let why = chain(&error);
+                caller.refuse(pb::EnterFailure::Other, why).await;
             }
             Err(why) => caller.refuse(pb::EnterFailure::Other, why).await,
         }

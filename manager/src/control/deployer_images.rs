@@ -47,16 +47,24 @@ impl ControlService {
                 return Ok(());
             }
         }
-        let stored = state.registry_login(Some(stack), spec).filter(|_| auth.0.is_empty());
-        pin(stack, spec, self.ask_registry(image, stored.as_ref().unwrap_or(auth)).await)
+        let mut stored = state.registry_login(Some(stack), spec);
+        let first = stored.take_if(|_| auth.0.is_empty());
+        let mut answer = self.ask_registry(image.clone(), first.as_ref().unwrap_or(auth)).await;
+        // Nodes also use the stored login if the registry refuses the caller's.
+        if let Some(stored) = stored.filter(|_| answer.is_err()) {
+            answer = self.ask_registry(image, &stored).await;
+        }
+        pin(stack, spec, answer)
     }
 
+    /// Returns an encoded [`pb::ResolvedImage`], which has only a warning after a temporary error.
     async fn ask_registry(&self, image: String, auth: &RegistryAuth) -> Result<Vec<u8>, String> {
         // The node knows the registry's mirrors and certificates.
         let order = What::ResolveImage(pb::ResolveImageOrder { image, registry_auth: auth.0.clone() });
         let answer =
             tokio::time::timeout(REGISTRY_TIMEOUT, order_node(&self.core, &self.peers, self.node, order)).await;
-        answer.unwrap_or_else(|_| Err("the registry does not answer".to_owned()))
+        let silence = pb::ResolvedImage { warning: "the registry does not answer".into(), ..Default::default() };
+        answer.unwrap_or_else(|_| Ok(silence.encode_to_vec()))
     }
 
     pub(super) async fn stack_image(
@@ -97,6 +105,15 @@ fn pin(stack: &str, spec: &mut ServiceSpec, answer: Result<Vec<u8>, String>) -> 
     };
     let answer = answer.map_err(|why| denied(&why))?;
     let resolved = pb::ResolvedImage::decode(&answer[..]).map_err(|error| Status::internal(error.to_string()))?;
+    if !resolved.warning.is_empty() {
+        // With the code `Unavailable`, clients could not tell that nothing has changed.
+        return Err(Status::failed_precondition(format!(
+            "cannot check image {image}: {}\n       \
+             try again later; if the image is only on the nodes, an admin can allow it: rswarm stack allow {} {stack}",
+            resolved.warning,
+            Allowed::Image(repository(image)),
+        )));
+    }
     match (ImageName::of(image).digest, ImageName::of(&resolved.reference).digest) {
         (Some(wanted), Some(found)) if wanted == found => Ok(()),
         (None, Some(_)) => {
@@ -133,5 +150,13 @@ mod tests {
         assert!(pinned("web", Ok("")).is_err());
         let refusal = pinned("blog/web:1@sha256:a", Err("access denied")).unwrap_err();
         assert!(refusal.contains("access denied") && refusal.contains("rswarm stack allow --image blog/web shop"));
+    }
+
+    #[test]
+    fn an_outage_of_the_registry_is_no_lack_of_rights() {
+        let mut spec = ServiceSpec::default();
+        spec.task.container.image = "web:1".into();
+        let answer = pb::ResolvedImage { warning: "503".into(), ..Default::default() }.encode_to_vec();
+        assert_eq!(pin("shop", &mut spec, Ok(answer)).unwrap_err().code(), tonic::Code::FailedPrecondition);
     }
 }

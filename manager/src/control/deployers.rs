@@ -215,7 +215,14 @@ impl ControlService {
         if spec.task.placement.constraints.len() > asked {
             super::stack_volumes::check_off_managers(state, &stack, spec).map_err(super::refuse)?;
         }
-        self.check_image(state, &stack, spec, auth).await
+        let is_commit = state.follow(&stack).is_some_and(|follow| follow.is_deployed_with(permit.author.token));
+        match self.check_image(state, &stack, spec, auth).await {
+            // The image or its login may still arrive, so the leader must try the commit again.
+            Err(error) if is_commit && error.code() == tonic::Code::PermissionDenied => {
+                Err(Status::failed_precondition(error.message()))
+            }
+            checked => checked,
+        }
     }
 }
 
