@@ -188,13 +188,15 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use rswarm_types::ServiceId;
-    use rswarm_types::command::{Body, StackChange, StackService};
+    use rswarm_types::command::{Body, NewPayload, StackChange, StackService};
     use rswarm_types::follow::{FollowChange, OneDeploy};
     use rswarm_types::history::StackRollback;
+    use rswarm_types::payload::Content;
+    use rswarm_types::registry_login::RegistryLogin;
     use rswarm_types::service::RegistryAuth;
     use rswarm_types::source::StackSource;
     use rswarm_types::spec::STACK_LABEL;
+    use rswarm_types::{PayloadId, ServiceId};
 
     use super::*;
     use crate::orchestrate::harness::Lab;
@@ -222,5 +224,20 @@ mod tests {
         lab.run(Body::RollBackStack(StackRollback { name: "shop".into(), to: 1, ..StackRollback::default() })).unwrap();
         let advice = of_stack(&lab.state, lab.state.follow("shop").unwrap()).unwrap().advice;
         assert!(advice.ends_with("rswarm stack sync --set TAG=VALUE shop"), "{advice}");
+    }
+
+    #[test]
+    fn the_newest_login_for_a_registry_applies() {
+        for users in [["one", "two"], ["two", "one"]] {
+            let mut lab = Lab::new(0);
+            for (id, user) in (70..).zip(users) {
+                let spec = RegistryLogin { registry: "docker.io", user, stacks: "shop" }.spec();
+                let content = Content { bytes: user.as_bytes().into(), is_template: false };
+                lab.now += 1;
+                lab.run(Body::CreatePayload(Box::new(NewPayload { id: PayloadId(id), spec, content }))).unwrap();
+            }
+            let web = crate::orchestrate::harness::replicated("shop_web", 1);
+            assert_eq!(lab.state.registry_login(Some("shop"), &web).unwrap().0, users[1]);
+        }
     }
 }

@@ -122,13 +122,16 @@ impl State {
     pub fn registry_login(&self, stack: Option<&str>, spec: &ServiceSpec) -> Option<RegistryAuth> {
         stack.into_iter().chain(["*"]).find_map(|wanted| {
             let names = self.indexes.payload_names.range((PayloadKind::Secret, registry_login::PREFIX.to_owned())..);
-            let mut all = names
+            let all = names
                 .take_while(|((_, name), _)| name.starts_with(registry_login::PREFIX))
                 .filter_map(|(_, id)| self.payload(*id));
             let fits = |login: RegistryLogin<'_>| {
                 login.names(wanted) && login.registry == registry_login::host(&spec.registry())
             };
-            let secret = all.find(|secret| RegistryLogin::of(&secret.spec).is_some_and(fits))?;
+            // A registry's new token often has a new user name, so the revoked login may still be stored.
+            let secret = all
+                .filter(|secret| RegistryLogin::of(&secret.spec).is_some_and(fits))
+                .max_by_key(|secret| secret.versions.last().map(|version| version.made_at))?;
             Some(RegistryAuth(String::from_utf8_lossy(&content(secret)).into_owned()))
         })
     }
