@@ -65,7 +65,8 @@ impl Daemon {
         image: &str,
         login: String,
     ) -> Result<(Resolution, Vec<String>), Status> {
-        let (found, mut notes) = self.resolve_image(image, login).await?;
+        let is_anonymous = login.is_empty();
+        let (mut found, mut notes) = self.resolve_image(image, login).await?;
         if matches!(found, Resolution::Known { .. }) {
             return Ok((found, notes));
         }
@@ -81,9 +82,13 @@ impl Daemon {
                     Vec::new(),
                 ));
             }
-            Ok(answer) => {
-                notes.push(format!("warning: the cluster's login for {image} does not help: {}", answer.warning))
-            }
+            Ok(answer) => match &mut found {
+                // Without a login, a private registry has only said that it wants one.
+                Resolution::Failed { why, .. } if is_anonymous => {
+                    *why = format!("with the cluster's login: {}", answer.warning)
+                }
+                _ => notes.push(format!("warning: the cluster's login for {image} does not help: {}", answer.warning)),
+            },
             Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::PermissionDenied) => {}
             Err(error) => return Err(error),
         }

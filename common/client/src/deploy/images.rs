@@ -248,7 +248,8 @@ impl<'a> Settling<'a> {
                     let problem = format!("cannot look up image {image}: {why}");
                     if self.is_unattended {
                         // The image may just not have been pushed yet.
-                        return Err(Status::unavailable(problem));
+                        let hint = format!("commits use only the logins from rswarm login --stack {}", stack.name);
+                        return Err(Status::unavailable(format!("{problem} ({hint})")));
                     }
                     if stack.pulls.get(&image) == Some(&Pull::Always) || self.refreshed.contains(&image) {
                         return Err(Status::unknown(problem));
