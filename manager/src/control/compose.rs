@@ -8,6 +8,7 @@ use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Body, StackChange};
 use rswarm_types::payload::PayloadKind;
+use rswarm_types::service::Service;
 use rswarm_types::service_data::DataKind;
 use rswarm_types::spec::{DependencyCondition, FileRef, Role, STACK_LABEL, ServiceSpec, is_project_volume};
 use rswarm_types::stack::{FolderState, Meaning, StackRecord, Starting};
@@ -155,7 +156,8 @@ pub(super) fn keep_originals(state: &State, change: &mut StackChange) {
     }
 }
 
-/// Lets a deploy start the services that have ended, as `docker compose up` does.
+/// Lets a deploy start the services that have ended, as `docker compose up` does. In other stacks, it starts only those
+/// that never got their image.
 ///
 /// A commit that nobody has asked for starts only the jobs that a changed service waits for.
 pub(super) fn restart_ended(state: &State, change: &mut StackChange, is_unattended: bool) {
@@ -168,7 +170,9 @@ pub(super) fn restart_ended(state: &State, change: &mut StackChange, is_unattend
         state.service_named(name).map(|old| old.spec_version) != after.service_named(name).map(|new| new.spec_version)
     };
     let starts_again = |spec: &ServiceSpec| {
-        let old = state.service_named(&spec.name).filter(|_| spec.is_compose() && spec.schedule.is_none());
+        let old = state
+            .service_named(&spec.name)
+            .filter(|old| spec.schedule.is_none() && (spec.is_compose() || never_got_image(state, old)));
         // A stopped service keeps its containers' files, so it needs no new version. An interrupted job does.
         let resumes = spec.mode.is_job() && change.starting == Starting::All;
         let old = old.filter(|old| change.starting != Starting::None && (!old.is_stopped() || resumes));
@@ -188,4 +192,36 @@ pub(super) fn restart_ended(state: &State, change: &mut StackChange, is_unattend
     let again: Vec<usize> = (0..change.services.len()).filter(|at| starts_again(&change.services[*at].spec)).collect();
     drop(after);
     again.into_iter().for_each(|at| Arc::make_mut(&mut change.services[at].spec).task.force_update += 1);
+}
+
+/// Returns whether the download has failed for all tasks of a service's present version. Another run then repeats no work.
+fn never_got_image(state: &State, service: &Service) -> bool {
+    let mut tasks =
+        state.tasks_of_service(service.id).filter(|task| task.spec_version == service.spec_version).peekable();
+    tasks.peek().is_some()
+        && tasks
+            .all(|task| !task.has_started() && task.status.fetch.as_ref().is_some_and(|fetch| fetch.is_undelivered()))
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::image_fetch::{FetchState, ImageFetch};
+    use rswarm_types::task::TaskStatus;
+
+    use super::*;
+    use crate::orchestrate::harness::{Lab, MANAGER, replicated};
+
+    #[test]
+    fn only_a_failed_download_is_a_reason_to_run_again() {
+        for (state, expected) in [(FetchState::Retrying, true), (FetchState::Unusable, false)] {
+            let mut lab = Lab::new(0);
+            let id = lab.create(50, replicated("migrate", 1));
+            while lab.pass() {}
+            let fetch = Some(Box::new(ImageFetch { state, ..ImageFetch::default() }));
+            let status = TaskStatus { state: TaskState::Failed, fetch, ..TaskStatus::default() };
+            let (epoch, statuses) = (lab.node(MANAGER).session_epoch, vec![(lab.tasks(id)[0].id, status)]);
+            lab.run(Body::Report { node: MANAGER, epoch, statuses }).unwrap();
+            assert_eq!(never_got_image(&lab.state, lab.service(id)), expected);
+        }
+    }
 }
