@@ -79,7 +79,7 @@ pub fn unfit_node(state: &State, service: &Service, platforms: &[Platform]) -> O
     nodes.into_iter().find(|node| !node.description.platform.runs(platforms)).map(|node| node.display_name())
 }
 
-/// Returns a warning if a rollback by hand has undone values outside Git, because the next sync deploys them again.
+/// Returns a warning if a rollback has undone values outside Git, because the next sync deploys them again.
 pub(crate) fn undone_variables(state: &State, stack: &str) -> Option<String> {
     let follow = state.follow(stack).filter(|follow| !follow.pause.is_empty())?;
     let mut entries = state.deploys_of(stack);

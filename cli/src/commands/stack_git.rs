@@ -113,7 +113,7 @@ pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
 /// Has the leader deploy the newest commit, and waits for the result. A `spec` starts following.
 async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDeploy, flags: &WaitFlags) -> Result<()> {
     let protects = !["", rswarm_types::stack::NO_BACKUP].contains(&once.backup.as_str());
-    let is_dry_run = once.is_dry_run;
+    let (is_dry_run, sets_variables) = (once.is_dry_run, !once.variables.is_empty());
     let once = (once != OneDeploy::default()).then_some(once);
     if once.is_some() {
         check_nodes(client, RECORD_LEVEL).await?;
@@ -125,8 +125,10 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
         (Watch::prepare(client, stack).await?, if spec.is_some() { FollowVerb::Start } else { FollowVerb::Sync });
     let change = FollowChange { stack: stack.to_owned(), verb, spec, once };
     client.change(change.to_pb(), async |mut c, r| c.follow_stack(r).await).await?;
+    let mut own_version = None;
     let follow = loop {
         let follow = record(client, stack).await?.record;
+        own_version = own_version.or(Some(follow.version));
         if !follow.is_asked() || !follow.pause.is_empty() {
             break follow;
         }
@@ -163,6 +165,12 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
         let state = if is_new { "does not follow" } else { "goes on following" };
         return Err(Error::Failed(format!("cannot deploy {}; stack {stack} {state} it\n{why}", follow.spec.url)));
     }
+    if sets_variables && own_version != Some(follow.version) {
+        return Err(Error::Failed(format!(
+            "another command has replaced this deploy, and may have set other values\n       \
+             look at: rswarm stack history {stack}"
+        )));
+    }
     follow.notes.lines().for_each(|text| note(&format!("{text}\n")));
     line(&format!("Deploying commit {} of {}", short_commit(&follow.commit), follow.spec.url))?;
     if flags.detach {
@@ -175,6 +183,8 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
 
 /// Makes a checkout this process's whole file system, so that no path or link in it leads to the host.
 pub async fn enter(client: &Client, root: &Path, folder: &Path) -> Result<()> {
+    // The leader stores all messages, and users read them after the wait.
+    crate::patience::hush();
     // Connect to the daemon now, because `chroot` hides its socket.
     client.read(pb::Empty {}, async |mut c, r| c.get_caller(r).await).await?;
     rswarm_files::change_root(root).map_err(|error| Error::Failed(format!("cannot confine the deploy: {error}")))?;

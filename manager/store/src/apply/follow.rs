@@ -234,6 +234,25 @@ impl Draft {
         self.judge_commit(stack, commit, |follow| remember(&mut follow.failed, commit));
     }
 
+    /// Pauses after a rollback that has undone a new value outside Git. Each later commit would deploy it again.
+    pub(super) fn pause_for_variables(&mut self, failed: &Deploy, restored: &Deploy) {
+        let (Some(follow), Some(new), Some(old)) = (self.state.follow(&failed.stack), &failed.source, &restored.source)
+        else {
+            return;
+        };
+        let is_undone = follow.variables.iter().any(|(name, value)| {
+            new.variables.get(name) == Some(value) && old.variables.get(name).is_some_and(|former| former != value)
+        });
+        // A sync that has begun since decides by itself.
+        if is_undone
+            && follow.version < failed.index
+            && !failed.commit.is_empty()
+            && self.state.level() >= COMMITS_LEVEL
+        {
+            self.pause_following(Some(&failed.stack), "a deploy with new values from --set was rolled back");
+        }
+    }
+
     /// Lets the leader deploy the newest commit again, after a rollback for which `commit` is not to blame.
     pub(super) fn postpone_commit(&mut self, stack: &str, commit: &str, why: &str) {
         let is_earlier_try = |old: &&Arc<Deploy>| old.commit == commit && old.state == DeployState::RolledBack;

@@ -79,6 +79,8 @@ impl Draft {
         };
         if lacked_images {
             self.services_of_stack(stack).iter().for_each(|service| self.pardon_image(&before, service.id));
+        } else if let Some(restored) = before.deploy(stack, deploy.restores) {
+            self.pause_for_variables(&deploy, restored);
         }
         if let Err(refusal) = result {
             (self.state, self.changed) = (before, changed);
