@@ -209,18 +209,19 @@ mod tests {
     use rswarm_types::task::TaskStatus;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, MANAGER, replicated};
+    use crate::orchestrate::harness::{Lab, replicated};
 
     #[test]
     fn only_a_failed_download_is_a_reason_to_run_again() {
         for (state, expected) in [(FetchState::Retrying, true), (FetchState::Unusable, false)] {
-            let mut lab = Lab::new(0);
+            let mut lab = Lab::new(1);
             let id = lab.create(50, replicated("migrate", 1));
             while lab.pass() {}
+            let node = lab.tasks(id)[0].node.unwrap();
             let fetch = Some(Box::new(ImageFetch { state, ..ImageFetch::default() }));
             let status = TaskStatus { state: TaskState::Failed, fetch, ..TaskStatus::default() };
-            let (epoch, statuses) = (lab.node(MANAGER).session_epoch, vec![(lab.tasks(id)[0].id, status)]);
-            lab.run(Body::Report { node: MANAGER, epoch, statuses }).unwrap();
+            let (epoch, statuses) = (lab.node(node).session_epoch, vec![(lab.tasks(id)[0].id, status)]);
+            lab.run(Body::Report { node, epoch, statuses }).unwrap();
             assert_eq!(never_got_image(&lab.state, lab.service(id)), expected);
         }
     }
