@@ -5,8 +5,9 @@ use std::sync::Arc;
 use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData, accepted_paths};
-use rswarm_types::spec::{Mount, ServiceSpec};
+use rswarm_types::spec::{Healthcheck, Mount, ServiceSpec};
 use rswarm_types::task::Task;
+use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::VolumeLocation;
 
 use super::Draft;
@@ -26,9 +27,25 @@ impl Draft {
             return self.note_written_folders(&task.spec);
         }
         let is_news = self.state.task(task.id).is_none_or(|old| !has_started(old) || old.has_run() != task.has_run());
+        let is_news = is_news || self.was_stopped_at_start(task);
         if is_news && (self.is_current(task) || self.state.data_of(&task.spec).is_none() || self.is_latest_run(task)) {
             self.record_start(task);
         }
+    }
+
+    /// Returns whether a task that is about to be stored may have accepted writes.
+    fn has_served(&self, task: &Task) -> bool {
+        task.has_run() || self.was_stopped_at_start(task)
+    }
+
+    /// Returns whether the order to stop has overtaken the report that a container runs. Such a container has worked
+    /// until its end, unless it waited for a health check. A project's task reports its PID while it waits.
+    fn was_stopped_at_start(&self, task: &Task) -> bool {
+        let was_unreported = |old: &Arc<Task>| old.status.state < TaskState::Running && old.status.pid == 0;
+        task.status.state == TaskState::Shutdown
+            && task.status.exit_code.is_some()
+            && task.spec.task.container.healthcheck.as_ref().is_none_or(Healthcheck::is_disabled)
+            && self.state.task(task.id).is_some_and(was_unreported)
     }
 
     fn is_current(&self, task: &Task) -> bool {
@@ -39,31 +56,31 @@ impl Draft {
     /// A restarted task must not undo what a later version has recorded.
     fn is_latest_run(&self, task: &Task) -> bool {
         let is_later = |other: &Arc<Task>| other.spec_version > task.spec_version && has_started(other);
-        task.has_run() && !self.state.tasks_of_service(task.service).any(is_later)
+        self.has_served(task) && !self.state.tasks_of_service(task.service).any(is_later)
     }
 
     pub(super) fn record_start(&mut self, task: &Task) {
         let spec = &task.spec;
         let mut data = self.own_data(spec);
-        let present = paths_of(task, &data);
+        let (present, has_served) = (paths_of(task, &data), self.has_served(task));
         // A task that never becomes healthy serves nobody, so the service can still return to its earlier data.
-        if task.has_run() {
+        if has_served {
             self.drop_replaced(task, &present, &mut data);
         }
         // The consents are meant for the present version.
-        if task.has_run() && self.is_current(task) {
+        if has_served && self.is_current(task) {
             self.use_consents(task, &mut data);
             // The consent to lose an anonymous volume ends with that mount.
             let is_temporary =
                 |path: &str| present.iter().any(|own| own.kind == DataKind::Temporary && own.mount.is_at(path));
             data.consents.retain(|consent| consent.risk != Risk::Temporary || is_temporary(&consent.path));
         }
-        if task.has_run() || data.image.is_empty() {
+        if has_served || data.image.is_empty() {
             (data.image, data.program) = (spec.task.container.image.clone(), spec.program());
         }
         for new in present {
             match data.paths.iter_mut().find(|old| old.mount.is_at(&new.mount.target)) {
-                Some(old) if task.has_run() => *old = new,
+                Some(old) if has_served => *old = new,
                 Some(_) => {}
                 None => data.paths.push(new),
             }
