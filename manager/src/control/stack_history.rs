@@ -57,8 +57,27 @@ impl ControlService {
         warnings.extend(crate::troubles::data::of_stack(&before, &after, &name));
         warnings.extend(super::port_access::of_stack(&before, &after, &name));
         warnings.extend(crate::follow::undone_variables(&after, &name));
+        warnings.extend(skipped_deploy(&before, &name).filter(|_| to == 0));
         Ok(pb::StackAnswer { warnings, version, restores, ..stack_answer(answer)? })
     }
+}
+
+/// Returns a warning if a rollback without `--to` goes back two versions, because an image has changed since the last
+/// deploy.
+fn skipped_deploy(state: &State, stack: &str) -> Option<String> {
+    let latest = state.deploys_of(stack).pop()?;
+    let has_later_image = |spec: &&Arc<ServiceSpec>| {
+        let Some(image) = state.service_named(&spec.name).map(|own| &own.spec.task.container.image) else {
+            return false;
+        };
+        let target = state.rollback_target(stack, 0).ok().and_then(|target| target.spec(&spec.name));
+        *image != spec.task.container.image && target.is_none_or(|old| old.task.container.image != *image)
+    };
+    let (service, number) = (&latest.specs().find(has_later_image)?.name, latest.number);
+    Some(format!(
+        "service {service} got another image after deploy {number}, and this rollback undoes both; \
+         to return to that deploy: rswarm stack rollback --to {number} {stack}"
+    ))
 }
 
 fn is_of_stack(service: &Service, stack: &str) -> bool {
@@ -145,6 +164,14 @@ mod tests {
         assert!(viewer.contains("Variable PASSWORD") && viewer.contains("nginx:1.27"), "{viewer}");
         assert!(!viewer.contains("agent") && admin.contains("agent"));
         assert!(!viewer.contains("planted") && !admin.contains("planted"));
+    }
+
+    #[test]
+    fn a_rollback_names_the_deploy_that_it_skips() {
+        let mut lab = deployed_twice();
+        assert_eq!(skipped_deploy(&lab.state, "shop"), None);
+        lab.update(ServiceId(50), |spec| spec.task.container.image = "nginx:1.28".into());
+        assert!(skipped_deploy(&lab.state, "shop").is_some_and(|text| text.contains("stack rollback --to")));
     }
 
     #[test]
