@@ -124,6 +124,9 @@ pub struct GitFlags {
     /// Refuse a commit that empties a variable
     #[arg(long, hide = true, requires = "checkout")]
     pub without_consent: bool,
+    /// Refuse a commit that overrides this variable
+    #[arg(long, hide = true, requires = "checkout", value_name = "NAME")]
+    pub new_variable: Vec<String>,
 }
 
 /// The consent to start on other data.

@@ -166,6 +166,7 @@ fn arguments(follow: &Follow, checkout: [&Path; 2], has_consent: bool) -> Vec<St
         if follow.attempt.is_none() {
             arguments.extend(once.accept_data.iter().map(|path| format!("--accept-data={path}")));
         }
+        arguments.extend(once.variables.keys().map(|name| format!("--new-variable={name}")));
         arguments.extend((!once.backup.is_empty()).then(|| format!("--backup={}", once.backup)));
     }
     arguments.extend(["--".into(), follow.stack.clone()]);

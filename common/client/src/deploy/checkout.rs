@@ -79,6 +79,15 @@ pub(super) fn variables(
     )
 }
 
+/// Refuses a `--set` that the repository overrides. `used` has the result of [`variables`].
+pub(super) fn check_new_variables(names: &[String], used: &BTreeMap<String, String>) -> Result<(), Status> {
+    let Some(name) = names.iter().find(|name| !used.contains_key(*name)) else { return Ok(()) };
+    Err(Status::invalid_argument(format!(
+        "--set {name} would have no effect, because the repository's .env has priority\n       \
+         remove {name} there, or make its value a default in the compose file: ${{{name}:-VALUE}}"
+    )))
+}
+
 /// Refuses to take a variable's value from a running stack. `given` has the variables outside Git.
 pub(super) fn check_variables(
     (stack, source): (&Stack, Option<&StackSource>),
@@ -213,6 +222,8 @@ mod tests {
         folder.env.insert("TAG".into(), "mine".into());
         let (all, warnings) = variables(&folder, None, &Repository);
         assert!(all.is_empty() && warnings[0].contains("the repository sets TAG"), "{warnings:?}");
+        assert!(check_new_variables(&["TAG".into()], &all).is_err());
+        assert!(check_new_variables(&["TAG".into()], &folder.env).is_ok());
     }
 
     #[test]
