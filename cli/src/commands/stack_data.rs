@@ -7,7 +7,7 @@ use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
 use rswarm_types::NodeId;
 use rswarm_types::level::RECORD_LEVEL;
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::stack::{FolderState, StackEdit, StackRecord, StackVerb};
 use tonic::Code;
 
@@ -27,6 +27,8 @@ use crate::volume_wait::{patiently, until};
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
 /// Time in which the leader manages data that has got a backup target.
 const MANAGED_WITHIN: Duration = Duration::from_secs(30);
+/// Maximum time to wait until the leader finds a new database ready for its first backup.
+const INITIALISED_WITHIN: Duration = Duration::from_secs(45);
 
 /// The record of a stack, and the list of its data.
 pub struct StackData {
@@ -164,7 +166,27 @@ pub async fn after_deploy(
         return back_up_all(client, stack, &Waiting { detach: false, quiet: true, timeout: flags.timeout }).await;
     }
     let has_new_data = data.is_some_and(|data| data.protected().iter().any(|row| row.backed_up == 0));
+    let has_database = specs.iter().flat_map(|spec| &spec.task.container.mounts).any(Mount::is_at_database_folder);
+    if has_new_data && has_database && access::rights(client).await?.is_admin() {
+        await_initialised(client, stack).await?;
+    }
     if names_target || has_new_data { first_backups(client, stack, flags).await } else { Ok(()) }
+}
+
+/// Lets the leader start the first backups, because it waits until a new database has created its files.
+async fn await_initialised(client: &Client, stack: &str) -> Result<()> {
+    let (data, deadline) = (managed(client, stack).await?, tokio::time::Instant::now() + INITIALISED_WITHIN);
+    for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
+        while tokio::time::Instant::now() < deadline {
+            let group = cluster_volume::record(client, &row.volume).await?;
+            if group.backup.running.is_some() || group.backup.last.is_some_and(|last| last.entry >= group.extended) {
+                break;
+            }
+            waits_for(format!("{} becomes ready for its first backup", row.name));
+            tokio::time::sleep(LOOK_PERIOD).await;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the data of a stack with a backup target, if the caller may read it.

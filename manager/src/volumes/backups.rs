@@ -9,7 +9,7 @@ use rswarm_types::limits::{BACKUP_RUN_MS, TRANSFERS_MAX};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt;
-use rswarm_types::spec::Schedule;
+use rswarm_types::spec::{Mount, Schedule};
 use rswarm_types::stack::StackRecord;
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::TaskState;
@@ -26,7 +26,9 @@ use crate::jobs::schedule;
 const RETRY_AFTER: Duration = Duration::from_secs(3_600);
 /// The same, if the volume has got another owner since the attempt began. Its hooks need the tasks to run there first.
 const RETRY_AFTER_MOVE: Duration = Duration::from_secs(60);
-/// Time from a save point until the next backup.
+/// Time in which a running database creates its first files. The usual health checks pass before it has finished.
+const INITIALISED_WITHIN: Duration = Duration::from_secs(20);
+/// Time from a save point, or from the creation of a service, until the next backup.
 const MIGRATED_WITHIN: Duration = Duration::from_secs(600);
 /// Time by which a backup may be late. It may have to wait for a move or for other backups.
 const GRACE: Duration = Duration::from_secs(3_600);
@@ -59,7 +61,8 @@ fn start(state: &State, group: &VolumeGroup, wall: TimestampMs, busy: &mut BTree
     let settings = state.volume_settings(group).backup?;
     let is_idle = group.phase == Phase::Ready && group.is_marked && is_ready(state, group.owner?);
     let is_due = next_run(&settings.schedule, &group.backup, group.owned_since).is_some_and(|at| at <= wall);
-    if !is_idle || !is_due && !is_wanted_by_stack(state, group) && !predates_its_image(state, group, wall) {
+    let is_outdated = || predates_its_image(state, group, wall) || predates_its_setup(state, group, wall);
+    if !is_idle || !is_due && !is_wanted_by_stack(state, group, wall) && !is_outdated() {
         return None;
     }
     let node = runner(state, group)?;
@@ -71,7 +74,7 @@ fn start(state: &State, group: &VolumeGroup, wall: TimestampMs, busy: &mut BTree
 
 /// Returns whether a stack needs a backup now: the first one of new data, or one for its save point. Failed attempts
 /// are retried as usual.
-fn is_wanted_by_stack(state: &State, group: &VolumeGroup) -> bool {
+fn is_wanted_by_stack(state: &State, group: &VolumeGroup, wall: TimestampMs) -> bool {
     let tried = group.backup.last.as_ref().map(|last| last.entry).unwrap_or_default();
     let is_new = |settings: BackupSettings| {
         tried <= group.extended || !has_failed(&group.backup) && !group.backup.repositories.contains(&settings.target)
@@ -82,13 +85,37 @@ fn is_wanted_by_stack(state: &State, group: &VolumeGroup) -> bool {
         stack.open_save_point().is_some_and(|point| tried.index <= point.asked || tried <= group.extended)
             && state.unsaved_groups(stack).iter().any(|other| other.id == group.id)
     };
-    inherited.is_some_and(is_new) && !awaits_container(state, group) || state.stacks().any(is_awaited)
+    inherited.is_some_and(is_new) && !awaits_container(state, group, wall) || state.stacks().any(is_awaited)
 }
 
-/// Returns whether a node is still creating a container for a group. Its data is on record by then, but may not exist.
-fn awaits_container(state: &State, group: &VolumeGroup) -> bool {
+/// Returns whether a container of a group is still starting. Its data is on record by then, but may be missing or half
+/// created, and no database recovers from that.
+fn awaits_container(state: &State, group: &VolumeGroup, wall: TimestampMs) -> bool {
     let mut tasks = usage::services(state, &group.volumes).into_iter().flat_map(|own| state.tasks_of_service(own.id));
-    tasks.any(|task| task.is_live() && task.status.state == TaskState::Starting && task.status.pid == 0)
+    tasks.any(|task| {
+        // A service that never becomes healthy, or keeps crashing, must get its backup too.
+        let is_new = state.service(task.service).is_some_and(|own| wall.since(own.meta.created_at) < MIGRATED_WITHIN);
+        let is_database = task.spec.task.container.mounts.iter().any(Mount::is_at_database_folder);
+        match task.status.state {
+            _ if !task.is_live() => false,
+            TaskState::Starting => task.status.pid == 0 || is_new,
+            TaskState::Running => is_new && is_database && wall.since(task.status.at) < INITIALISED_WITHIN,
+            _ => false,
+        }
+    })
+}
+
+/// Returns whether the last backup of a stack's data is from a service's first minutes, and these are over. Nothing tells
+/// when a program has finished its setup.
+fn predates_its_setup(state: &State, group: &VolumeGroup, wall: TimestampMs) -> bool {
+    let began = group.backup.scheduled_from;
+    group.backup.last.is_some()
+        && wall.since(began) < GRACE
+        && state.stack_backup(&group.volumes).is_some()
+        && usage::services(state, &group.volumes).into_iter().any(|own| {
+            let setup = own.meta.created_at..own.meta.created_at.after(MIGRATED_WITHIN);
+            !own.spec.is_one_off() && setup.contains(&began) && setup.end <= wall
+        })
 }
 
 /// Returns whether the last backup is a save point whose new images have had the time to migrate their data. Otherwise,

@@ -70,7 +70,7 @@ fn the_mark_of_a_confirmed_owner_decides_whether_it_has_a_folder() {
 }
 
 #[test]
-fn the_first_backup_waits_until_the_container_has_started() {
+fn the_first_backup_waits_until_the_container_is_healthy() {
     let (mut lab, web) = (World::with_folder().lab, ServiceId(50));
     let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
     lab.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
@@ -85,7 +85,7 @@ fn the_first_backup_waits_until_the_container_has_started() {
     });
     let (task, epoch) = (ready.unwrap().id, lab.node(A).session_epoch);
     for (state, due) in [(TaskState::Starting, 0), (TaskState::Running, 1)] {
-        let statuses = vec![(task, TaskStatus { state, ..TaskStatus::default() })];
+        let statuses = vec![(task, TaskStatus { state, pid: 7, ..TaskStatus::default() })];
         lab.run(Body::Report { node: A, epoch, statuses }).unwrap();
         assert_eq!(backups::due(&lab.state, TimestampMs(0)).len(), due, "{state:?}");
     }
