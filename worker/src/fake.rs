@@ -42,6 +42,8 @@ pub struct World {
     /// Actions of the host, with their time in milliseconds since the start.
     pub log: Vec<(u64, String)>,
     pub prepare: Option<PrepareError>,
+    /// The errors of the next starts.
+    pub start_errors: Vec<String>,
     pub ignores_stop: bool,
     pub shut_down: BTreeSet<TaskId>,
     pub check: Option<Check>,
@@ -110,6 +112,9 @@ impl Host for FakeHost {
     async fn start(&self, task: &AssignedTask, _: &Assignments) -> Result<(), StartFailure> {
         self.note(format!("start {}", task.id.0));
         assert!(self.world().sandboxes.contains(&task.id), "a container starts in its sandbox");
+        if let Some(text) = self.world().start_errors.pop() {
+            return Err(StartFailure { text, exit_code: None });
+        }
         self.world().containers.insert(task.id, Container::Running { pid: 7, started_at_ms: 1 });
         Ok(())
     }

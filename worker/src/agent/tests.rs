@@ -148,6 +148,15 @@ async fn without_a_manager_a_pinned_task_restarts_and_its_crash_is_reported_late
 }
 
 #[tokio::test(start_paused = true)]
+async fn without_a_manager_a_failed_restart_is_repeated() {
+    let (bench, _) = crash_alone(|_| {}).await;
+    bench.host.world().start_errors.push("No space left on device".into());
+    bench.host.end(TASK, 3);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(bench.host.done(), ["prepare 1", "start 1", "start 1", "start 1", "start 1"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_a_manager_other_tasks_stay_down() {
     let changes: [fn(&mut AssignedTask); 2] = [
         |task| task.is_pinned = false,

@@ -6,7 +6,7 @@
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
-use super::{Container, Local, Locals};
+use super::{Local, Locals};
 use crate::limits::MANAGERS_LATE_MS;
 
 /// Returns the time at which this node restarts a task that has ended, in milliseconds since the start of the agent.
@@ -14,7 +14,8 @@ pub(super) fn due(task: &AssignedTask, local: &Local, orders: &Assignments, task
     let (spec, end) = (&task.spec, local.status.state);
     let is_unrecorded = end.is_terminal() && !task.state.is_terminal() && task.desired == DesiredState::Running;
     // A container that ended before this daemon's start stays down: after a reboot, the orders may be outdated.
-    let has_exited = local.was_seen_running && matches!(local.container, Some(Container::Exited { .. }));
+    // On a full disk, a container loses its exit code, and restarts fail until there is room.
+    let has_exited = (local.was_seen_running && local.container.is_some() || local.revivals > 0) && !local.is_running();
     if !is_unrecorded || !has_exited || local.stopped_by_hand.is_some() || local.removed_by_hand || local.is_held {
         return None;
     }
