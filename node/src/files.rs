@@ -163,7 +163,10 @@ impl DataDir {
             let holder = std::fs::read_to_string(&lock_path).unwrap_or_default();
             return Err(FilesError::Locked { path: path.to_owned(), holder: holder.trim().to_owned() });
         }
-        lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id())).map_err(error)?;
+        // The number only serves the message above, and the daemon must start on a full disk.
+        if let Err(error) = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id())) {
+            tracing::warn!(%error, "cannot write the process id to the lock file");
+        }
         Ok(Self { path: path.to_owned(), _held: lock, lock: Mutex::default() })
     }
 

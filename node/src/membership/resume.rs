@@ -16,7 +16,7 @@ use crate::address::{local_addresses, toward};
 use crate::address_change::{Here, interface_of, whereabouts};
 use crate::daemon::Daemon;
 use crate::errors::chain;
-use crate::files::NodeFile;
+use crate::files::{FilesError, NodeFile};
 use crate::life::Certificate;
 use crate::membership::MembershipError;
 use crate::membership::renewal;
@@ -53,7 +53,13 @@ impl Identity {
             given.interface = interface_of(file.advertise.ip(), &local_addresses());
         }
         if file != stored {
-            daemon.data.save_node(&file)?;
+            match daemon.data.save_node(&file) {
+                // The next start finds the addresses again. Only a running node cleans its disk and reports it.
+                Err(FilesError::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull => {
+                    tracing::warn!(error = %source, "cannot store this node's new addresses");
+                }
+                saved => saved?,
+            }
         }
         // An older version or `init --force-new-cluster` leaves no current copy. A full disk must not stop the node.
         if let Err(error) = daemon.data.copy_node(&file) {
