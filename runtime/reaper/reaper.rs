@@ -27,6 +27,9 @@ const CARRY: usize = 8 * 1024;
 const RECORD_OVERHEAD: usize = 30;
 /// Maximum length of the first line: 19 digits, a space, a mark, a space, up to 20 digits, and a newline.
 const START: usize = 43;
+/// The record that stands for lost output, after its time.
+const GAP_NOTE: &[u8] = b" eF 61\nrswarm: output is missing here, because the log was not saved\n";
+const _: () = assert!(GAP_NOTE.len() == " eF 61\n".len() + 61 + 1);
 const SECOND: u64 = 1_000_000_000;
 /// Maximum time to wait for the client that has created the container.
 const AWAITED_MAX: u64 = 10 * SECOND;
@@ -47,6 +50,13 @@ struct Stream {
     carry: [u8; CARRY],
 }
 
+/// Whether records were lost since the last one in the file.
+enum Gap {
+    None,
+    Unnoted,
+    Noted,
+}
+
 /// The current log file.
 struct Log {
     fd: i32,
@@ -56,6 +66,7 @@ struct Log {
     file_bytes: u64,
     files: u64,
     is_blocking: bool,
+    gap: Gap,
     waiting: usize,
     buffer: [u8; CARRY + RECORD_OVERHEAD],
 }
@@ -71,6 +82,7 @@ static mut LOG: Log = Log {
     file_bytes: 0,
     files: 0,
     is_blocking: false,
+    gap: Gap::None,
     waiting: 0,
     buffer: [0; CARRY + RECORD_OVERHEAD],
 };
@@ -273,14 +285,38 @@ impl Log {
             self.rotate();
         }
         if self.fd < 0 {
+            self.gap = Gap::Unnoted;
             return;
         }
         if self.size == 0 {
             self.start();
         }
+        self.note_gap();
         let wrote = write(self.fd, &self.buffer[..length]);
         if wrote == length as isize {
             self.size += length as u64;
+            if matches!(self.gap, Gap::Noted) {
+                self.gap = Gap::None;
+            }
+        } else {
+            truncate(self.fd, self.size);
+            if matches!(self.gap, Gap::None) {
+                self.gap = Gap::Unnoted;
+            }
+        }
+    }
+
+    /// Says in the log that records are missing, with the time of the first buffered record.
+    fn note_gap(&mut self) {
+        if !matches!(self.gap, Gap::Unnoted) {
+            return;
+        }
+        let mut text = [0u8; 19 + GAP_NOTE.len()];
+        text[..19].copy_from_slice(&self.buffer[..19]);
+        text[19..].copy_from_slice(GAP_NOTE);
+        if write(self.fd, &text) == text.len() as isize {
+            self.size += text.len() as u64;
+            self.gap = Gap::Noted;
         } else {
             truncate(self.fd, self.size);
         }
