@@ -1,4 +1,4 @@
-//! Measures the disk of the data folder, and finds out what fills it.
+//! Measures the disks of the data folder and of the containers' folders, and finds out what fills the former.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -33,6 +33,38 @@ impl DiskRoom {
     pub(super) fn room(&self, resource: Resource) -> Room {
         if resource == Resource::Inodes { self.inodes } else { self.bytes }
     }
+}
+
+/// Measures the local disks with these folders, and returns them with their mount points. Blocks the thread.
+pub fn holding(folders: &[String]) -> Vec<(String, DiskRoom)> {
+    if folders.is_empty() {
+        return Vec::new();
+    }
+    let mounts = fs::read("/proc/self/mounts").unwrap_or_default();
+    let points = mount_points(&String::from_utf8_lossy(&mounts), folders);
+    points.into_iter().filter_map(|point| DiskRoom::of(Path::new(&point)).ok().map(|room| (point, room))).collect()
+}
+
+/// Finds the writable local disks of folders. It touches no path, because a silent file server would block the thread.
+fn mount_points(mounts: &str, folders: &[String]) -> Vec<String> {
+    let mut all = Vec::new();
+    for line in mounts.lines() {
+        let words: Vec<&str> = line.split(' ').collect();
+        if let [source, point, kind, options, ..] = words[..] {
+            let is_local = source.starts_with("/dev/") || kind == "zfs";
+            all.push((point.replace("\\040", " "), is_local && options.starts_with("rw")));
+        }
+    }
+    let mut points: Vec<String> = Vec::new();
+    for folder in folders {
+        let around = all.iter().filter(|(point, _)| Path::new(folder).starts_with(point));
+        if let Some((point, true)) = around.max_by_key(|(point, _)| point.len())
+            && !points.contains(point)
+        {
+            points.push(point.clone());
+        }
+    }
+    points
 }
 
 /// Returns what uses most bytes or inodes, and how many. `name_of` returns the name of a container. Blocks the thread.
@@ -79,4 +111,17 @@ fn used(path: PathBuf, device: u64, resource: Resource, deadline: Instant) -> Op
         }
     }
     Some(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_writable_local_disks_are_measured() {
+        let mounts =
+            "/dev/a / ext4 rw 0 0\n/dev/b /my\\040usb ext4 rw 0 0\nnas:/ /nas nfs rw 0 0\n/dev/c /cd udf ro 0 0";
+        let folders = ["/my usb/db", "/my usb", "/nas/photos", "/cd"].map(String::from);
+        assert_eq!(mount_points(mounts, &folders), ["/my usb"]);
+    }
 }

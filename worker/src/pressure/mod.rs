@@ -16,6 +16,7 @@ use rswarm_types::level::PRESSURE_LEVEL;
 use rswarm_types::pressure::{CONSUMER_BYTES_MAX, Claim, Pressure, Resource, Shortage};
 use rswarm_types::spec::Mount;
 use rswarm_types::task::Slot;
+use rswarm_types::task_state::DesiredState;
 use rswarm_types::{Bytes, Table};
 pub use rules::is_short;
 use tokio::time::{Instant, sleep, timeout};
@@ -72,6 +73,29 @@ struct Node {
 struct Condition {
     shortage: Option<Shortage>,
     searched: Option<Instant>,
+    /// The disk that is short, unless it has the data folder.
+    mount_point: Option<String>,
+}
+
+impl Condition {
+    /// Turns to the disk with the worst shortage, and returns its room. Among equals, the data folder's disk comes first.
+    fn choose_disk(&mut self, resource: Resource, own: DiskRoom, others: &[(String, DiskRoom)]) -> Room {
+        let severity = |point: Option<&String>, room: Room| {
+            let known = self.shortage.as_ref().filter(|_| self.mount_point.as_ref() == point);
+            let was_exhausted = known.is_some_and(|known| known.is_exhausted);
+            (rules::is_exhausted(resource, room, was_exhausted), is_short(resource, room, known.is_some()))
+        };
+        let (mut worst, mut room) = (None, own.room(resource));
+        for (point, disk) in others {
+            if severity(Some(point), disk.room(resource)) > severity(worst, room) {
+                (worst, room) = (Some(point), disk.room(resource));
+            }
+        }
+        if self.mount_point.as_ref() != worst {
+            *self = Self { mount_point: worst.cloned(), ..Self::default() };
+        }
+        room
+    }
 }
 
 impl Node {
@@ -130,15 +154,24 @@ impl Node {
     async fn watch_disk(&self, data_dir: PathBuf) {
         let mut conditions = [Resource::Disk, Resource::Inodes].map(|resource| (resource, Condition::default()));
         loop {
-            let folder = data_dir.clone();
+            let (folder, tasks) = (data_dir.clone(), timeout(SAMPLE_PART_TIMEOUT, self.worker.table_tasks()).await);
+            let (tasks, mut written) = (tasks.unwrap_or_default(), Vec::new());
+            for task in tasks.iter().filter(|task| task.desired <= DesiredState::Running) {
+                written.extend(task.spec.written_folders().map(str::to_owned));
+            }
+            let measuring = rswarm_runtime::blocking(move || (DiskRoom::of(&folder), disk::holding(&written)));
             // `doctor` and the dashboard report a disk that cannot be measured.
-            if let Ok(Ok(disk)) = rswarm_runtime::blocking(move || DiskRoom::of(&folder)).await {
+            if let Ok((Ok(own), others)) = measuring.await {
                 for (resource, condition) in &mut conditions {
-                    let (resource, room, folder) = (*resource, disk.room(*resource), data_dir.clone());
-                    let tasks =
-                        if is_short(resource, room, true) { self.worker.table_tasks().await } else { Table::default() };
-                    let search =
-                        move || disk::largest(&folder, resource, &|id| tasks.get(id.parse().ok()?).map(short_name));
+                    let (resource, folder, tasks) = (*resource, data_dir.clone(), tasks.clone());
+                    let room = condition.choose_disk(resource, own, &others);
+                    let point = condition.mount_point.clone();
+                    let search = move || match point {
+                        Some(point) => {
+                            Some((format!("data on the disk at {point}"), room.total.saturating_sub(room.free)))
+                        }
+                        None => disk::largest(&folder, resource, &|id| tasks.get(id.parse().ok()?).map(short_name)),
+                    };
                     self.judge(condition, (resource, room, ""), search).await;
                 }
             }
