@@ -1,8 +1,10 @@
 //! Reads a project's folders and data files for copies, restores and conversions.
 
 use std::io;
+use std::path::{Path, PathBuf};
 
 use rswarm_copier::{FILE_ENTRY, Volume};
+use rswarm_runtime::volume::VolumeFolder;
 use rswarm_runtime::{HostPath, Shelf};
 use rswarm_types::GroupId;
 use rswarm_types::volume::{FolderInPlace, Progress, Restore, VolumeOrders};
@@ -31,6 +33,23 @@ impl Sources {
             }
         }
         Ok(())
+    }
+
+    /// Adds the volume `source` of the kept copy at `copy` as `name`. Returns its path if it is a single file in place.
+    pub(super) fn add_kept(
+        &mut self,
+        folders: &Folders,
+        name: &str,
+        copy: &Path,
+        source: &str,
+    ) -> io::Result<Option<PathBuf>> {
+        let Some((folder, opened)) = folders.open_kept(copy, source)? else {
+            let real = (name.to_owned(), VolumeFolder(copy.join(source)));
+            self.volumes.extend(super::transfer::volumes(std::iter::once(real))?);
+            return Ok(None);
+        };
+        self.add(folders, name, opened)?;
+        Ok(folder.is_file.then(|| PathBuf::from(folder.path)))
     }
 
     fn add(&mut self, folders: &Folders, name: &str, opened: HostPath) -> io::Result<()> {

@@ -75,7 +75,7 @@ impl RealHost {
     }
 }
 
-fn replace_links(links: &Path, journals: &[Journal]) -> io::Result<()> {
+pub(super) fn replace_links(links: &Path, journals: &[Journal]) -> io::Result<()> {
     found(fs::remove_dir_all(links))?;
     for journal in journals {
         fs::create_dir_all(links)?;

@@ -18,7 +18,7 @@ use async_trait::async_trait;
 use rswarm_api::pb::stored_change::Kind;
 use rswarm_api::{Wire, pb};
 use rswarm_runtime::Runtime;
-use rswarm_runtime::volume::{VolumeFolder, Volumes};
+use rswarm_runtime::volume::Volumes;
 use rswarm_types::image_fetch::NextImage;
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::sort::CollectExt;
@@ -237,9 +237,27 @@ impl RealHost {
     ) -> Result<(), TransferError> {
         let kept = self.managed.work(move |folders| folders.find_kept(id)).await.map_err(TransferError::Failed)?;
         let kept = kept.ok_or_else(|| TransferError::Failed(format!("this node has no kept copy {}", id.short())))?;
-        let source = |name: &String| (name.clone(), VolumeFolder(kept.join(only.as_ref().unwrap_or(name))));
-        let from = orders.group.volumes.iter().map(source).collect();
-        self.managed.copy_here(from, self.managed.folders.restore(orders.group.id), progress).await
+        let (group, names, only) = (orders.group.id, orders.group.volumes.clone(), only.clone());
+        let (runtime, into) = (self.runtime.clone(), self.managed.folders.restore(group));
+        let state = into.join(transfer::STATE_OF_KEPT);
+        let opening = self.managed.work(move |folders| {
+            let (mut sources, mut journals) = (in_place::Sources::default(), Vec::new());
+            for name in names {
+                if let Some(file) = sources.add_kept(folders, &name, &kept, only.as_ref().unwrap_or(&name))? {
+                    let own = runtime.open_journals(&file)?;
+                    journals::replace_links(&rswarm_copier::companions(&state, &name), &own)?;
+                    journals.push(own);
+                }
+            }
+            Ok((sources, journals))
+        });
+        // The copier's paths work only while these files are open.
+        let (sources, _journals) = opening.await.map_err(TransferError::Failed)?;
+        self.managed.copy_here(sources.volumes.clone(), into, progress).await?;
+        let names = orders.group.volumes.clone();
+        let tidying =
+            self.managed.work(move |all| names.iter().try_for_each(|own| all.remove_restored_hint(group, own)));
+        tidying.await.map_err(TransferError::Failed)
     }
 }
 

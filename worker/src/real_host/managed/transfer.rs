@@ -27,6 +27,8 @@ use crate::volumes::{Offer, Transfer, TransferError, TransferKind};
 
 /// Size of the buffer between the two ends of a copy within this node.
 const LOCAL_BUFFER_BYTES: usize = 1 << 20;
+/// Folder for the sender's state during a restore from a kept copy, inside the folder of that restore.
+pub(super) const STATE_OF_KEPT: &str = "sent";
 
 fn copier(exe: &Path) -> Command {
     let mut command = Command::new(exe);
@@ -308,15 +310,14 @@ impl Managed {
     /// Copies folders of this node into `into`, which gets the layout of a copy's root.
     pub(super) async fn copy_here(
         &self,
-        from: Vec<(String, VolumeFolder)>,
+        volumes: Vec<Volume>,
         into: PathBuf,
         progress: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
-        let volumes = volumes(from.into_iter()).map_err(|error| TransferError::Failed(error.to_string()))?;
         if volumes.is_empty() {
             return Err(TransferError::Failed("the kept copy has no such volume".to_owned()));
         }
-        let (state, folder) = (into.join("sent"), into.join("copy"));
+        let (state, folder) = (into.join(STATE_OF_KEPT), into.join("copy"));
         let order = Order { volumes, state, kind: Kind::Still, limit_bytes_per_s: None, is_compressed: false };
         self.copy_within(&order, &folder, &mut Nobody, &progress).await?;
         let moved = blocking(move || {

@@ -6,16 +6,20 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use prost::Message as _;
+use rswarm_api::{Wire as _, pb};
 use rswarm_copier::{Copy, FILE_ENTRY};
 use rswarm_runtime::volume::VolumeFolder;
 use rswarm_runtime::{HostPath, Shelf, UsedFolder};
 use rswarm_types::GroupId;
 use rswarm_types::volume::{FolderInPlace, KeptCopy, Mark};
 
-use super::{Folders, found, make_folder, rename, write};
+use super::{Folders, decoded, found, make_folder, read, rename, write};
 
 /// Name of the file that marks a folder whose data has moved to a volume.
 const MOVED: &str = ".rswarm-moved";
+/// Name of the folder in a kept copy that lists its folders in place.
+const PLACES: &str = ".places";
 
 /// A restore cannot write a folder in place. No data is lost, and the node retries.
 #[derive(Debug, thiserror::Error)]
@@ -208,20 +212,61 @@ impl Folders {
         super::sync(&parent.path)
     }
 
+    /// Adds a former owner's folders to a kept copy, because they may have the latest writes. They stay where they are.
+    pub(super) fn keep_in_place(&self, former: &Mark, kept: &KeptCopy) -> io::Result<()> {
+        let paths: Vec<&str> = former.in_place.iter().map(|folder| folder.path.as_str()).collect();
+        let kept = KeptCopy { reason: format!("{}; it is still in {}", kept.reason, paths.join(", ")), ..kept.clone() };
+        for folder in &former.in_place {
+            // A folder that cannot be opened counts too: its disk may be mounted later.
+            let opened = self.find(folder).ok().flatten();
+            let data = opened.as_ref().map(|opened| opened.path.clone()).unwrap_or_default();
+            let copy = self.list_as_kept(former.group, &folder.volume, &data, &kept)?;
+            write(&copy.join(PLACES).join(&folder.volume), &folder.to_pb().encode_to_vec())?;
+            let text = format!(
+                "The services now use the volume {}. This folder may have writes that it lacks; see: rswarm status",
+                folder.volume
+            );
+            self.leave_hint(folder, &text);
+        }
+        Ok(())
+    }
+
+    /// Opens the folder in place that has a volume's data in the kept copy at `copy`, if that volume was such a folder.
+    pub fn open_kept(&self, copy: &Path, name: &str) -> io::Result<Option<(FolderInPlace, HostPath)>> {
+        let Some(stored) = read::<pb::FolderInPlace>(&copy.join(PLACES).join(name))? else { return Ok(None) };
+        let folder: FolderInPlace = decoded(Some(stored))?;
+        let missing = || io::Error::other(format!("{} does not exist; mount its disk, or put it back", folder.path));
+        let opened = self.find(&folder)?.ok_or_else(missing)?;
+        Ok(Some((folder, opened)))
+    }
+
+    /// Removes the hint that a restore has copied from a kept folder.
+    pub fn remove_restored_hint(&self, group: GroupId, name: &str) -> io::Result<()> {
+        found(fs::remove_file(self.restored_data(group, name).join(MOVED))).map(drop)
+    }
+
     /// Marks the folders that a change leaves behind. The managers' record protects the data, so an error stops nothing.
     pub(super) fn leave_hints(&self, former: &Mark, next: &Mark) {
-        for folder in former.in_place.iter().filter(|folder| !folder.is_file && next.folder(&folder.volume).is_none()) {
-            if let Err(error) = self.leave_hint(folder) {
-                tracing::warn!(path = folder.path, %error, "cannot mark a project's folder as outdated");
-            }
+        for folder in former.in_place.iter().filter(|folder| next.folder(&folder.volume).is_none()) {
+            let text = format!("This folder is outdated. Its services now use the volume {}.", folder.volume);
+            self.leave_hint(folder, &text);
         }
     }
 
-    fn leave_hint(&self, folder: &FolderInPlace) -> io::Result<()> {
+    /// Writes a hint into a folder that has none yet.
+    fn leave_hint(&self, folder: &FolderInPlace, text: &str) {
+        if !folder.is_file
+            && let Err(error) = self.write_hint(folder, text)
+        {
+            tracing::warn!(path = folder.path, %error, "cannot mark a project's folder as unused");
+        }
+    }
+
+    fn write_hint(&self, folder: &FolderInPlace, text: &str) -> io::Result<()> {
         let Some(opened) = self.find(folder)? else { return Ok(()) };
         match File::create_new(opened.path.join(MOVED)) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-            file => writeln!(file?, "This folder is outdated. Its services now use the volume {}.", folder.volume),
+            file => writeln!(file?, "{text}"),
         }
     }
 }

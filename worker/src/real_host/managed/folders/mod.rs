@@ -9,6 +9,7 @@
 //! _groups/ID/restore/     the new folders of a restore; `restored` exists when they are complete
 //! _groups/ID/restore/saved/   the content of the folders in place that the restore replaces or converts
 //! _groups/ID/kept/ID/     a kept copy: the former folders of the volumes, and `.about`
+//! _groups/ID/kept/ID/.places/NAME   the path of a folder in place that belongs to the kept copy
 //! _groups/ID/hook         an `after` hook that has not run yet
 //! ```
 //!
@@ -239,7 +240,10 @@ impl Folders {
                 self.put_in_place(&mark, &self.restore(group), &kept, true)?;
             }
             Kind::ToCopy(label) => self.turn_into_copy(&mark, label)?,
-            Kind::ToKept(_) => mark.volumes.iter().try_for_each(|name| self.set_aside(group, name, &kept))?,
+            Kind::ToKept(_) => {
+                self.keep_in_place(&former, &kept)?;
+                mark.volumes.iter().try_for_each(|name| self.set_aside(group, name, &kept))?;
+            }
             Kind::CopyToKept(_) => return self.keep_copy(group, kept).and_then(|()| self.remove_file(group, CHANGE)),
         }
         self.leave_hints(&former, &mark);

@@ -297,6 +297,19 @@ fn a_repeated_restore_does_not_clear_what_it_has_written_back() {
 }
 
 #[test]
+fn a_folder_that_a_failover_leaves_is_a_kept_copy_and_outlives_its_removal() {
+    let ((_dir, folders), project) = (disk(), tempfile::tempdir().unwrap());
+    fill(project.path(), "newest");
+    folders.write_mark(&mark_with(project.path(), MarkRole::Owner, 1)).unwrap();
+    folders.change(&mark(MarkRole::Standby, 2), Kind::ToKept(pb::Plain {}), &kept(1)).unwrap();
+    assert_eq!(holding(&folders).kept[0].volumes, ["va"]);
+    let (_, opened) = folders.open_kept(&folders.kept(GROUP, KeptId(1)), "va").unwrap().unwrap();
+    assert_eq!(text(&opened.path), "newest");
+    folders.remove_kept(GROUP, KeptId(1)).unwrap();
+    assert_eq!((text(project.path()), holding(&folders).kept.len()), ("newest".into(), 0));
+}
+
+#[test]
 fn a_converted_folder_stays_with_a_hint() {
     let ((_dir, folders), project) = (disk(), tempfile::tempdir().unwrap());
     fill(project.path(), "ours");
