@@ -8,7 +8,7 @@ use rswarm_store::State;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::volume::VolumeGroup;
+use rswarm_types::volume::{VolumeGroup, VolumeLocation};
 use rswarm_types::{NodeId, TimestampMs};
 
 use super::drain::{Outlook, What};
@@ -65,6 +65,12 @@ pub(crate) fn all(state: &State, seen: &Seen, call: Call) -> Vec<pb::VolumeView>
     let places: BTreeMap<&String, &BTreeSet<NodeId>> = survey.places().collect_tree();
     names.extend(state.volume_groups().flat_map(|group| group.volumes.iter().cloned()));
     names.extend(seen.folders.keys().cloned());
+    // The record stands in for a silent node. Otherwise, its unused volumes would seem to be gone.
+    let is_unseen = |one: &&VolumeLocation| {
+        let is_silent = seen.silent.contains_key(&one.node) && state.host_of(one.node) == Some(one.node);
+        is_silent && (one.is_report() || one.has_run) && !one.volume.starts_with('/')
+    };
+    names.extend(state.locations_with_prefix(String::new()).filter(is_unseen).map(|one| one.volume.clone()));
     let (mut views, none) = (Vec::new(), BTreeMap::new());
     for name in &names {
         let (group, folders) = (state.group_of_volume(name), seen.folders.get(name).unwrap_or(&none));
@@ -76,6 +82,9 @@ pub(crate) fn all(state: &State, seen: &Seen, call: Call) -> Vec<pb::VolumeView>
         if group.is_none() {
             let is_own = |folder: &pb::NodeVolume| homes.is_empty() || !folder.containers.is_empty();
             rows.extend(folders.iter().filter(|(_, folder)| is_own(folder)).map(|(node, _)| *node));
+            if homes.is_empty() {
+                rows.extend(state.locations_of(name).filter(is_unseen).map(|one| one.node));
+            }
         }
         let left = folders.iter().filter(|(node, _)| !rows.contains(*node));
         let mut leftovers: Vec<pb::LeftoverVolume> =

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use rswarm_api::pb;
+use rswarm_client::lists::nodes_of;
 use rswarm_types::message::TaskFailure;
 use rswarm_types::parse::fits_container;
 use rswarm_types::service::Service;
@@ -15,14 +16,15 @@ use super::containers::{self, Container};
 use super::project::Project;
 use crate::args::compose::{Ls, Port, Ps};
 use crate::client::Client;
-use crate::commands::{names_of, services, stack};
+use crate::commands::{services, some_nodes, stack};
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
 use crate::human::{ago, capital, duration, ellipsis, image_name, listed_second, now, ports};
 use crate::json::{Json, Object, list};
 use crate::listing::{ListArgs, Listing, labels_text};
-use crate::output::{line, out};
+use crate::output::{line, note, out};
 use crate::template::LABELS;
+use crate::view::node_names;
 use crate::visible::quoted;
 
 const STATES: [&str; 7] = ["created", "running", "paused", "restarting", "removing", "exited", "dead"];
@@ -56,7 +58,16 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
     // Only a container's node knows its image's command and health check, and not every caller may ask a node.
     let here = client.node(pb::ContainersRequest { all: true, size: false }, async |mut c, r| c.containers(r).await);
     let here = here.await.map(|list| list.containers).unwrap_or_default();
-    let nodes = names_of(client, &tasks).await?;
+    let nodes = some_nodes(client, nodes_of(&tasks)).await?;
+    for node in nodes.iter().map(|view| &view.node).filter(|node| node.is_lost()) {
+        if tasks.iter().any(|task| task.is_active() && task.node == Some(node.id)) {
+            note(&format!(
+                "warning: node {} is down; its containers show their last known state\n",
+                node.display_name()
+            ));
+        }
+    }
+    let nodes = node_names(&nodes);
     let record = |own: &Container| {
         let local = own.task.as_ref().and_then(|task| here.iter().find(|it| it.id == task.id.to_string()));
         let node = own.task.as_ref().and_then(|task| nodes.get(&task.node?)).cloned().unwrap_or_default();

@@ -133,6 +133,13 @@ async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services: &[&
     let named: Vec<String> = views.iter().map(|view| view.name.clone()).collect();
     let (mut gone, mut failed) = (BTreeSet::new(), Vec::new());
     for view in views {
+        if view.is_node_down && view.group.is_none() {
+            failed.push(Error::Conflict(format!(
+                "cannot remove volume {}: node {} is down; repeat this command when it is back",
+                view.name, view.node
+            )));
+            continue;
+        }
         line(&format!("Removing volume {}", view.name))?;
         if view.group.is_some() && !gone.contains(&view.name) {
             match cluster_volume::remove(client, &view.name, &named).await {
