@@ -661,6 +661,7 @@ fn a_service_with_missing_tasks_shows_what_is_happening() {
         ),
         (vec![task(1, Orphaned, "the node was removed", ""), task(2, Preparing, "", "")], "web.1 is preparing"),
         (vec![task(1, Failed, "task: boom", ""), task(2, Preparing, "", "")], "web.1 failed and starts again: boom"),
+        (vec![task(1, Failed, "boom", ""), task(2, Preparing, "no disk", "")], "web.1 is preparing: no disk"),
         (vec![task(1, Failed, "boom", ""), task(2, Pending, "no node", "")], "no node"),
         (vec![task(1, Failed, "boom", ""), task(2, Running, "", "node n2 is down")], "node n2 is down"),
         (

@@ -43,6 +43,9 @@ pub fn reason(tasks: &[Task]) -> Option<String> {
     let failed = before.filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
     let (name, state) = (next.short_name(), next.status.state);
     Some(match failed {
+        _ if state == TaskState::Preparing && !next.status.error.is_empty() => {
+            format!("{name} is {state}: {}", next.status.error)
+        }
         Some(failed) => format!("{name} failed and starts again: {}", bare_error(&failed.status.error)),
         None => format!("{name} is {state}"),
     })
