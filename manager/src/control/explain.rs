@@ -284,9 +284,13 @@ impl About<'_> {
         if let Some(remark) = home::remark(self.state, task, self.now) {
             let is_lost = task.node.and_then(|id| self.state.node(id)).is_some_and(|node| node.is_lost());
             if StopReason::of(&remark) == StopReason::WaitsForData {
-                let advice = format!(
-                    "bring node {node} back, or start on another node with empty volumes: rswarm node rm {node}"
-                );
+                let advice = if self.state.is_guarded(&task.spec) {
+                    format!("bring node {node} back; if it is lost for good, remove it, and then restore a backup")
+                } else {
+                    format!(
+                        "bring node {node} back, or start on another node with empty volumes: rswarm node rm {node}"
+                    )
+                };
                 return Some((format!("is unavailable: {remark}"), Vec::new(), vec![advice]));
             }
             if is_lost {
