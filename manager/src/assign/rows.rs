@@ -107,7 +107,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         ports: service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
         access: service.map_or(&task.spec, |s| &s.spec).endpoint.access.clone(),
         priority: service.map_or(&task.spec, |s| &s.spec).priority,
-        is_pinned: state.level() >= level::PINNED_LEVEL && service.is_some_and(|s| is_pinned(state, &s.spec, node)),
+        is_pinned: state.level() >= level::PINNED_LEVEL && service.is_some_and(|s| is_pinned(state, &s.spec)),
         registry_auth: service.map_or_else(Default::default, |s| state.login_for(s, &task.spec)),
         fallback_auth: service.map_or_else(Default::default, |s| state.fallback_login(s, &task.spec)),
         next_image: state.next_image(task).map(Box::new),
@@ -116,8 +116,8 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
 }
 
 /// Returns whether a slot waits for its node without a limit, or its constraints match no second node.
-fn is_pinned(state: &State, spec: &ServiceSpec, node: NodeId) -> bool {
-    let waits = spec.volume_wait() == FOREVER && spec.data().next().is_some() || state.awaited_home(spec) == Some(node);
+fn is_pinned(state: &State, spec: &ServiceSpec) -> bool {
+    let waits = spec.volume_wait() == FOREVER && spec.data().next().is_some();
     waits || !spec.task.placement.constraints.is_empty() && matching_nodes(state, spec).nth(1).is_none()
 }
 

@@ -23,9 +23,6 @@ use rswarm_types::{NodeId, ServiceId, TimestampMs};
 use super::health;
 use super::volumes::{self, Tie};
 
-/// Time between two checks whether a project's data has left a home that is away.
-const PROJECT_CHECK: Duration = Duration::from_secs(5);
-
 /// How a slot's data restricts the choice of a node for a new task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Bond {
@@ -41,7 +38,7 @@ pub(crate) enum Bond {
 pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Slot, created: TimestampMs) -> Bond {
     let Some(whole) = state.service(service) else { return Bond::Free };
     let spec = &whole.spec;
-    let Some((id, reason)) = state.data_home(service, slot, spec) else { return bond_of_project(state, now, spec) };
+    let Some((id, reason)) = state.data_home(service, slot, spec) else { return Bond::Free };
     let Some(home) = state.node(id) else { return Bond::Free };
     let may_leave =
         || state.data_of(spec).is_some_and(|data| data.consents.iter().any(|own| own.risk == Risk::OtherNode));
@@ -85,21 +82,6 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
     }
     let why = format!("waits {} for node {}, where its data is", up_to(wait), home.display_name());
     Bond::Waits { home: home.id, until, why }
-}
-
-/// Keeps a service without data at its project's site, while the only node there is away.
-fn bond_of_project(state: &State, now: TimestampMs, spec: &ServiceSpec) -> Bond {
-    let Some(home) = state.awaited_home(spec).and_then(|id| state.node(id)) else { return Bond::Free };
-    let is_away = match home.status.state {
-        NodeState::Disconnected => false,
-        NodeState::Ready => home.description.is_leaving,
-        NodeState::Unknown | NodeState::Down => true,
-    };
-    if !is_away || home.spec.availability == Availability::Drain {
-        return Bond::Free;
-    }
-    let why = format!("waits for node {}, where its project's data is", home.display_name());
-    Bond::Waits { home: home.id, until: now.after(PROJECT_CHECK), why }
 }
 
 /// Returns how long a task waits for a node that is away. A reboot takes longer than the default, and is no failure.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
-use rswarm_types::spec::{FOREVER, ServiceSpec};
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{FolderState, StackRecord};
 use rswarm_types::task::Slot;
 use rswarm_types::volume::{BackupSettings, FolderInPlace, VolumeGroup};
@@ -36,19 +36,6 @@ impl State {
         let is_single = !spec.mode.is_global() && spec.tasks_at_most() <= 1;
         let follows = spec.is_compose() && is_single && spec.task.placement.preferences.is_empty();
         self.host_of(self.stack_of(spec).filter(|stack| stack.stays_together && follows)?.home?)
-    }
-
-    /// Returns the home for which a project's service waits even without data of its own: the only node of its site, if
-    /// it has data of the project. At another site, the service would be cut off from that data and from its local users.
-    pub fn awaited_home(&self, spec: &ServiceSpec) -> Option<rswarm_types::NodeId> {
-        let home = self.node(self.preferred_home(spec)?)?;
-        let is_alone = self.has_sites() && self.nodes_at(&home.site).nth(1).is_none();
-        let is_bound = is_alone && spec.asked_wait().is_none() && spec.allows(home);
-        let members = if is_bound { self.members(spec.stack()?) } else { Vec::new() };
-        let has_data = members.into_iter().any(|own| {
-            own.spec.volume_wait() == FOREVER && self.home(own.id, Slot::Number(1), &own.spec) == Some(home.id)
-        });
-        has_data.then_some(home.id)
     }
 
     /// Returns the site at which a project's service runs while a node there can take it.

@@ -205,7 +205,7 @@ impl Catalog {
                 new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
             }
         }
-        for service in with_other_pins((old, new), changed).into_iter().chain(with_other_homes(old, new)) {
+        for service in with_other_pins((old, new), changed) {
             new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
         }
         for id in changed.services.iter().filter(|id| !has_same_tasks(old.service(**id), new.service(**id))) {
@@ -277,15 +277,6 @@ fn with_other_pins<'a>((old, new): (&State, &'a State), changed: &Changed) -> Ve
             && has_second(old) != has_second(new)
     };
     if nodes.is_empty() { Vec::new() } else { new.services().filter(has_turned).collect() }
-}
-
-/// Returns the services that have begun or ceased to wait for their project's home.
-fn with_other_homes<'a>(old: &State, new: &'a State) -> Vec<&'a Arc<Service>> {
-    let has_turned = |service: &&Arc<Service>| {
-        service.spec.is_compose()
-            && old.service(service.id).and_then(|was| old.awaited_home(&was.spec)) != new.awaited_home(&service.spec)
-    };
-    if old.has_sites() || new.has_sites() { new.services().filter(has_turned).collect() } else { Vec::new() }
 }
 
 /// Returns whether [`rows::task`] gives the same rows for two versions of a service.

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_types::command::{Body, StackChange, StackService};
+use rswarm_types::command::Body;
 use rswarm_types::node::NodeState;
-use rswarm_types::site::SiteChange;
-use rswarm_types::spec::{Availability, COMPOSE_LABEL, FOREVER, STACK_LABEL, ServiceSpec, UpdateConfig, UpdateOrder};
+use rswarm_types::spec::{Availability, FOREVER, ServiceSpec, UpdateConfig, UpdateOrder};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::DrainPolicy;
@@ -428,28 +427,4 @@ fn a_task_keeps_the_reason_for_its_replacement_after_that_reason_has_ended() {
     lab.settle();
     let reasons: String = lab.tasks(web).iter().map(|task| task.desired_reason.as_str()).collect();
     assert_eq!(reasons, format!("node n{} is drained", first.0));
-}
-
-#[test]
-fn a_project_stays_at_its_site_while_the_only_node_there_is_down() {
-    let mut lab = Lab::new(1);
-    let (home, server, web) = (lab.join(30), lab.join(31), ServiceId(51));
-    for (node, site) in [(home, "attic"), (server, "rented")] {
-        lab.run(Body::SetSite(SiteChange { node, site: Some(site.into()), ..SiteChange::default() })).unwrap();
-    }
-    let mut db = ServiceSpec { name: "shop_db".into(), ..database(1) };
-    db.task.placement.volume_wait = Some(FOREVER);
-    let services = Vec::from([(ServiceId(50), db), (web, replicated("shop_web", 1))].map(|(id, mut spec)| {
-        spec.labels.extend([(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), home.to_string())]);
-        StackService { id, spec: spec.into(), auth: Default::default() }
-    }));
-    lab.run(Body::DeployStack(Box::new(StackChange { name: "shop".into(), services, ..Default::default() }))).unwrap();
-    lab.settle();
-    let before = only(&lab, web);
-    assert_eq!(before.node, Some(home));
-    lab.lose(home);
-    lab.run_for(60 * SECOND);
-    lab.connect(home);
-    lab.run_for(10 * SECOND);
-    assert_eq!(only(&lab, web).id, before.id);
 }
