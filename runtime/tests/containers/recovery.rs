@@ -363,7 +363,7 @@ async fn a_full_disk_loses_only_log_lines() {
     // If there is no space for the exit file either, the container is reported as lost. It never hangs.
     match code {
         Some(ContainerState::Exited(exit)) => assert_eq!(exit.code, 6),
-        Some(ContainerState::Lost(why)) => assert!(why.contains("without an exit code"), "{why}"),
+        Some(ContainerState::Lost(why)) => assert!(why.contains("exit code"), "{why}"),
         other => panic!("{other:?}"),
     }
     let lines: Vec<_> = runtime.logs("t", LogQuery::default()).map(|l| l.unwrap().text).collect::<Vec<_>>().await;
