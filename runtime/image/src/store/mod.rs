@@ -453,9 +453,15 @@ impl Inner {
         let (tags, repo_digests, origins) =
             before.clone().map(|before| (before.tags, before.repo_digests, before.origins)).unwrap_or_default();
         let platforms = before.as_ref().map(|before| before.platforms.clone()).unwrap_or_default();
-        // A built image keeps its manifest when it is pulled, and every image that no registry has keeps it when it is
-        // copied, because services may refer to it by that digest.
-        let stays = |before: &Record| before.is_built() || origin == Some(Origin::Copy) && before.is_local();
+        // A built or loaded image keeps its manifest when it is pulled, and every image that no registry has keeps it
+        // when it is copied, because services may refer to it by that digest.
+        let repositories = origins.repositories.clone();
+        let is_pulled_over = arrived.repo_digest.is_some() && !repositories.is_empty();
+        let stays = |before: &Record| {
+            before.is_built()
+                || origin == Some(Origin::Copy) && before.is_local()
+                || is_pulled_over && before.manifest != arrived.manifest
+        };
         let mut record = before.filter(|before| stays(before) && self.image(before).is_ok()).unwrap_or(Record {
             id: arrived.id,
             manifest: arrived.manifest,
@@ -470,6 +476,10 @@ impl Inner {
         });
         record.platforms.retain(|tag, _| !arrived.tags.contains(tag));
         arrived.tags.iter().for_each(|tag| self.give_name(&mut record, tag.clone(), origin));
+        if record.manifest != arrived.manifest {
+            // The registry still lacks this node's manifest.
+            record.origins.repositories.extend(repositories);
+        }
         record.note_build(if is_of_build { &arrived.tags } else { &[] });
         record.origins.is_derived = is_derived;
         // A build from the cache gives the same image again, which no service has used under its new name.

@@ -51,7 +51,7 @@ pub(crate) struct Origins {
     tags: BTreeMap<String, Given>,
     /// Repositories in which the image has or had a name although their registry does not have it. Services refer to
     /// the image by such a repository and its digest, even after the name has moved to a newer image.
-    repositories: BTreeSet<String>,
+    pub repositories: BTreeSet<String>,
     /// A build or a copy from another node has brought the image, and no user has loaded or committed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_derived: bool,

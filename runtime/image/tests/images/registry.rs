@@ -116,6 +116,23 @@ async fn plain_archives_are_pushed_with_a_manifest_made_for_them() {
 }
 
 #[tokio::test]
+async fn a_loaded_image_keeps_its_digest_when_it_is_pulled() {
+    let (registry, built) = (Registry::anonymous(), simple("saved"));
+    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let name = format!("{}/app:1", registry.address);
+    let pushed = put(&store(from.path()), &built, &name, None).await.unwrap();
+    let own = store(to.path());
+    own.load(Cursor::new(built.docker_save(Some(name.as_str())))).await.unwrap();
+    let loaded = own.own_name(&name).unwrap().manifest;
+    for _ in 0..2 {
+        pull(&own, &name).await.unwrap();
+        assert!(own.has_local(loaded));
+        assert!(own.get(&format!("{name}@{loaded}")).is_some());
+        assert!(own.get(&format!("{name}@{pushed}")).is_some());
+    }
+}
+
+#[tokio::test]
 async fn missing_credentials_and_wrong_passwords_give_different_errors() {
     let registry = Registry::with_user("ada", "secret");
     let folder = tempfile::tempdir().unwrap();
