@@ -97,14 +97,15 @@ impl Restores {
         let complete = || data.record.save_points.iter().filter(|point| !point.backups.is_empty() && point.deploy > 0);
         // An older save point would silently undo more than the last change of an image.
         let latest = data.record.save_points.last().map(|point| point.deploy);
-        let Some(point) = complete().rfind(|point| Some(point.deploy) == number.or(latest)).cloned() else {
+        let Some(newest) = complete().rfind(|point| Some(point.deploy) == number.or(latest)) else {
             // `down` has ended the history, but the backups from before the next `up` exist.
             let times: Vec<String> = data.record.save_points.iter().filter_map(time_of).collect();
             if latest == Some(0) && number.is_none() && !times.is_empty() {
                 return Err(Error::Conflict(format!(
                     "stack {stack} has no history from before its last change of an image\n       \
                      its data was saved before each such change: {}\n       \
-                     choose the last time before the damage: rswarm down; rswarm stack restore --at TIME {stack}; then deploy the earlier files",
+                     choose the last time before the damage: rswarm down; rswarm stack restore --at TIME {stack}; then deploy the earlier files\n       \
+                     a tag that you have pulled since means the new image, so write the earlier version or digest into them",
                     times.join(", ")
                 )));
             }
@@ -116,6 +117,7 @@ impl Restores {
                  choose other backups: rswarm stack restore --at TIME {stack}"
             )));
         };
+        let point = first_of_upgrade(&data.record.save_points, newest).clone();
         let age = crate::human::ago(
             point.backups.iter().map(|saved| saved.wall).min().unwrap_or_default(),
             crate::human::now(),
@@ -132,6 +134,11 @@ impl Restores {
             }
         }
         note(&format!("The data of deploy {} was saved {age}\n", point.deploy));
+        if let Some(time) = time_of(newest).filter(|_| *newest != point) {
+            note(&format!(
+                "That was before a one-off job ran the new image. For the data from after it: rswarm stack restore --at {time} {stack}\n"
+            ));
+        }
         let wanted = restores_of(client, &point).await?;
         Ok(Self { data, deploy: point.deploy, wanted })
     }
@@ -265,4 +272,21 @@ async fn restores_of(client: &Client, point: &SavePoint) -> Result<Vec<(String, 
 fn time_of(point: &SavePoint) -> Option<String> {
     let last = point.backups.iter().map(|saved| saved.wall.0).max()?;
     Timestamp::from_second(i64::try_from(last / 1_000 + 1).ok()?).ok().map(|time| time.to_string())
+}
+
+/// Returns the first save point of an upgrade. The later ones have data that a one-off job may have migrated.
+fn first_of_upgrade<'a>(all: &'a [SavePoint], newest: &'a SavePoint) -> &'a SavePoint {
+    all.iter().find(|point| point.holds_from == newest.holds_from).unwrap_or(newest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollback_takes_the_data_from_before_the_job_of_its_own_upgrade() {
+        let all =
+            [(3, 3), (7, 7), (7, 9)].map(|(holds_from, asked)| SavePoint { holds_from, asked, ..SavePoint::default() });
+        assert_eq!(first_of_upgrade(&all, &all[2]).asked, 7);
+    }
 }

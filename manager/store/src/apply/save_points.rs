@@ -1,5 +1,7 @@
 //! Save points: a stack with a backup target is saved before a new image touches its data.
 
+use std::time::Duration;
+
 use rswarm_types::command::Body;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord};
 use rswarm_types::volume::VolumeGroup;
@@ -9,6 +11,8 @@ use crate::State;
 
 /// Number of save points that a stack keeps from before a `down`. Users try several versions before they restore one.
 const WITHOUT_DEPLOY_MAX: usize = 5;
+/// Time within which a one-off job with a new image and the next deploy count as one upgrade.
+const SAME_UPGRADE: Duration = Duration::from_secs(24 * 3_600);
 
 impl Draft {
     /// Opens a save point in each stack in which a command has changed an image. Rollbacks never wait for one.
@@ -48,10 +52,22 @@ impl Draft {
             let mut entry = Self::scratch(before).present_entry(&stack.name);
             entry.services.iter_mut().for_each(|own| own.spec = self.state.settled(&own.spec));
             let deploy = self.entry_number(entry);
-            SavePoint { deploy, holds_from: self.index, ..SavePoint::default() }
+            let holds_from = self.begun_upgrade(before, &stack, deploy).unwrap_or(self.index);
+            SavePoint { deploy, holds_from, ..SavePoint::default() }
         });
         stack.save_points.push(SavePoint { asked: self.index, ..point });
         self.put_stack(stack);
+    }
+
+    /// Returns the log index at which a one-off job has begun an upgrade, if no service has changed since, and no data
+    /// was restored. The save points of one upgrade share this index, and a rollback takes the first of them.
+    fn begun_upgrade(&self, before: &State, stack: &StackRecord, deploy: u64) -> Option<u64> {
+        let began = stack.save_points.last().filter(|last| deploy > 0 && last.deploy == deploy)?.holds_from;
+        let first = stack.save_points.iter().find(|point| point.holds_from == began)?;
+        let is_open = first.backups.iter().all(|saved| self.wall.since(saved.wall) < SAME_UPGRADE)
+            && before.members(&stack.name).iter().all(|own| own.spec_version < began)
+            && before.groups_of_stack(&stack.name).iter().all(|group| group.owned_since.index < began);
+        is_open.then_some(began)
     }
 
     /// Completes the open save point when all backups have succeeded, and drops those whose deploys are forgotten.
@@ -73,9 +89,11 @@ impl Draft {
                 // A second attempt saves what the first one has damaged, so the first save point of a deploy stays too.
                 let first =
                     stack.save_points.iter().find(|older| older.deploy == point.deploy).map(|older| older.asked);
-                stack
-                    .save_points
-                    .retain(|older| older.deploy == 0 || older.deploy != point.deploy || Some(older.asked) == first);
+                let of_job = stack.save_points.iter().find(|older| older.holds_from == point.holds_from);
+                let kept = [first, of_job.map(|older| older.asked)];
+                stack.save_points.retain(|older| {
+                    older.deploy == 0 || older.deploy != point.deploy || kept.contains(&Some(older.asked))
+                });
                 stack.save_points.push(SavePoint { backups, ..point });
             }
         }
