@@ -174,3 +174,18 @@ fn a_volume_belongs_to_the_stacks_that_write_it() {
     let lab = running(service("db", "rows", PATH));
     assert_eq!(["shop", "staging"].map(|stack| lab.state.belongs_elsewhere("rows", stack)), [false, true]);
 }
+
+#[test]
+fn only_a_rollback_with_a_restore_bans_the_rejected_version() {
+    use rswarm_types::stack::{StackEdit, StackVerb};
+    let is_banned =
+        |lab: &Lab| crate::orchestrate::gate::rolls_back_with_data(&lab.state, lab.state.service(DB).unwrap());
+    let mut lab = running(service("db", "rows", PATH));
+    lab.update(DB, |spec| spec.task.container.image = "other:2".into());
+    lab.run_for(Duration::from_secs(30));
+    lab.rollback(DB);
+    assert!(!is_banned(&lab));
+    let (verb, names) = (StackVerb::AwaitRestores, vec!["rows".to_owned()]);
+    lab.run(Body::EditStack(StackEdit { stack: "shop".into(), verb, names, ..StackEdit::default() })).unwrap();
+    assert!(is_banned(&lab));
+}

@@ -13,6 +13,7 @@ use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::volume::Origin;
 use rswarm_types::{NodeId, ServiceId, TaskId};
 
 use super::proposal::Proposal;
@@ -96,6 +97,19 @@ fn held(spec: &ServiceSpec, obstacle: &Obstacle) -> String {
 fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<String> {
     let stack = state.stack_of(spec).filter(|stack| !stack.restoring.is_empty())?;
     Some(format!("waits until the data of its stack is restored: {}", stack.restoring.join(", ")))
+}
+
+/// Returns whether a service is being rolled back together with its stack's data. The rejected version must not start
+/// again meanwhile, because it would repeat its migration.
+pub(crate) fn rolls_back_with_data(state: &State, service: &Service) -> bool {
+    let progress = service.update.as_ref().map(|update| update.state);
+    let is_restored =
+        |origin: &Origin| matches!(origin, Origin::Restored { entry } if entry.index > service.spec_version);
+    matches!(progress, Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused))
+        && state.stack_of(&service.spec).is_some_and(|stack| {
+            !stack.restoring.is_empty()
+                || state.groups_of_stack(&stack.name).iter().any(|group| is_restored(&group.origin))
+        })
 }
 
 /// Returns whether a prepared task may start. Only its node can tell where a new image has its `VOLUME`s.

@@ -98,7 +98,7 @@ pub(super) fn is_proven(state: &State, service: &Service, task: &Task) -> bool {
 /// the slot, or there is no version to keep.
 pub(super) fn former(p: &Proposal<'_>, service: &Service, slot: &SlotView<'_>) -> Option<usize> {
     let is_updated = |view: &TaskView<'_>| view.task.spec_version == service.spec_version && view.task.has_run();
-    if !p.is_halted || slot.views.iter().any(is_updated) {
+    if !p.is_halted || slot.views.iter().any(is_updated) || super::gate::rolls_back_with_data(p.state, service) {
         return None;
     }
     // A service that was changed while it was stopped has no update, and its earlier version must not run again.
