@@ -157,9 +157,11 @@ async fn restore_from(client: &Client, request: pb::RestoreRequest, args: FromTa
     let waiting = client.waiting_for("restic is downloading the cluster's state and images".into());
     let restored = waiting.node(wanted, async |mut c, r| c.restore_from_target(r).await).await?;
     say_how_to_join("Swarm restored", restored.reply.unwrap_or_default())?;
+    // Nodes that reconnect may have newer data than any backup.
+    let next = if args.keep_nodes { "status" } else { "volume restore --all" };
     out(&format!(
         "\nThe backup is of {}. All backup targets are paused. After the nodes have joined, run:\n\n    \
-         rswarm volume restore --all\n\n\
+         rswarm {next}\n\n\
          Unless this is a rehearsal, then turn the backups on again:\n\n    \
          rswarm backup-target resume {}\n",
         human::listed_second(TimestampMs(restored.saved_at)),

@@ -57,6 +57,14 @@ impl Planner<'_> {
         }
         // The state decides whether an unconfirmed volume may be restored without its former node.
         let owner = group.owner.filter(|owner| self.is_up(*owner));
+        // A restored record may be from before a move, and name a lost node although another one has the data.
+        if let Some(writer) = group.newest_writer().filter(|writer| owner.is_none() && self.is_up(*writer)) {
+            let node = self.state.node_name(writer);
+            return Err(Refusal::Conflict(format!(
+                "node {node} has the newest data of volume \"{name}\"\n       \
+                 confirm it first: rswarm volume update --confirm {node} {name}"
+            )));
+        }
         if owner.is_some() || group.phase == Phase::Ready {
             self.check_owner("restore", &group)?;
         }

@@ -195,3 +195,28 @@ fn a_dry_run_says_which_volumes_the_restore_of_a_stack_leaves_out() {
     notes.retain(|note| note.contains("stack restore"));
     assert_eq!(notes, ["but \"stack restore shop\" leaves blog_data as it is: it is not that stack's data"]);
 }
+
+#[test]
+fn a_restore_is_refused_while_another_node_than_the_lost_owner_has_the_newest_data() {
+    use rswarm_types::command::Record;
+    use rswarm_types::volume::{Mark, MarkAnswer, MarkRole};
+    let (mut lab, home, other) = with_database();
+    let target = BackupTarget { name: "far".into(), ..BackupTarget::default() };
+    let adoption = VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: Some(home) };
+    for change in [VolumeChange::SetTarget(Box::new(target)), adoption] {
+        lab.run(Body::Volume(Box::new(change))).unwrap();
+    }
+    lab.lose(home);
+    let records = lab.state.records().map(|mut record| {
+        if let Record::VolumeGroup(group) = &mut record {
+            let mark = Some(Mark { role: MarkRole::Owner, sent: group.sent, ..Mark::default() });
+            let answers = vec![MarkAnswer { node: other, mark }];
+            group.phase = rswarm_types::volume::Phase::Unconfirmed { reason: String::new(), answers };
+        }
+        record
+    });
+    let state = State::from_records(records).unwrap();
+    let wanted = asked::Restore { target: "far".into(), ..Default::default() };
+    let text = planned(&state, "pgdata", Action::Restore(wanted), &Seen::default()).unwrap_err();
+    assert!(text.contains("--confirm"), "{text}");
+}
