@@ -32,7 +32,10 @@ struct Settings {
     /// The version of each secret and config.
     payloads: Vec<u64>,
     policies: Vec<Arc<VolumePolicy>>,
-    groups: Vec<Vec<String>>,
+    /// The volumes and the owner of each group.
+    groups: Vec<(Vec<String>, Option<NodeId>)>,
+    /// A restored cluster rejects the nodes that its backup lacks.
+    nodes: Vec<NodeId>,
     targets: Vec<BackupTarget>,
     images: BTreeSet<LocalImage>,
 }
@@ -49,7 +52,8 @@ impl Settings {
             networks: state.networks().map(|network| network.spec.clone()).collect(),
             payloads: state.payloads().map(|payload| payload.meta.version).collect(),
             policies: state.volume_policies().cloned().collect(),
-            groups: state.volume_groups().map(|group| group.volumes.clone()).collect(),
+            groups: state.volume_groups().map(|group| (group.volumes.clone(), group.owner)).collect(),
+            nodes: state.nodes().map(|node| node.id).collect(),
             targets: state.backup_targets().map(without_status).collect(),
             images: local_images(state),
         }
@@ -173,6 +177,13 @@ mod tests {
         assert_eq!([20, 21].map(|at| watch.is_due(&lab.state, &target, minute(at))), [false, true]);
         assert!(!watch.is_due(&lab.state, &BackupTarget { is_paused: true, ..saved() }, minute(21)));
         assert_eq!(next_run(&target.cluster, Some(minute(1))), minute(5));
+    }
+
+    #[test]
+    fn a_new_node_is_saved_after_a_minute() {
+        let (grown, mut watch, target) = (Lab::new(2).state, Watch::default(), saved());
+        watch.begin(&Lab::new(1).state, &target.name);
+        assert_eq!([20, 21].map(|at| watch.is_due(&grown, &target, minute(at))), [false, true]);
     }
 
     #[test]
