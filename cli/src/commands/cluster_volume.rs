@@ -348,6 +348,12 @@ pub async fn remove(client: &Client, name: &str, named: &[String]) -> Result<Vec
     Ok(before.volumes)
 }
 
+/// Ends the management of a group. Its data stays on its owner.
+pub(super) async fn unmanage(client: &Client, group: &VolumeGroup) -> Result<()> {
+    begin(client, &group.name, Action::Unmanage(Plain {})).await?;
+    until(client, &group.name, &Goal::Released, group, true).await.map(drop)
+}
+
 /// Deletes a kept copy.
 pub async fn remove_kept(client: &Client, id: &str) -> Result<()> {
     check_nodes(client, VOLUMES_LEVEL).await?;

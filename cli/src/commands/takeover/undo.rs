@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use rswarm_api::pb;
+use rswarm_types::stack::FolderState;
+use rswarm_types::volume::VolumeGroup;
 
 use super::record::{Record, Records, Step};
 use super::volumes::{last_change, not_copied};
@@ -11,7 +13,8 @@ use super::{cannot, docker, is_in_cluster, node_info, swarm};
 use crate::args::up::DownFlags;
 use crate::client::Client;
 use crate::commands::docker_project::may_have_data;
-use crate::commands::{compose, nodes, services, stack, volume};
+use crate::commands::stack_data::StackData;
+use crate::commands::{cluster_volume, compose, nodes, services, stack, volume};
 use crate::errors::{Error, Result};
 use crate::host::Host;
 use crate::local_daemon::folders;
@@ -35,6 +38,29 @@ pub async fn images(client: &Client, record: &Record) -> Result<BTreeMap<String,
     let all =
         members(client, record).await?.into_iter().map(|view| view.service.spec).filter(|spec| !spec.is_one_off());
     Ok(all.map(|spec| (spec.name.clone(), spec.task.container.image.clone())).collect())
+}
+
+/// Returns the groups with the projects' folders and copied volumes, as after `up --backup`.
+pub async fn managed_groups(client: &Client, record: &Record) -> Result<Vec<VolumeGroup>> {
+    let mut groups: Vec<VolumeGroup> = Vec::new();
+    if !is_in_cluster(&node_info(client).await?) {
+        return Ok(groups);
+    }
+    for project in &record.projects {
+        let data = match StackData::read(client, project).await {
+            Err(Error::NotFound(_)) => continue,
+            read => read?,
+        };
+        let folders = data.record.folders.iter().filter(|folder| folder.state == FolderState::InPlace);
+        let mut names: Vec<String> = folders.map(|folder| data.record.volume_of(folder)).collect();
+        names.extend(record.volumes.iter().map(|volume| volume.name.clone()));
+        for row in data.rows.iter().filter(|row| !row.group.is_empty() && names.contains(&row.volume)) {
+            if groups.iter().all(|group| group.name != row.group) {
+                groups.push(cluster_volume::record(client, &row.volume).await?);
+            }
+        }
+    }
+    Ok(groups)
 }
 
 pub async fn node_ids(client: &Client) -> Result<BTreeSet<String>> {
@@ -170,6 +196,9 @@ async fn set_aside(client: &Client, records: &Records, record: &Record) -> Resul
 /// Removes rswarm's volumes, because a later deploy would take their outdated files for the newest ones.
 async fn forget(client: &Client, records: &Records, record: &Record) -> Result<()> {
     set_aside(client, records, record).await?;
+    for group in managed_groups(client, record).await? {
+        cluster_volume::unmanage(client, &group).await?;
+    }
     if is_in_cluster(&node_info(client).await?) {
         for project in &record.projects {
             let removal = crate::args::stack::Rm { detach: false, forget: true, stacks: vec![project.clone()] };

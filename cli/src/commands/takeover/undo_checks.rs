@@ -1,17 +1,18 @@
 //! Finds the reasons against an undo. It changes nothing.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use rswarm_api::pb;
 
 use super::record::{Record, Step};
-use super::undo::{images, members, node_ids};
+use super::undo::{images, managed_groups, members, node_ids};
 use super::volumes::lack_of_room;
 use super::{cannot, is_in_cluster, node_info};
 use crate::args::takeover::{Side, Takeover};
 use crate::client::Client;
 use crate::commands::docker_call::get;
-use crate::commands::docker_state::{Docker, State};
+use crate::commands::docker_state::{Docker, State, items, text};
 use crate::commands::services;
 use crate::errors::{Error, Result};
 use crate::host::Host;
@@ -34,12 +35,26 @@ pub async fn first_step(client: &Client, record: &Record, args: &Takeover) -> Re
         problems.extend(check_services(client, record, args.force).await?);
         problems.extend(check_users(client, record, args.force).await?);
     }
-    if record.step == Step::Done && record.swarm.is_none() && !args.force {
+    if record.step == Step::Done && record.swarm.is_none() {
+        for group in managed_groups(client, record).await? {
+            problems.extend(group.kept.iter().map(|kept| {
+                format!(
+                    "volume {} has a kept copy; remove it first: rswarm volume rm --kept {}",
+                    group.name,
+                    kept.id.short()
+                )
+            }));
+        }
         for container in &record.containers {
             let found = get(&Host::Socket(record.socket.clone()), &format!("/containers/{}/json", container.id)).await;
             let advice = "to create it yourself afterwards, add --force";
-            problems
-                .extend(found.err().map(|error| format!("Docker cannot start {}: {error}; {advice}", container.name)));
+            match found {
+                Ok(found) if container.was_running => problems.extend(missing_paths(&container.name, &found)),
+                Err(error) if !args.force => {
+                    problems.push(format!("Docker cannot start {}: {error}; {advice}", container.name))
+                }
+                _ => {}
+            }
         }
     }
     if (Step::CopyingBack..=Step::Replacing).contains(&first) {
@@ -145,4 +160,26 @@ async fn check_users(client: &Client, record: &Record, is_forced: bool) -> Resul
         }
     }
     Ok(problems)
+}
+
+/// Returns a problem for each bind mount of a container whose source is gone, as after a rename of the project's folder.
+fn missing_paths(name: &str, inspected: &serde_json::Value) -> Vec<String> {
+    let binds = items(&inspected["Mounts"]).iter().filter(|mount| text(&mount["Type"]) == "bind");
+    let missing = binds.map(|mount| text(&mount["Source"])).filter(|path| !Path::new(path).exists());
+    missing
+        .map(|path| format!("{path} is gone, so Docker's container {name} would get an empty folder; put it back"))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn only_a_bind_mount_without_its_source_is_a_problem() {
+        for (kind, source, count) in [("bind", "/", 0), ("bind", "/no/such/folder", 1), ("tmpfs", "", 0)] {
+            let inspected = json!({ "Mounts": [{ "Type": kind, "Source": source }] });
+            assert_eq!(super::missing_paths("db", &inspected).len(), count);
+        }
+    }
 }
