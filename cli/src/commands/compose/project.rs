@@ -1,14 +1,17 @@
 //! The project that a command is about: its name, its files, and its services in the cluster.
 
-use rswarm_client::deploy::Selection;
+use rswarm_api::Wire;
+use rswarm_client::deploy::{Selection, listed};
 use rswarm_stack::{ComposeFile, Home, Input, Outline, OutlinedService, StackError};
 use rswarm_types::service::Service;
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::stack::{ListedService, StackRecord};
 
 use crate::args::build::ProgressFlag;
 use crate::args::stack::{Files, Scope, Wanted};
 use crate::args::up::{self as flags, DeployFlags};
-use crate::client::Client;
-use crate::commands::{services_of_stack, stack, up};
+use crate::client::{Client, reference};
+use crate::commands::{services_of_stack, stack, stack_home, up};
 use crate::errors::{Error, Result};
 
 pub struct Project {
@@ -93,6 +96,24 @@ impl Project {
         Ok(all)
     }
 
+    /// Fails if the stack belongs to another project in a folder of the same name. The managers check that only for
+    /// deploys, because other requests do not describe the files.
+    pub async fn check_owns_stack(&self, client: &Client) -> Result<()> {
+        let Some(files) = self.files.as_ref().filter(|files| files.has_folder_name) else { return Ok(()) };
+        let home = client.read(reference(&self.name), async |mut c, r| c.get_stack_home(r).await).await?;
+        let Some((record, file)) = home.record.zip(files.read.first()) else { return Ok(()) };
+        let record = StackRecord::from_pb(record)?;
+        let other = record.origin.filter(|origin| !origin.is_same_folder(&stack_home::origin(&file.dir)));
+        match other {
+            Some(origin) if !is_copy(&files.outline.services, &record.services) => Err(Error::Conflict(format!(
+                "stack {0} belongs to the project in {1}, which has other services or images\n       \
+                 to delete that project's volumes, add: -p {0}",
+                self.name, origin.folder
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the named services among `all`, or else those that the files enable. A service that is only in the files
     /// is no error.
     pub fn select<'a>(&self, all: &'a [Service], keys: &[String]) -> Result<Vec<&'a Service>> {
@@ -138,10 +159,36 @@ impl Project {
     }
 }
 
+/// Returns whether the files have all deployed services with the same images, or enable only such services.
+fn is_copy(outlined: &[OutlinedService], deployed: &[ListedService]) -> bool {
+    let entry = |own: &OutlinedService| {
+        let mut spec = ServiceSpec { name: own.name.clone(), ..ServiceSpec::default() };
+        spec.task.container.image = super::image_of(own);
+        listed(&spec)
+    };
+    deployed.iter().all(|known| outlined.iter().any(|own| entry(own) == *known))
+        || outlined.iter().all(|own| !own.is_enabled || deployed.contains(&entry(own)))
+}
+
 fn any_home() -> Home {
     Home { is_here: true, node_name: "this node".into(), ..Home::default() }
 }
 
 pub fn no_such_service(key: &str) -> Error {
     Error::NotFound(format!("no such service: {key}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_a_project_may_have_another_version_but_no_other_image() {
+        let deployed = [ListedService { name: "shop_db".into(), image_name: "postgres".into() }];
+        for (image, expected) in [("postgres:17", true), ("mariadb:11", false)] {
+            let own =
+                OutlinedService { name: "shop_db".into(), image: image.into(), is_enabled: true, ..Default::default() };
+            assert_eq!(is_copy(&[own], &deployed), expected);
+        }
+    }
 }

@@ -21,6 +21,9 @@ use crate::errors::{Error, Result};
 use crate::output::{line, note};
 
 pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Result<()> {
+    if args.volumes {
+        project.check_owns_stack(client).await?;
+    }
     let all = project.services(client).await?;
     let services = match args.remove_orphans && args.services.is_empty() {
         true => all.iter().collect(),
@@ -76,6 +79,9 @@ async fn stop_in_order(client: &Client, project: &Project, services: &[&Service]
 }
 
 pub async fn rm(client: &Client, project: &Project, args: &Rm) -> Result<()> {
+    if args.volumes {
+        project.check_owns_stack(client).await?;
+    }
     let all = project.services(client).await?;
     let mut services = project.select(&all, &args.services)?;
     if args.stop {
