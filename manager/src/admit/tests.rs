@@ -189,3 +189,16 @@ fn only_a_rollback_with_a_restore_bans_the_rejected_version() {
     lab.run(Body::EditStack(StackEdit { stack: "shop".into(), verb, names, ..StackEdit::default() })).unwrap();
     assert!(is_banned(&lab));
 }
+
+#[test]
+fn a_project_without_services_and_data_remembers_its_target() {
+    use rswarm_types::volume::{BackupTarget, VolumeChange};
+    let (mut lab, mut spec) = (Lab::new(1), service("db", "rows", PATH));
+    spec.task.container.mounts.clear();
+    let target = BackupTarget { name: "far".into(), ..BackupTarget::default() };
+    lab.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+    let Body::DeployStack(change) = deploy(&[spec], &[]) else { unreachable!() };
+    force(&mut lab, Body::DeployStack(Box::new(StackChange { backup: "far".into(), ..*change })));
+    force(&mut lab, Body::RemoveStack { name: "shop".into() });
+    assert_eq!(lab.state.stack("shop").unwrap().backup, "far");
+}

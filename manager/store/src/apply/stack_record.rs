@@ -316,7 +316,10 @@ impl Draft {
         let mut volumes = ["folder", "file"]
             .iter()
             .flat_map(|kind| self.state.locations_with_prefix(format!("{}_{kind}.", stack.name)));
+        // A project's backups go on after `down -v`. A new record would get only the default target.
+        let has_own_target = self.state.backup_target(&stack.backup).is_some_and(|target| !target.is_default);
         stack.uses_home
+            || stack.meaning == Meaning::Compose && has_own_target
             || !stack.folders.is_empty()
             || !stack.port_sites.is_empty()
             || !stack.left_ports.is_empty()
