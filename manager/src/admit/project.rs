@@ -11,18 +11,16 @@ use rswarm_types::{Refusal, shell};
 
 /// Refuses a name that a project has only from its folder, if it leads to another project's data, or away from its own.
 pub(super) fn check_name(before: &State, after: &State, change: &StackChange) -> Result<(), Refusal> {
-    let Some((project, new)) =
-        change.project.as_ref().filter(|project| !project.is_named).zip(after.stack(&change.name))
-    else {
-        return Ok(());
-    };
+    let Some(project) = change.project.as_ref().filter(|project| !project.is_named) else { return Ok(()) };
+    // The deploy of a renamed project leaves no record if its ports clash with those under its old name.
+    let new = after.stack(&change.name);
     let name = &change.name;
     let has_data = |stack: &StackRecord| !before.data_of_stack(&stack.name).is_empty() || !stack.folders.is_empty();
     if let Some(old) = before.stack(name).filter(|old| has_data(old) || !before.members(name).is_empty()) {
         let Some(origin) = old.origin.as_ref().filter(|origin| !origin.is_same_folder(&project.origin)) else {
             return Ok(());
         };
-        if is_same_project(old, new) {
+        if new.is_none_or(|new| is_same_project(old, new)) {
             return Ok(());
         }
         let host = if origin.host.is_empty() { String::new() } else { format!(" on {}", origin.host) };
@@ -35,7 +33,7 @@ pub(super) fn check_name(before: &State, after: &State, change: &StackChange) ->
     for old in project.vanished.iter().filter_map(|other| before.stack(other)).filter(|old| has_data(old)) {
         let Some(origin) = &old.origin else { continue };
         if origin.is_same_folder(&project.origin)
-            || is_same_project(old, new) && has_same_paths(before, after, old, new)
+            || new.is_some_and(|new| is_same_project(old, new) && has_same_paths(before, after, old, new))
         {
             return Err(Refusal::Conflict(format!(
                 "this project was in {}, and its data belongs to stack {1}\n       \
