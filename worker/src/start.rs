@@ -243,7 +243,9 @@ impl Worker {
             config.runtime.set_stop_grace(&id.to_string(), spec.container.stop_grace);
         }
         let is_alone = config.place.is_none() && config.shut_out.is_none();
-        let managed = Managed::open(&config.runtime, &config.volumes, is_alone).await.map_err(WorkerError::Marks)?;
+        let managed = Managed::open(&config.runtime, &config.volumes, &config.run_dir, is_alone)
+            .await
+            .map_err(WorkerError::Marks)?;
         // Open the files above first. If they failed later, no worker would exist to remove the overlay's mount and netd.
         let overlay = Overlay::open(OverlayConfig {
             run_dir: config.run_dir.clone(),

@@ -83,7 +83,9 @@ fn missing(data_dir: &Path) -> Result<Option<MissingDisk>, AnyError> {
         return Ok(Some(disk));
     }
     let Some(last) = read_record()?.remove(&std::path::absolute(data_dir)?) else { return Ok(None) };
-    let has_volumes = fs::read_dir(data_dir.join(VOLUMES)).is_ok_and(|mut entries| entries.next().is_some());
+    // The worker's reserve is a file, and may also lie beneath the mount point.
+    let has_volumes =
+        fs::read_dir(data_dir.join(VOLUMES)).is_ok_and(|all| all.flatten().any(|one| !one.path().is_file()));
     let unproved = [(!last.has_marked(data_dir)).then_some(last.mount_point), last.volumes.filter(|_| !has_volumes)];
     for point in unproved.into_iter().flatten() {
         // A script may have bound the empty mount point of the disk to this place.

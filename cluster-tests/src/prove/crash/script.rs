@@ -17,8 +17,14 @@ done
 "#;
 
 /// The node's lasting files that a timer creates, and no command. A short scene without faults may end before they exist.
-pub const OF_TIMERS: &[&str] =
-    &["file reserve", "file history", "file history/events", "file history/incidents", "file history/load"];
+pub const OF_TIMERS: &[&str] = &[
+    "file reserve",
+    "file volumes/_reserve",
+    "file history",
+    "file history/events",
+    "file history/incidents",
+    "file history/load",
+];
 
 /// Commands on one new host. They can use the paths `$archive`, which has the image `busybox:1.35`, and `$restic`.
 pub struct Scene {

@@ -82,7 +82,8 @@ impl Managed {
             let mut sources = Sources { volumes: super::transfer::volumes(real.into_iter())?, opened: Vec::new() };
             sources.narrow_to_single_files()?;
             for (group, folder) in in_place {
-                sources.add(folders, &folder.volume, folders.open_source(group, &folder)?)?;
+                let opened = folders.retry_with_room(|| folders.open_source(group, &folder))?;
+                sources.add(folders, &folder.volume, opened)?;
             }
             Ok(sources)
         });

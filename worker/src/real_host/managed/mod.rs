@@ -6,11 +6,12 @@ mod hooks;
 mod in_place;
 mod journals;
 mod link;
+mod room;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ use crate::host::Host;
 use crate::volumes::{Holding, Leftover, Offer, Source, Transfer, TransferError, VolumeHost};
 use folders::{Folders, Marked, label_of, make_folder};
 use hooks::Hooks;
+use room::Spare;
 use transfer::Incoming;
 
 /// Maximum number of transfers that wait for an answer.
@@ -41,6 +43,7 @@ const OFFERS_QUEUE: usize = 64;
 /// What a real host needs for managed volumes.
 pub struct Managed {
     folders: Folders,
+    spare: Spare,
     /// The daemon's own program, also after an upgrade has replaced its file. It contains the copier.
     exe: PathBuf,
     hooks: Hooks,
@@ -63,7 +66,7 @@ impl Marks {
     /// Changes a group on the disk, and then reads its mark again. Blocks the thread.
     fn change(&self, group: GroupId, work: impl FnOnce(&Folders) -> io::Result<()>) -> io::Result<()> {
         let _changing = lock(&self.changing);
-        let result = work(&self.folders);
+        let result = self.folders.with_room(|| work(&self.folders));
         result.and(self.read(group))
     }
 
@@ -119,8 +122,9 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 
 impl Managed {
     /// Reads the marks, and closes their volumes. On a node without a cluster, all volumes are ordinary ones.
-    pub async fn open(runtime: &Runtime, volumes: &Volumes, is_alone: bool) -> Result<Self, String> {
+    pub async fn open(runtime: &Runtime, volumes: &Volumes, run_dir: &Path, is_alone: bool) -> Result<Self, String> {
         let folders = Folders(volumes.path().to_owned(), runtime.host_paths());
+        let spare = Spare(Folders(run_dir.join("moves"), runtime.host_paths()));
         let (known, claimed, changing) = Default::default();
         let marks = Arc::new(Marks { runtime: runtime.clone(), folders: folders.clone(), known, claimed, changing });
         volumes.set_alone(is_alone);
@@ -143,7 +147,7 @@ impl Managed {
         opening.await?;
         let (sender, receiver) = mpsc::channel(OFFERS_QUEUE);
         let hooks = Hooks::new(runtime.clone(), folders.clone());
-        Ok(Self { folders, exe: runtime.program(), hooks, marks, offers: (sender, receiver.into()) })
+        Ok(Self { folders, spare, exe: runtime.program(), hooks, marks, offers: (sender, receiver.into()) })
     }
 
     /// Returns the task that runs the hooks of interrupted backups.
@@ -205,7 +209,10 @@ impl RealHost {
         let in_place = mark.in_place.iter().filter(|folder| folder.is_file).map(|folder| PathBuf::from(&folder.path));
         let files: BTreeSet<PathBuf> = mark.volumes.iter().flat_map(paths).flatten().chain(in_place).collect();
         let (mark, marks) = (mark.clone(), Arc::clone(&self.managed.marks));
+        let spare = self.managed.spare.clone();
         let changed = self.managed.change(mark.group, move |folders| {
+            // These hashes describe the folders that leave.
+            spare.forget(mark.group)?;
             // No container may start between the check and the end of the change.
             marks.update(|marks, allowed| {
                 allowed.remove(&mark.group);
@@ -268,9 +275,12 @@ impl VolumeHost for RealHost {
     }
 
     async fn holdings(&self) -> Result<BTreeMap<GroupId, Holding>, String> {
-        let marks = Arc::clone(&self.managed.marks);
+        let (marks, has_reserve) = (Arc::clone(&self.managed.marks), self.keeps_files);
         let holdings = blocking(move || {
             let _changing = lock(&marks.changing);
+            if has_reserve && let Err(error) = marks.folders.keep_reserve() {
+                tracing::debug!(%error, "cannot reserve room for the marks of volumes; retrying");
+            }
             let holdings = marks.folders.holdings()?;
             // That call may have completed a change.
             let is_known = |mark: &Mark| lock(&marks.known).0.get(&mark.group).is_some_and(|own| own.mark == *mark);
@@ -316,11 +326,12 @@ impl VolumeHost for RealHost {
     }
 
     async fn remove_copy(&self, group: GroupId) -> Result<(), String> {
-        self.managed.work(move |folders| folders.copy(group).remove().map_err(io::Error::other)).await
+        self.managed.work(move |all| all.retry_with_room(|| all.copy(group).remove().map_err(io::Error::other))).await
     }
 
     async fn forget_receivers(&self, group: GroupId, except: Vec<NodeId>) -> Result<(), String> {
-        self.managed.work(move |folders| folders.forget_receivers(group, &except)).await
+        let all = [self.managed.spare.0.clone(), self.managed.folders.clone()];
+        blocking(move || all.iter().try_for_each(|folders| folders.forget_receivers(group, &except))).await
     }
 
     async fn remove_restore(&self, group: GroupId) -> Result<(), String> {
@@ -337,7 +348,8 @@ impl VolumeHost for RealHost {
             }
         });
         detached.await?;
-        self.managed.work(move |folders| folders.purge(group)).await?;
+        let spare = self.managed.spare.clone();
+        self.managed.work(move |folders| spare.forget(group).and_then(|()| folders.purge(group))).await?;
         self.managed.change(group, move |folders| folders.release(group, removes_data)).await
     }
 

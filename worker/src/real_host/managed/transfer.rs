@@ -60,6 +60,37 @@ impl RealHost {
         transfer: Transfer,
         progress: watch::Sender<Progress>,
     ) -> Result<Option<String>, TransferError> {
+        let (managed, group, to) = (&self.managed, transfer.group, transfer.to);
+        let (spare, is_move) =
+            (managed.spare.clone(), matches!(transfer.kind, TransferKind::Draft | TransferKind::Still));
+        let chosen = if is_move { managed.work(move |disk| spare.choose(disk, group, to)).await } else { Ok(None) };
+        let Some(state) = chosen.map_err(TransferError::Failed)? else {
+            return self.send_with(transfer, managed.folders.sent(group, to), progress).await;
+        };
+        // Both branches are cancel-safe.
+        tokio::select! {
+            sent = self.send_with(transfer, state, progress) => {
+                if sent.is_ok() || managed.spare.usable_bytes() > 0 {
+                    return sent;
+                }
+            }
+            () = managed.spare.exhausted() => {}
+        }
+        let spare = managed.spare.clone();
+        blocking(move || spare.forget(group)).await.map_err(TransferError::Failed)?;
+        Err(TransferError::Failed(format!(
+            "the disk is full, and the hashes for the move do not fit into {}; make room in one of them",
+            managed.spare.0.0.display()
+        )))
+    }
+
+    /// Sends a copy, with the copier's hashes in the folder `state`.
+    async fn send_with(
+        &self,
+        transfer: Transfer,
+        state: PathBuf,
+        progress: watch::Sender<Progress>,
+    ) -> Result<Option<String>, TransferError> {
         let (managed, began) = (&self.managed, uptime());
         let sources = managed.sources(&transfer.volumes).await.map_err(TransferError::Failed)?;
         let (runtime, names) = (self.runtime.clone(), transfer.volumes.clone());
@@ -73,7 +104,7 @@ impl RealHost {
         let (mut caller, sending) = self.connect(&transfer, &volumes).await?;
         let order = Order {
             volumes,
-            state: managed.folders.sent(transfer.group, transfer.to),
+            state,
             kind: match transfer.kind {
                 TransferKind::Draft => Kind::Draft,
                 TransferKind::Paused(max_pause) => Kind::Paused { max_pause },
@@ -229,7 +260,8 @@ impl<'a> Writers<'a> {
 impl Pause for Writers<'_> {
     async fn freeze(&mut self, at_most: Duration) -> Result<(), String> {
         let (runtime, volumes): (Runtime, _) = (self.host.runtime.clone(), self.transfer.volumes.clone());
-        let frozen = blocking(move || runtime.freeze_writers(&volumes, at_most)).await;
+        let frozen =
+            self.host.managed.work(move |all| all.retry_with_room(|| runtime.freeze_writers(&volumes, at_most))).await;
         let frozen = frozen.map_err(|why| format!("cannot pause the containers: {why}"))?;
         if self.is_in_last_pass {
             // The pause may have hit a transaction. An error thaws the containers, and the node retries.

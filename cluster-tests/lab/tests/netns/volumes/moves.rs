@@ -55,7 +55,7 @@ fn limit_and_cancel(cluster: &Cluster) {
     let began = Instant::now();
     refused(cluster.manager(), &format!("volume move --limit {LIMIT_KIB}k --timeout 3s slow w2"))
         .says(1, &["the move continues", "rswarm volume move --cancel slow"]);
-    let used = sh(cluster.host("w2"), "du -sk /var/lib/rswarm/volumes | cut -f 1");
+    let used = sh(cluster.host("w2"), "du -sk /var/lib/rswarm/volumes/_groups | cut -f 1");
     let used_kib: u64 = used.trim().parse().unwrap();
     assert!(used_kib < BURST_KIB + LIMIT_KIB * began.elapsed().as_secs(), "w2 has already received {used_kib} KiB");
     shows(cluster, "volume ls --cluster", &["moving to w2"]);

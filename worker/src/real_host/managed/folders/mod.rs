@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! NAME/group              the group's id, and the entry that put the volume in place
+//! _reserve                room for marks on a full disk
 //! _groups/ID/mark
 //! _groups/ID/change       exists while folders change places; the next daemon completes the change
 //! _groups/ID/copy/        the copy that the node receives
@@ -121,7 +122,7 @@ impl Folders {
     pub fn holdings(&self) -> io::Result<BTreeMap<GroupId, Holding>> {
         let mut all = BTreeMap::new();
         for group in self.groups()? {
-            let holding = match self.complete_change(group) {
+            let holding = match self.retry_with_room(|| self.complete_change(group)) {
                 Err(error) if is_shortage(&error) || in_place::is_unwritable(&error) => {
                     self.stuck_holding(group, &error)
                 }
