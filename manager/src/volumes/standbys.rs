@@ -8,6 +8,7 @@ use rswarm_store::State;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::TRANSFER_PATIENCE_MS;
 use rswarm_types::node::{Node, NodeState};
+use rswarm_types::pressure::Resource;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Availability;
 use rswarm_types::volume::{Purpose, StandbySettings, VolumeGroup};
@@ -60,6 +61,8 @@ pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Ch
             Purpose::Backup if settings.backup.is_some() => Purpose::Backup,
             // The copy stays while its replacement has none yet.
             Purpose::Standby if replica.copy.is_some() && wanted > 0 => Purpose::former(now),
+            // Users move a volume to make room. A former owner reports its copy once it has stepped down.
+            Purpose::Former { .. } if wanted == 0 && replica.copy.is_some() && is_full(state, replica.node) => continue,
             Purpose::Former { until } if now < until => {
                 wakes.push(until);
                 replica.purpose
@@ -70,6 +73,11 @@ pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Ch
     }
     replicas.order_by_key(|(node, _)| *node);
     Choice { replicas, wake_at: wakes.into_iter().min() }
+}
+
+fn is_full(state: &State, node: NodeId) -> bool {
+    let shortage = state.node(node).and_then(|node| node.description.pressure.shortage(Resource::Disk));
+    shortage.is_some_and(|shortage| shortage.is_exhausted)
 }
 
 /// Returns the best of these nodes. `flaws` matters most, and then whether a node could run the group's tasks.
