@@ -15,7 +15,8 @@ use crate::spread;
 type Crowd = (bool, Vec<u64>, usize, u64, u64);
 
 impl Cluster {
-    /// Moves a task to the node that it would get now, if that node is less crowded. Returns the new node.
+    /// Moves a task to the node that it would get now, if that node is less crowded, or if the task returns to its
+    /// home or site. A task with a home moves only to return. Returns the new node.
     ///
     /// Changes only this view. To undo the move, pass the task's record from the state to [`Self::upsert_task`].
     /// `group` must have the task's service and spec.
@@ -23,16 +24,29 @@ impl Cluster {
         let from = self.place_of(task)?;
         // Rebalancing moves no tasks away from paused, drained or unavailable nodes.
         self.slots[from as usize].node.as_ref().filter(|node| node.is_schedulable())?;
+        let home = group.homes.get(&task);
+        if home == Some(&self.slots[from as usize].id) {
+            return None;
+        }
         let wants = Wants::new(&group.spec);
         let pass = Pass::new(self, group, &wants, now);
         self.remove_task(task);
+        if let Some(node) = self.place_at_home(&pass, task) {
+            return Some(node);
+        }
         let chosen = if group.spec.task.placement.preferences.is_empty() {
             self.place_evenly(&pass, &[task])
         } else {
             spread::place(self, &pass, &[task])
         };
         self.remove_task(task);
-        let to = chosen.first().copied().filter(|to| *to != from && self.crowd(&pass, *to) < self.crowd(&pass, from));
+        let is_at_site = |at: Index| {
+            self.slots[at as usize].node.as_ref().is_some_and(|node| group.site.as_ref() == Some(&node.site))
+        };
+        let is_better = |to: Index| {
+            is_at_site(to) && !is_at_site(from) || home.is_none() && self.crowd(&pass, to) < self.crowd(&pass, from)
+        };
+        let to = chosen.first().copied().filter(|to| *to != from && is_better(*to));
         pass.place(self, task, to.unwrap_or(from));
         self.touch(to.unwrap_or(from));
         to.map(|to| self.slots[to as usize].id)

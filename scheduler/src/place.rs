@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     /// Places the task on its preferred node, if that node can take it.
-    fn place_at_home(&mut self, pass: &Pass<'_>, task: TaskId) -> Option<NodeId> {
+    pub(crate) fn place_at_home(&mut self, pass: &Pass<'_>, task: TaskId) -> Option<NodeId> {
         let home = pass.group.homes.get(&task)?;
         let at = self.indexes.get(home).copied().filter(|at| pass.takes(self, *at))?;
         pass.place(self, task, at);

@@ -54,7 +54,7 @@ fn plan(state: &State, names: &[String], now: TimestampMs) -> Result<pb::Rebalan
     let stays = services.iter().filter(|id| !moved.contains(id)).filter_map(|id| state.service(*id));
     let stays = stays.map(|service| pb::RebalanceStay {
         service: service.spec.name.clone(),
-        reason: rebalance::objection(state, service).unwrap_or("its tasks are already evenly distributed").into(),
+        reason: rebalance::reason_to_stay(state, service).into(),
     });
     let node = |id: NodeId| state.node(id).map_or_else(|| id.short(), |node| node.display_name());
     let told = |Move { task, from, to }: &Move| pb::RebalanceMove {
@@ -73,7 +73,9 @@ fn plan(state: &State, names: &[String], now: TimestampMs) -> Result<pb::Rebalan
 mod tests {
     use std::time::Duration;
 
-    use rswarm_types::spec::{UpdateConfig, UpdateOrder};
+    use rswarm_types::command::{StackChange, StackService};
+    use rswarm_types::site::SiteChange;
+    use rswarm_types::spec::{COMPOSE_LABEL, STACK_LABEL, UpdateConfig, UpdateOrder};
     use rswarm_types::task_state::{DesiredState, TaskState};
 
     use super::*;
@@ -148,6 +150,38 @@ mod tests {
         assert_eq!(stays, ["db: its tasks must stay with their data", "agent: it has a task on each node"]);
         assert_eq!(plan.moves.len(), 1, "web leaves db alone");
         assert!(super::plan(&lab.state, &["none".into()], TimestampMs(lab.now)).is_err());
+    }
+
+    #[test]
+    fn a_service_that_an_outage_took_from_its_site_is_reported_and_moves_back() {
+        for replicas in [1, 2] {
+            let mut lab = Lab::new(1);
+            let (home, server, web) = (lab.join(30), lab.join(31), ServiceId(50));
+            for (node, site) in [(home, "attic"), (server, "rented")] {
+                lab.run(Body::SetSite(SiteChange { node, site: Some(site.into()), ..SiteChange::default() })).unwrap();
+            }
+            let mut spec = replicated("shop_web", replicas);
+            spec.labels.extend([(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), home.to_string())]);
+            let services = vec![StackService { id: web, spec: spec.into(), auth: Default::default() }];
+            let stack = StackChange { name: "shop".into(), services, ..Default::default() };
+            lab.run(Body::DeployStack(Box::new(stack))).unwrap();
+            lab.settle();
+            let is_reported = |lab: &Lab| {
+                let found = crate::troubles::all(&lab.state, TimestampMs(lab.now));
+                found.iter().any(|one| one.advice.ends_with("rswarm service rebalance shop_web"))
+            };
+            lab.lose(home);
+            lab.run_for(Duration::from_secs(60));
+            assert!(!is_reported(&lab) && ask(&mut lab, &[]).moves.is_empty());
+            lab.connect(home);
+            lab.run_for(Duration::from_secs(10));
+            assert!(is_reported(&lab));
+            ask(&mut lab, &["shop_web"]);
+            lab.run_for(Duration::from_secs(60));
+            assert_eq!(over(&lab, web), Some((replicas, String::new())));
+            assert!(lab.running(web).iter().all(|task| task.node == Some(home)));
+            assert!(!is_reported(&lab) && ask(&mut lab, &[]).moves.is_empty());
+        }
     }
 
     #[test]

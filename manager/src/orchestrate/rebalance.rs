@@ -19,6 +19,7 @@ use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
 
+use super::home::{self, Bond};
 use super::place::failures;
 use super::proposal::Proposal;
 use super::slots::{SlotView, TaskView};
@@ -26,6 +27,8 @@ use super::update::{self, Rollout};
 
 /// The reason for stopping a task that has moved.
 const MOVED: &str = "moved to a node with fewer tasks";
+/// The same, for a service that follows its project.
+const RETURNED: &str = "moved back to its project";
 /// Time after which a node that came back counts as stable, because its former tasks are running on it again.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 /// Time after a node's arrival during which tasks are moved automatically.
@@ -44,6 +47,7 @@ pub(crate) struct Move {
 /// Returns the reason why a service's tasks cannot be moved at all. `None`: they can.
 pub(crate) fn objection(state: &State, service: &Service) -> Option<&'static str> {
     let is_updated = |state| matches!(state, UpdateState::Updating | UpdateState::RollbackStarted);
+    let follows = state.preferred_home(&service.spec).is_some() || state.preferred_site(&service.spec).is_some();
     match service.spec.mode {
         ServiceMode::Global | ServiceMode::GlobalJob => Some("it has a task on each node"),
         ServiceMode::ReplicatedJob { .. } => Some("it is a job, so its tasks end on their own"),
@@ -54,12 +58,53 @@ pub(crate) fn objection(state: &State, service: &Service) -> Option<&'static str
             Some("its tasks must stay with their data")
         }
         _ if service.is_stopped() => Some("it is stopped"),
-        _ if state.preferred_home(&service.spec).is_some() => Some("it stays with its project; see: rswarm stack move"),
+        _ if follows && !service.spec.task.container.host.leader.is_empty() => Some("it runs beside another service"),
+        _ if follows && is_bound(state, service) => Some("its tasks must stay with their data"),
         _ if service.update.as_ref().is_some_and(|status| is_updated(status.state)) => {
             Some("it is being updated, which also redistributes its tasks")
         }
         ServiceMode::Replicated { .. } => None,
     }
+}
+
+/// Returns whether an unnamed volume or the data of a sidecar keeps a task on its node.
+fn is_bound(state: &State, service: &Service) -> bool {
+    let now = state.now();
+    state.tasks_of_service(service.id).filter(|task| task.is_live()).any(|task| {
+        matches!(home::bond(state, now, service.id, task.slot, now), Bond::Waits { .. })
+            || super::sidecars::bond(state, now, task.slot, &service.spec).is_some()
+    })
+}
+
+/// Returns why a plan has no move for a service.
+pub(crate) fn reason_to_stay(state: &State, service: &Service) -> &'static str {
+    let is_away = |home| state.tasks_of_service(service.id).any(|task| task.is_live() && task.node != Some(home));
+    objection(state, service).unwrap_or_else(|| match state.preferred_home(&service.spec) {
+        Some(home) if is_away(home) => "it cannot move to its project's home now",
+        Some(_) => "it stays with its project; see: rswarm stack move",
+        None => "its tasks are already evenly distributed",
+    })
+}
+
+/// Returns one move for each of these services that rebalancing would bring back to its project's site.
+pub(crate) fn returns(state: &State, services: &[&Arc<Service>], now: TimestampMs) -> Vec<Move> {
+    let site_of = |id: NodeId| state.node(id).map(|node| &node.site);
+    let has_strayed = |service: &Service| {
+        state.preferred_site(&service.spec).is_some_and(|site| {
+            let is_away = |task: &Arc<Task>| can_move(service, task) && task.node.and_then(site_of) != Some(&site);
+            state.tasks_of_service(service.id).any(is_away)
+                && state.nodes_at(&site).any(|node| node.is_schedulable() && service.spec.allows(node))
+                && objection(state, service).is_none()
+        })
+    };
+    let strayed: Vec<ServiceId> = services.iter().filter(|own| has_strayed(own)).map(|own| own.id).collect();
+    // A plan looks at all tasks of the cluster.
+    let mut moves = if strayed.is_empty() { Vec::new() } else { plan(state, &strayed, now) };
+    moves.retain(|one| {
+        site_of(one.from) != site_of(one.to) && site_of(one.to) == state.preferred_site(&one.task.spec).as_ref()
+    });
+    moves.dedup_by_key(|one| one.task.service);
+    moves
 }
 
 /// Returns the tasks to move if these services are rebalanced.
@@ -91,7 +136,9 @@ fn plan_up_to(state: &State, services: &[ServiceId], now: TimestampMs, limit: us
 fn next(cluster: &mut Cluster, group: &Group, now: TimestampMs, tasks: &[&Arc<Task>]) -> Option<(usize, NodeId)> {
     let mut order: Vec<usize> = (0..tasks.len()).collect();
     order.order_by_cached_key(|at| std::cmp::Reverse(cluster.company(tasks[*at].id)));
-    let counts_only_tasks = group.spec.task.placement.preferences.is_empty() && group.failures.len() < FAULT_THRESHOLD;
+    let counts_only_tasks = group.site.is_none()
+        && group.spec.task.placement.preferences.is_empty()
+        && group.failures.len() < FAULT_THRESHOLD;
     // All tasks on one node have the same result, so check only one of them.
     let mut seen: BTreeSet<Option<NodeId>> = BTreeSet::new();
     for at in order.into_iter().filter(|at| seen.insert(tasks[*at].node)) {
@@ -108,12 +155,13 @@ fn next(cluster: &mut Cluster, group: &Group, now: TimestampMs, tasks: &[&Arc<Ta
 }
 
 fn group(state: &State, service: &Service) -> Group {
+    let home = state.preferred_home(&service.spec);
     Group {
         service: service.id,
         spec: Arc::clone(&service.spec),
         tasks: Vec::new(),
         preassigned: Vec::new(),
-        homes: Default::default(),
+        homes: state.tasks_of_service(service.id).filter_map(|task| Some((task.id, home?))).collect(),
         site: state.preferred_site(&service.spec),
         replaced: Vec::new(),
         failures: failures(state, service.id),
@@ -191,7 +239,7 @@ pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotVie
     }
     let born = p.born.len();
     for slot in slots.iter_mut().filter(|slot| slot.views.iter().any(|view| chosen.contains(&view.task.id))) {
-        rollout.replace(p, slot, false, MOVED);
+        rollout.replace(p, slot, false, if group.homes.is_empty() { MOVED } else { RETURNED });
     }
     // The plan may have room for only some of the moves. These must count towards the limit all the same.
     let moved = (p.born.len() - born) as u64;

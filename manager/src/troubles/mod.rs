@@ -30,7 +30,7 @@ use crate::deploy_watch::canaries;
 use crate::diagnose::{Check, Finding, shorten};
 use crate::jobs::runs;
 use crate::orchestrate::home::{self, LeftBehind};
-use crate::orchestrate::{depend, restart};
+use crate::orchestrate::{depend, rebalance, restart};
 
 /// Returns the problems of all services. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
@@ -56,9 +56,19 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
     found.extend(services.iter().copied().flat_map(of_service).flatten());
     found.extend(data::findings(state, &services));
     found.extend(services.iter().flat_map(|service| record::findings(state, service)));
+    found.extend(rebalance::returns(state, &services, now).iter().filter_map(|one| strayed(state, one)));
     found.extend(visitors::findings(state, selects));
     found.extend(pressure::kills(state, selects));
     found
+}
+
+/// Reports a service that has left its project's site, usually in an outage, and can return.
+fn strayed(state: &State, back: &rebalance::Move) -> Option<Finding> {
+    let service = state.service(back.task.service)?;
+    let (task, from, to) = (back.task.short_name(), state.node_name(back.from), state.node_name(back.to));
+    let problem = format!("{task} runs on {from}, at another site than its project's home");
+    let advice = format!("move it back to {to}: rswarm service rebalance {}", service.spec.name);
+    Some(finding(Code::DataLeftBehind, false, service, &problem, advice))
 }
 
 /// Reports a rollback after `--rollback-on-failure`. Its services cannot do so: the failed one may be gone, and a
