@@ -153,6 +153,8 @@ codes! {
          uses. Ranges are not checked";
     DataLeftBehind = "data-left-behind", FolderLeftBehind = "folder-left-behind":
         "a task started on another node than the one with its data; than the one on which it wrote to a folder";
+    ProjectSplit = "project-split":
+        "a service of a Compose project runs at another site than its home, and can return";
     VolumeSplit = "volume-split", VolumeWriters = "volume-writers":
         "services have a volume of one name on different nodes; several replicas write a volume without the \
          setting `writers`";

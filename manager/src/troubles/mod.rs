@@ -68,7 +68,7 @@ fn strayed(state: &State, back: &rebalance::Move) -> Option<Finding> {
     let (task, from, to) = (back.task.short_name(), state.node_name(back.from), state.node_name(back.to));
     let problem = format!("{task} runs on {from}, at another site than its project's home");
     let advice = format!("move it back to {to}: rswarm service rebalance {}", service.spec.name);
-    Some(finding(Code::DataLeftBehind, false, service, &problem, advice))
+    Some(finding(Code::ProjectSplit, false, service, &problem, advice))
 }
 
 /// Reports a rollback after `--rollback-on-failure`. Its services cannot do so: the failed one may be gone, and a
