@@ -98,7 +98,7 @@ impl Restores {
         // An older save point would silently undo more than the last change of an image.
         let latest = data.record.save_points.last().map(|point| point.deploy);
         let Some(newest) = complete().rfind(|point| Some(point.deploy) == number.or(latest)) else {
-            // `down` has ended the history, but the backups from before the next `up` exist.
+            // The history has ended with the stack's removal, but the backups from before the next deploy exist.
             let times: Vec<String> = data.record.save_points.iter().filter_map(time_of).collect();
             if latest == Some(0) && number.is_none() && !times.is_empty() {
                 return Err(Error::Conflict(format!(
@@ -126,7 +126,9 @@ impl Restores {
         if number.is_none() && data.record.restoring.is_empty() {
             let history =
                 client.read(crate::client::reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
-            if point.deploy < history.previous {
+            // A project that returns from `down` in steps has further entries after the saved one.
+            let is_outdated = history.deploys.last().is_some_and(|last| newest.asked < last.index);
+            if is_outdated && point.deploy < history.previous {
                 return Err(Error::Conflict(format!(
                     "stack {stack} was not saved before its last change; its last saved data is that of deploy {0}, from {age}\n       to go back that far, add: --to {0}",
                     point.deploy
@@ -136,7 +138,7 @@ impl Restores {
         note(&format!("The data of deploy {} was saved {age}\n", point.deploy));
         if let Some(time) = time_of(newest).filter(|_| *newest != point) {
             note(&format!(
-                "That was before a one-off job ran the new image. For the data from after it: rswarm stack restore --at {time} {stack}\n"
+                "That was before the first step of the upgrade, such as a one-off job. For the data from after it: rswarm stack restore --at {time} {stack}\n"
             ));
         }
         let wanted = restores_of(client, &point).await?;

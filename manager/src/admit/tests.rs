@@ -146,6 +146,50 @@ fn a_save_point_finds_its_deploy_although_the_same_command_protects_a_folder() {
 }
 
 #[test]
+fn a_project_with_a_target_can_return_to_the_deploy_before_down() {
+    use rswarm_types::PayloadId;
+    use rswarm_types::command::NewPayload;
+    use rswarm_types::history::StackRollback;
+    use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+    use rswarm_types::spec::FileRef;
+    use rswarm_types::stack::{StackEdit, StackVerb};
+    use rswarm_types::volume::{BackupTarget, VolumeChange};
+
+    let up = |lab: &mut Lab, image: &str| {
+        let mut web = service("web", "", "");
+        web.task.container.mounts.clear();
+        web.task.container.image = image.into();
+        web.task.container.files = vec![FileRef::new(PayloadKind::Secret, "key")];
+        let spec = PayloadSpec { kind: PayloadKind::Secret, name: "key".into(), labels: web.labels.clone() };
+        let Body::DeployStack(mut change) = deploy(&[service("db", "rows", PATH), web], &[]) else { unreachable!() };
+        let id = u128::from(lab.state.index()) * 100;
+        change.services.iter_mut().for_each(|new| new.id.0 += id);
+        change.payloads = vec![NewPayload { id: PayloadId(id), spec, content: Content::default() }];
+        change.backup = "far".into();
+        lab.run(Body::DeployStack(change)).unwrap();
+        let saved = lab.state.stack("shop").unwrap().open_save_point().map(|point| point.deploy);
+        lab.run_for(Duration::from_secs(30));
+        (saved, lab.state.deploys_of("shop").len())
+    };
+    let down = |lab: &mut Lab| force(lab, Body::RemoveStack { name: "shop".into() });
+    let mut lab = Lab::new(1);
+    let target = BackupTarget { name: "far".into(), ..BackupTarget::default() };
+    lab.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+    up(&mut lab, "web:1");
+    for (image, expected) in [("web:1", (None, 1)), ("web:2", (Some(1), 2)), ("web:2", (Some(1), 2))] {
+        down(&mut lab);
+        assert_eq!(up(&mut lab, image), expected);
+    }
+    force(&mut lab, Body::RollBackStack(StackRollback { name: "shop".into(), to: 1, ..StackRollback::default() }));
+    assert_eq!(lab.state.service_named("shop_web").unwrap().spec.task.container.image, "web:1");
+
+    down(&mut lab);
+    lab.run(Body::EditStack(StackEdit { stack: "shop".into(), verb: StackVerb::Forget, ..StackEdit::default() }))
+        .unwrap();
+    assert!(lab.state.deploys_of("shop").is_empty());
+}
+
+#[test]
 fn a_new_mount_inside_a_volume_needs_consent() {
     let mut spec = service("db", "site", "/site");
     let lab = running(spec.clone());

@@ -89,7 +89,8 @@ fn check_stack(permit: &Permit, state: &State, stack: &str) -> Result<(), Status
     if let Some(refusal) = level::lacking(HISTORY_LEVEL, state.nodes().map(AsRef::as_ref)) {
         return Err(refuse(refusal));
     }
-    match permit.sees(Some(stack)) && state.services().any(|service| is_of_stack(service, stack)) {
+    let exists = !state.deploys_of(stack).is_empty() || state.services().any(|service| is_of_stack(service, stack));
+    match permit.sees(Some(stack)) && exists {
         true => Ok(()),
         false => Err(refuse(Refusal::not_found("stack", stack))),
     }
@@ -100,6 +101,9 @@ fn check_rollback(permit: &Permit, state: &State, rollback: &StackRollback) -> R
     let stack = rollback.name.as_str();
     check_stack(permit, state, stack)?;
     permit.require("stack.rollback", AccessRole::Deployer, Some(stack))?;
+    if state.members(stack).is_empty() {
+        return Err(Status::not_found(format!("stack {stack} is down; to roll it back, first: rswarm up")));
+    }
     let target = state.rollback_target(stack, rollback.to).map_err(refuse)?;
     let specs = target.specs().map(|spec| &**spec);
     port_capacity::check(state, specs, &|service| is_of_stack(service, stack)).map_err(refuse)?;

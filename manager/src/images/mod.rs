@@ -78,6 +78,9 @@ pub fn needed(state: &State, images: &[pb::OwnImage]) -> Vec<u32> {
         let good = own.revisions.iter().rfind(|revision| revision.was_up && revision.spec.task != own.spec.task);
         good.map(|revision| &revision.spec).into_iter().chain(&own.previous)
     });
+    // After `down` and `up`, the services have no revisions.
+    let saved = state.stacks().filter_map(|stack| state.deploy(&stack.name, stack.save_points.last()?.deploy));
+    let last = last.chain(saved.flat_map(|deploy| deploy.specs()));
     let for_last_rollback = needs(state, &mut last.map(|spec| &spec.task.container.image));
     let is_needed = |image: &pb::OwnImage| match image.rollbacks() {
         _ if at_present(image) => true,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rswarm_types::history::{Deploy, DeployState, Origin};
+use rswarm_types::stack::Meaning;
 use rswarm_types::{PayloadId, Refusal};
 
 use crate::state::State;
@@ -61,6 +62,14 @@ impl State {
         let mut all = self.deploys_of(stack);
         let (latest, failed) = (all.pop()?, all.pop()?);
         (failed.state == DeployState::RolledBack && latest.origin == Origin::Rollback).then_some((failed, latest))
+    }
+
+    /// Returns whether a stack's history outlives its services. Many projects upgrade with `down`, `pull` and `up`, and
+    /// their save points need the deploy from before. A stack from Git starts anew, without its earlier commits.
+    pub(crate) fn keeps_history(&self, stack: &str) -> bool {
+        self.stack(stack).is_some_and(|own| own.meaning == Meaning::Compose && !own.backup.is_empty())
+            && !self.data_of_stack(stack).is_empty()
+            && self.deploys_of(stack).iter().all(|deploy| deploy.commit.is_empty())
     }
 
     /// Returns whether the history of a stack names this version of a secret or config.

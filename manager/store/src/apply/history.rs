@@ -2,12 +2,12 @@
 //!
 //! The texts become part of the replicated state, so a change in them needs a new feature level.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_types::access::audit::{AuditEntry, FieldChange};
 use rswarm_types::access::fields::Fields;
-use rswarm_types::command::NetworkSpecWithId;
+use rswarm_types::command::{Answer, NetworkSpecWithId};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, FATE_FIELD, IMAGE_FIELD, Origin};
 use rswarm_types::level::HISTORY_LEVEL;
 use rswarm_types::limits::{DEPLOY_BYTES_MAX, DEPLOYS_KEPT, STACK_HISTORY_BYTES_MAX};
@@ -16,6 +16,7 @@ use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
 use rswarm_types::{NetworkId, Refusal, ServiceId};
 
+use super::stack::is_of_stack;
 use super::{Draft, makes_same_tasks, revisions};
 use crate::canonical::Canonical;
 
@@ -171,14 +172,79 @@ impl Draft {
         !numbers.is_empty()
     }
 
-    /// Removes the history together with a stack's last service, because Docker's clients remove a stack one service
+    /// Ends the history of a stack that loses all its services. Returns whether it has removed entries.
+    pub(super) fn close_history(&mut self, stack: &str) -> bool {
+        if !self.state.keeps_history(stack) {
+            return self.forget_history(stack);
+        }
+        // A later verdict would bring the services back.
+        if let Some(latest) = self.latest_entry(stack).filter(|latest| latest.state == DeployState::Watched) {
+            self.state.put_deploy(Deploy { state: DeployState::Replaced, ..Deploy::clone(&latest) });
+        }
+        self.touch_stack(stack);
+        false
+    }
+
+    /// Adds an entry if other commands have changed images since the last deploy. Call this before removing services.
+    pub(super) fn record_last_images(&mut self, stack: &str) {
+        let Some(latest) = self.latest_entry(stack).filter(|_| self.state.keeps_history(stack)) else { return };
+        let present = self.present_entry(stack);
+        let is_known = |spec: &Arc<ServiceSpec>| {
+            latest.spec(&spec.name).is_some_and(|old| old.task.container.image == spec.task.container.image)
+        };
+        if latest.state != DeployState::Watched && !present.specs().all(is_known) {
+            self.append(Deploy { source: latest.source.clone(), ..present });
+            self.trim_history(stack);
+        }
+    }
+
+    /// Points the entries from before a `down` to the networks, secrets and configs that a deploy has created again.
+    pub(super) fn reconnect_history(&mut self, stack: &str) {
+        if !self.state.keeps_history(stack) {
+            return;
+        }
+        let state = self.state.clone();
+        for old in state.deploys_of(stack) {
+            let mut entry = Deploy::clone(old);
+            let mut ids = BTreeMap::new();
+            for network in &mut entry.networks {
+                if let Some(id) = state.indexes.network_names.get(&network.spec.name) {
+                    ids.insert(network.id.to_string(), id.to_string());
+                    network.id = *id;
+                }
+            }
+            for own in &mut entry.services {
+                let task = &mut Arc::make_mut(&mut own.spec).task;
+                for one in &mut task.networks {
+                    one.target = ids.get(&one.target).unwrap_or(&one.target).clone();
+                }
+                for file in task.container.files.iter_mut().filter(|file| state.payload(file.id).is_none()) {
+                    let new = state.find_payload(file.kind, &file.source).ok();
+                    if let Some(new) = new.filter(|new| is_of_stack(&new.spec.labels, stack)) {
+                        (file.id, file.version) = (new.id, new.latest());
+                    }
+                }
+            }
+            if entry != **old {
+                self.state.put_deploy(entry);
+            }
+        }
+    }
+
+    /// Removes a service. The history ends with a stack's last one, because Docker's clients remove a stack one service
     /// at a time.
-    pub(super) fn forget_history_after(&mut self, removed: ServiceId) {
-        let stack = self.state.service(removed).and_then(|service| service.spec.labels.get(STACK_LABEL)).cloned();
+    pub(super) fn remove_single_service(&mut self, id: ServiceId) -> Result<Answer, Refusal> {
+        let spec = self.state.service(id).map(|service| Arc::clone(&service.spec)).unwrap_or_default();
+        if let Some(stack) = spec.stack().filter(|_| !spec.is_one_off()) {
+            self.record_last_images(stack);
+        }
+        self.remove_service(id)?;
+        let stack = spec.labels.get(STACK_LABEL).cloned();
         if let Some(stack) = stack.filter(|stack| self.services_of_stack(stack).is_empty()) {
-            self.forget_history(&stack);
+            self.close_history(&stack);
             self.pause_following(Some(&stack), "its services were removed");
         }
+        Ok(Answer::Done)
     }
 
     /// Returns the number of the newest entry with these services, and adds one if there is none; 0 = no history.

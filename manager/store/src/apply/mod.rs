@@ -300,11 +300,7 @@ impl Draft {
                 }
                 Ok(answer)
             }
-            Body::RemoveService { id } => {
-                self.remove_service(*id)?;
-                self.forget_history_after(*id);
-                Ok(Answer::Done)
-            }
+            Body::RemoveService { id } => self.remove_single_service(*id),
             Body::PromoteService { id, spec_version } => self.promote_service(*id, *spec_version),
             Body::DeployStack(stack) => self.deploy_stack(stack),
             Body::EditStack(edit) => self.edit_stack(edit),

@@ -1,15 +1,18 @@
 //! Save points: a stack with a backup target is saved before a new image touches its data.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_types::command::Body;
+use rswarm_types::history::Deploy;
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord};
 use rswarm_types::volume::VolumeGroup;
 
 use super::Draft;
 use crate::State;
 
-/// Number of save points that a stack keeps from before a `down`. Users try several versions before they restore one.
+/// Number of save points that a stack keeps without their deploys. Users try several versions before they restore one.
 const WITHOUT_DEPLOY_MAX: usize = 5;
 /// Time within which a one-off job with a new image and the next deploy count as one upgrade.
 const SAME_UPGRADE: Duration = Duration::from_secs(24 * 3_600);
@@ -32,9 +35,7 @@ impl Draft {
             let Some(stack) = self.state.stack_of(spec).filter(|stack| !stack.backup.is_empty()) else { continue };
             // A one-off job with a new image is often that image's migration.
             let name = if before.service(id).is_some() { &spec.name } else { spec.name_in_files() };
-            let running = before.service_named(name).map(|old| &old.spec.task.container.image);
-            let known = || before.data_of_stack(&stack.name).into_iter().find(|data| data.service == name);
-            let image = running.or_else(|| known().map(|data| &data.image));
+            let image = last_image(before, &stack.name, name);
             if spec.is_one_off() && (image.is_none() || before.service(id).is_some()) {
                 continue;
             }
@@ -47,25 +48,41 @@ impl Draft {
     fn open_save_point(&mut self, before: &State, mut stack: StackRecord) {
         // No new image has started while a save point is open, so that one still belongs to its deploy.
         let open = stack.save_points.pop_if(|point| point.backups.is_empty());
-        let point = open.unwrap_or_else(|| {
+        let point = open.or_else(|| self.point_after_down(before, &stack)).unwrap_or_else(|| {
             // This command may have settled the history's specs anew, so the old specs match only if settled too.
             let mut entry = Self::scratch(before).present_entry(&stack.name);
             entry.services.iter_mut().for_each(|own| own.spec = self.state.settled(&own.spec));
             let deploy = self.entry_number(entry);
-            let holds_from = self.begun_upgrade(before, &stack, deploy).unwrap_or(self.index);
+            let is_unchanged = |began: &u64| before.members(&stack.name).iter().all(|own| own.spec_version <= *began);
+            let holds_from = self.begun_upgrade(before, &stack, deploy).filter(is_unchanged).unwrap_or(self.index);
             SavePoint { deploy, holds_from, ..SavePoint::default() }
         });
         stack.save_points.push(SavePoint { asked: self.index, ..point });
         self.put_stack(stack);
     }
 
-    /// Returns the log index at which a one-off job has begun an upgrade, if no service has changed since, and no data
-    /// was restored. The save points of one upgrade share this index, and a rollback takes the first of them.
+    /// Returns the save point of a command that brings removed services back. Its deploy has their last images, and
+    /// need not be the latest one: a project can return in steps, or with an image that never starts.
+    fn point_after_down(&self, before: &State, stack: &StackRecord) -> Option<SavePoint> {
+        let has_last_image =
+            |spec: &Arc<ServiceSpec>| last_image(before, &stack.name, &spec.name) == Some(&spec.task.container.image);
+        let names = self.state.users_of_data(&stack.name).map(|own| own.spec.name_in_files());
+        let entries = names.filter_map(|name| {
+            let all = entries_of_removed(before, &stack.name, name);
+            all.into_iter().rfind(|entry| entry.spec(name).is_some_and(has_last_image))
+        });
+        let entry = entries.min_by_key(|entry| entry.number)?;
+        let fits_data = entry.specs().all(has_last_image);
+        let holds_from = self.begun_upgrade(before, stack, entry.number).or(fits_data.then_some(self.index))?;
+        Some(SavePoint { deploy: entry.number, holds_from, ..SavePoint::default() })
+    }
+
+    /// Returns the log index at which an earlier command, such as a one-off job, has begun to upgrade a deploy, if no data
+    /// was restored since. The save points of one upgrade share this index, and a rollback takes the first of them.
     fn begun_upgrade(&self, before: &State, stack: &StackRecord, deploy: u64) -> Option<u64> {
         let began = stack.save_points.last().filter(|last| deploy > 0 && last.deploy == deploy)?.holds_from;
         let first = stack.save_points.iter().find(|point| point.holds_from == began)?;
         let is_open = first.backups.iter().all(|saved| self.wall.since(saved.wall) < SAME_UPGRADE)
-            && before.members(&stack.name).iter().all(|own| own.spec_version < began)
             && before.groups_of_stack(&stack.name).iter().all(|group| group.owned_since.index < began);
         is_open.then_some(began)
     }
@@ -75,7 +92,10 @@ impl Draft {
         if stack.backup.is_empty() {
             stack.save_points.retain(|point| !point.backups.is_empty());
         }
+        // The history already has the new image, so the next `up` would not open the save point again.
+        let awaits_up = self.state.users_of_data(&stack.name).next().is_none() && self.state.keeps_history(&stack.name);
         if stack.open_save_point().is_some()
+            && !awaits_up
             && self.state.unsaved_groups(stack).is_empty()
             && self.state.unmanaged_data(stack).is_empty()
         {
@@ -100,7 +120,7 @@ impl Draft {
         self.expire_save_points(stack);
     }
 
-    /// Drops the save points whose deploys have left the history. `down` forgets the whole history, and its numbers then
+    /// Drops the save points whose deploys have left the history. A removed stack may lose its history, whose numbers then
     /// start again, so the latest save points stay without a number.
     fn expire_save_points(&self, stack: &mut StackRecord) {
         let mut later = stack.save_points.len();
@@ -118,4 +138,23 @@ impl Draft {
         let volumes = group.volumes.iter().filter(|name| !self.state.belongs_elsewhere(name, stack)).cloned().collect();
         Some(SavedGroup { volumes, target, snapshot: last.snapshot.clone(), wall: last.wall })
     }
+}
+
+/// Returns the image that a service has, or had before its removal.
+fn last_image<'a>(state: &'a State, stack: &str, service: &str) -> Option<&'a String> {
+    if let Some(present) = state.service_named(service) {
+        return Some(&present.spec.task.container.image);
+    }
+    if let Some(data) = state.data_of_stack(stack).into_iter().find(|data| data.service == service) {
+        return Some(&data.image);
+    }
+    Some(&entries_of_removed(state, stack, service).pop()?.spec(service)?.task.container.image)
+}
+
+/// Returns the entries with a service that was removed although its project's files still have it, oldest first.
+fn entries_of_removed<'a>(state: &'a State, stack: &str, service: &str) -> Vec<&'a Arc<Deploy>> {
+    let is_removed = state.service_named(service).is_none()
+        && state.stack(stack).is_some_and(|own| own.lists(service))
+        && state.keeps_history(stack);
+    state.deploys_of(stack).into_iter().filter(|entry| is_removed && entry.spec(service).is_some()).collect()
 }

@@ -43,6 +43,7 @@ impl Draft {
             self.accept_data(&new.spec.name, &stack.accept_data, true);
         }
         self.record_look_ups(stack);
+        self.reconnect_history(&stack.name);
         self.touch_stack(&stack.name);
         self.abandon_before(&mut before, &unproven);
         self.deploy_policies(stack)?;
@@ -169,7 +170,8 @@ impl Draft {
         let networks: Vec<Network> = self.state.networks().filter(is_ours).map(|n| n.as_ref().clone()).collect();
         let is_own = |payload: &&Arc<Payload>| is_of_stack(&payload.spec.labels, name);
         let payloads: Vec<Arc<Payload>> = self.state.payloads().filter(is_own).cloned().collect();
-        let had_history = self.forget_history(name) | self.stop_following(name);
+        let had_history = self.close_history(name) | self.stop_following(name);
+        self.record_last_images(name);
         if services.is_empty() && networks.is_empty() && payloads.is_empty() && !had_history {
             return Err(Refusal::not_found("stack", name));
         }

@@ -287,6 +287,10 @@ impl Draft {
     /// Brings the touched stacks up to date. A change of a record touches its stack again, until nothing changes.
     pub(super) fn refresh_stacks(&mut self) {
         while let Some(name) = self.touched_stacks.pop_first() {
+            let is_down = self.latest_entry(&name).is_some() && self.state.members(&name).is_empty();
+            if is_down && !self.state.keeps_history(&name) {
+                self.forget_history(&name);
+            }
             let mut stack = self.own_stack(&name);
             self.derive_folders(&mut stack);
             let members = self.state.members(&name);
