@@ -1788,6 +1788,8 @@ pub struct Mark {
     /// Since level 6.
     #[prost(message, repeated, tag = "60")]
     pub in_place: ::prost::alloc::vec::Vec<FolderInPlace>,
+    #[prost(bytes = "bytes", optional, tag = "61")]
+    pub cluster: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeReport {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::session::Up;
 use rswarm_types::volume::{EntryId, Lease, VolumeOrders, VolumeReport};
-use rswarm_types::{GroupId, Table, TimestampMs};
+use rswarm_types::{ClusterId, GroupId, Table, TimestampMs};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -37,6 +37,8 @@ pub(crate) struct Channels {
 /// The part of a node's orders that concerns volumes.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Orders {
+    pub cluster: ClusterId,
+    pub level: u32,
     pub era: u64,
     pub volumes: Table<VolumeOrders>,
     pub tasks: Table<AssignedTask>,
@@ -46,7 +48,8 @@ impl Channels {
     /// Passes on orders that a manager has just sent.
     pub(crate) fn order(&self, orders: &Assignments) {
         let tasks = if orders.volumes.is_empty() { Table::default() } else { orders.tasks.clone() };
-        let next = Some(Orders { era: orders.log_id.era, volumes: orders.volumes.clone(), tasks });
+        let (cluster, level) = (orders.node.cluster, orders.node.level);
+        let next = Some(Orders { cluster, level, era: orders.log_id.era, volumes: orders.volumes.clone(), tasks });
         publish(&self.orders, next);
     }
 }

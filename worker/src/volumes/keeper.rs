@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use rswarm_types::level::MARK_CLUSTER_LEVEL;
 use rswarm_types::limits::{LEASE_MS, LEASE_RENEWAL_MS, TRANSFERS_MAX};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::volume::{CopyId, CopyLabel, EntryId, Lease, Mark, Phase, Progress, VolumeGroup, VolumeReport, Work};
@@ -213,7 +214,9 @@ impl Keeper {
         let unreadable = self.unreadable.clone().or_else(|| Some(holding.stuck.as_ref()?.problem.clone()));
         let plan = match orders.volumes.get(id) {
             _ if unreadable.is_some() => Plan { lease: state.lease.wish, ..Plan::default() },
-            Some(volume) => plan::plan_with_folders(self.node, volume, &holding),
+            Some(volume) => plan::plan_arrival(orders.cluster, &volume.group, &holding)
+                .unwrap_or_else(|| plan::plan_with_folders(self.node, volume, &holding))
+                .written_by((orders.level >= MARK_CLUSTER_LEVEL).then_some(orders.cluster)),
             None => plan::plan_unknown(&holding, orders.era, is_replaced(orders, &holding)),
         };
         if state.lease.wish != plan.lease && matches!(plan.lease, LeaseWish::Renew(_)) {
@@ -267,7 +270,7 @@ impl Keeper {
                 }
                 None => VolumeReport { group: id, problem, ..facts(&holding) },
             };
-            self.reports.insert(id, report);
+            self.reports.insert(id, plan::for_managers(orders.cluster, report));
         } else {
             self.reports.remove(&id);
         }
@@ -466,12 +469,14 @@ impl Keeper {
     /// Returns the job that receives an offer, or why this node refuses it.
     fn receiving(&self, offer: &dyn Offer) -> Result<Job, &'static str> {
         let (id, not_yet) = (offer.group(), "the receiver does not expect a copy yet");
-        let group = &self.orders.as_ref().and_then(|orders| orders.volumes.get(id)).ok_or(not_yet)?.group;
+        let orders = self.orders.as_ref().ok_or(not_yet)?;
+        let group = &orders.volumes.get(id).ok_or(not_yet)?.group;
         let state = self.groups.get(&id).filter(|state| self.is_known(state)).ok_or("the receiver is busy")?;
         let holding = self.holdings.get(&id);
         let holding = holding.filter(|holding| self.unreadable.is_none() && holding.stuck.is_none()).ok_or(not_yet)?;
         let job = Job::Receive { owned_since: group.owned_since };
-        if !plan::plan(self.node, group, holding).jobs.contains(&job) {
+        let is_foreign = plan::plan_arrival(orders.cluster, group, holding).is_some();
+        if is_foreign || !plan::plan(self.node, group, holding).jobs.contains(&job) {
             return Err(not_yet);
         }
         if let Some(reason) = plan::refusal(group, holding, offer.from(), offer.copy()) {

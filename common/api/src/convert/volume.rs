@@ -47,7 +47,7 @@ wire_struct!(BackupResult => pb::BackupResult { wall, snapshot, size, error, has
 wire_enum!(MarkRole { Standby = 0, Owner = 1, Sealed = 2 });
 wire_struct!(VolumeOrders => pb::VolumeOrders { images, exclusive, in_place, pinned; group, settings });
 wire_struct!(FolderInPlace => pb::FolderInPlace { volume, path, is_file });
-wire_struct!(Mark => pb::Mark { group, name, volumes, role, needs_lease, in_place; entry, sent });
+wire_struct!(Mark => pb::Mark { group, name, volumes, role, needs_lease, in_place, cluster; entry, sent });
 wire_struct!(VolumeReport => pb::VolumeReport {
     group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem, hook_error, doubt, pause; seen
 });

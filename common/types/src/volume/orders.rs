@@ -1,7 +1,7 @@
 //! What managers tell a node about a group of volumes, and what the node stores and reports.
 
 use super::{BackupResult, CopyId, CopyLabel, EntryId, KeptCopy, Progress, VolumeGroup, VolumeSettings};
-use crate::id::{GroupId, NodeId};
+use crate::id::{ClusterId, GroupId, NodeId};
 use crate::table::Row;
 use crate::units::Bytes;
 
@@ -55,6 +55,8 @@ pub struct Mark {
     pub needs_lease: bool,
     /// The volumes whose data is a project's folder or file on this node. Since level 6.
     pub in_place: Vec<FolderInPlace>,
+    /// The cluster that wrote the mark. It is only on the disk, and never in a report. Since level 6.
+    pub cluster: Option<ClusterId>,
 }
 
 impl Mark {

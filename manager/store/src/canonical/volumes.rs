@@ -75,7 +75,7 @@ records! {
     }
     FormerGroups { names }
     MarkAnswer { node, mark }
-    Mark { group, name, volumes, role, entry, sent, needs_lease;;; in_place }
+    Mark { group, name, volumes, role, entry, sent, needs_lease; cluster;; in_place }
     FolderInPlace { volume, path, is_file }
     Move { to, began, limit, is_drain, is_drafted, has_images }
     Restore { to, began, source, is_filled, is_sealed, problem }

@@ -7,7 +7,9 @@ use rswarm_types::{KeptId, NodeId};
 
 use super::{Holding, Leftover, Source};
 
+mod clusters;
 mod folders;
+pub(super) use clusters::{for_managers, plan_arrival};
 pub(super) use folders::plan_with_folders;
 
 /// What a node should do for a group.
@@ -214,7 +216,7 @@ fn owners_mark(holding: &Holding) -> Option<&Mark> {
 fn new_mark(group: &VolumeGroup, role: MarkRole, sent: CopyId) -> Mark {
     let (name, volumes) = (group.name.clone(), group.volumes.clone());
     let needs_lease = group.needs_lease && role != MarkRole::Standby;
-    Mark { group: group.id, name, volumes, role, entry: group.entry, sent, needs_lease, in_place: Vec::new() }
+    Mark { group: group.id, name, volumes, role, entry: group.entry, sent, needs_lease, ..Mark::default() }
 }
 
 fn owner(node: NodeId, group: &VolumeGroup, holding: &Holding) -> Plan {

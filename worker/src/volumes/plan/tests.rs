@@ -1,5 +1,5 @@
-use rswarm_types::GroupId;
 use rswarm_types::volume::{FolderInPlace, Move, Replica, Restore, VolumeOrders};
+use rswarm_types::{ClusterId, GroupId};
 
 use super::*;
 
@@ -207,4 +207,69 @@ fn the_source_of_a_first_move_offers_no_copy_that_lacks_its_folders() {
     let change = plan(A, &handed(Origin::Moved { copy: sealed(20) }), &source).change;
     let Some(Change::StepDown(mark, Leftover::Copy(copy))) = change else { panic!("{change:?}") };
     assert!(mark.in_place.is_empty() && copy.is_unpaused);
+}
+
+const OURS: ClusterId = ClusterId(1);
+const THEIRS: ClusterId = ClusterId(2);
+
+/// Returns the group in era 9, restored from a backup of the era `saved`.
+fn restored(saved: u64) -> VolumeGroup {
+    let owned_since = EntryId { era: saved, index: 10 };
+    let phase = Phase::Unconfirmed { reason: String::new(), answers: Vec::new() };
+    let sent = CopyId { owned_since, number: 3 };
+    VolumeGroup { phase, entry: EntryId { era: 9, index: 40 }, owned_since, sent, ..group() }
+}
+
+/// Returns the disk of a node that became the owner in this cluster and era, with its copy for backups.
+fn owner_in(cluster: Option<ClusterId>, era: u64) -> Holding {
+    let sent = CopyId { owned_since: EntryId { era, index: 50 }, number: 1 };
+    let mark = Mark { cluster, entry: sent.owned_since, ..new_mark(&group(), MarkRole::Owner, sent) };
+    Holding { mark: Some(mark), copy: Some(CopyLabel { id: sent, ..CopyLabel::default() }), ..Holding::default() }
+}
+
+fn arrived(group: &VolumeGroup, mut disk: Holding) -> Holding {
+    for _ in 0..3 {
+        match plan_arrival(OURS, group, &disk).and_then(|plan| plan.written_by(Some(OURS)).change) {
+            Some(Change::KeepCopy) => disk.copy = None,
+            Some(Change::Mark(mark)) => disk.mark = Some(mark),
+            Some(other) => panic!("{other:?}"),
+            None => return disk,
+        }
+    }
+    panic!("the mark is still another cluster's: {disk:?}")
+}
+
+#[test]
+fn a_rehearsals_data_outdates_nothing_and_runs_only_if_a_user_confirms_it() {
+    for record in [restored(0), restored(3), group()] {
+        let disk = arrived(&record, owner_in(Some(THEIRS), 5));
+        let mark = disk.mark.clone().unwrap();
+        assert_eq!((mark.role, mark.sent, disk.copy), (MarkRole::Sealed, CopyId::default(), None));
+        let ready = VolumeGroup { phase: Phase::Ready, ..record };
+        assert!(matches!(plan(B, &ready, &disk).change, Some(Change::StepDown(_, Leftover::Kept(_)))));
+        let confirmed = VolumeGroup { entry: ready.entry, sent: mark.sent, ..handed(Origin::Confirmed) };
+        assert!(matches!(plan(B, &confirmed, &disk).change, Some(Change::Mark(Mark { role: MarkRole::Owner, .. }))));
+    }
+}
+
+#[test]
+fn data_from_this_cluster_its_ancestor_or_an_earlier_release_keeps_its_rank() {
+    for era in [0, 3] {
+        assert_eq!(arrived(&restored(era), owner_in(Some(THEIRS), era)), owner_in(Some(OURS), era));
+    }
+    for cluster in [Some(OURS), None] {
+        assert_eq!(plan_arrival(OURS, &restored(0), &owner_in(cluster, 5)), None);
+    }
+}
+
+#[test]
+fn managers_never_see_the_numbers_or_the_id_of_another_cluster() {
+    let facts = |cluster| crate::volumes::group::facts(&owner_in(cluster, 5));
+    assert_eq!(for_managers(OURS, facts(Some(OURS))), facts(None));
+    let report = for_managers(OURS, facts(Some(THEIRS)));
+    let (mark, copy) = (report.mark.unwrap(), report.copy.unwrap());
+    assert_eq!(
+        (mark.cluster, mark.sent, copy.id, copy.is_unpaused),
+        (None, CopyId::default(), CopyId::default(), true)
+    );
 }
