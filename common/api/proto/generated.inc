@@ -2896,6 +2896,8 @@ pub struct NodeShortage {
     pub largest: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub growing: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub is_other_disk: bool,
 }
 /// Nested message and enum types in `NodeShortage`.
 pub mod node_shortage {

@@ -15,7 +15,7 @@ pub const CONSUMER_BYTES_MAX: usize = 300;
 pub enum Resource {
     #[default]
     Memory,
-    /// Bytes on the disk of the data folder.
+    /// Bytes on the disk of the data folder, or on one with a container's folder.
     Disk,
     Inodes,
     Processes,
@@ -74,13 +74,15 @@ pub struct Shortage {
     pub largest: String,
     /// The container whose memory keeps growing; empty = none.
     pub growing: String,
+    /// The disk has a container's folder, but not the node's data folder.
+    pub is_other_disk: bool,
 }
 
 impl Shortage {
     /// Returns a sentence such as `n1 is short of memory: db.1 uses most, and web.1 keeps growing`.
     #[must_use]
     pub fn words(&self, node: &str) -> String {
-        let Self { resource, is_exhausted, largest, growing } = self;
+        let Self { resource, is_exhausted, largest, growing, .. } = self;
         let lack = format!("{node} {} {resource}", if *is_exhausted { "has run out of" } else { "is short of" });
         match (largest.as_str(), growing.as_str()) {
             ("", _) => lack,

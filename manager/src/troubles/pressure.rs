@@ -25,8 +25,11 @@ pub(crate) fn shortages(state: &State) -> Vec<Finding> {
 
 fn of_node(node: &Node, shortage: &Shortage) -> Finding {
     let name = node.display_name();
-    let of_disk =
-        format!("on {name}: rswarm system df --verbose; remove the images and volumes that you no longer need");
+    let of_disk = if shortage.is_other_disk {
+        format!("on {name}: df -h; remove files from that disk")
+    } else {
+        format!("on {name}: rswarm system df --verbose; remove the images and volumes that you no longer need")
+    };
     let (code, check, advice) = match shortage.resource {
         Resource::Disk if shortage.is_exhausted => (Code::DiskFull, Check::Disks, of_disk),
         Resource::Disk => (Code::DiskLow, Check::Disks, of_disk),

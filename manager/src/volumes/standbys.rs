@@ -77,7 +77,7 @@ pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Ch
 
 fn is_full(state: &State, node: NodeId) -> bool {
     let shortage = state.node(node).and_then(|node| node.description.pressure.shortage(Resource::Disk));
-    shortage.is_some_and(|shortage| shortage.is_exhausted)
+    shortage.is_some_and(|shortage| shortage.is_exhausted && !shortage.is_other_disk)
 }
 
 /// Returns the best of these nodes. `flaws` matters most, and then whether a node could run the group's tasks.

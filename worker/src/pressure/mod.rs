@@ -153,9 +153,11 @@ impl Node {
 
     async fn watch_disk(&self, data_dir: PathBuf) {
         let mut conditions = [Resource::Disk, Resource::Inodes].map(|resource| (resource, Condition::default()));
+        let mut tasks: Table<AssignedTask> = Table::default();
         loop {
-            let (folder, tasks) = (data_dir.clone(), timeout(SAMPLE_PART_TIMEOUT, self.worker.table_tasks()).await);
-            let (tasks, mut written) = (tasks.unwrap_or_default(), Vec::new());
+            // A busy agent must not end the shortage of another disk, so the last tasks stay.
+            tasks = timeout(SAMPLE_PART_TIMEOUT, self.worker.table_tasks()).await.unwrap_or(tasks);
+            let (folder, mut written) = (data_dir.clone(), Vec::new());
             for task in tasks.iter().filter(|task| task.desired <= DesiredState::Running) {
                 written.extend(task.spec.written_folders().map(str::to_owned));
             }
@@ -190,7 +192,8 @@ impl Node {
         if is_short(resource, room, before.is_some()) {
             let was_exhausted = before.as_ref().is_some_and(|known| known.is_exhausted);
             let is_exhausted = rules::is_exhausted(resource, room, was_exhausted);
-            let mut now = Shortage { resource, is_exhausted, ..before.clone().unwrap_or_default() };
+            let is_other_disk = condition.mount_point.is_some();
+            let mut now = Shortage { resource, is_exhausted, is_other_disk, ..before.clone().unwrap_or_default() };
             let is_worse = before.is_none() || is_exhausted && !was_exhausted;
             let gap = if now.growing == growing { SEARCH_GAP } else { CHANGE_GAP };
             if is_worse || condition.searched.is_none_or(|at| at.elapsed() >= gap) {

@@ -7,7 +7,7 @@ use crate::wire::{Wire, WireError, wire_enum, wire_struct};
 
 wire_enum!(Priority { Normal = 0, Low = 1, High = 2 });
 wire_enum!(Resource { Memory = 0, Disk = 1, Inodes = 2, Processes = 3 });
-wire_struct!(Shortage => pb::NodeShortage { resource, is_exhausted, largest, growing });
+wire_struct!(Shortage => pb::NodeShortage { resource, is_exhausted, largest, growing, is_other_disk });
 wire_struct!(MemoryKill => pb::MemoryKill { service, task, is_at_limit });
 
 /// The default value is omitted from the message.

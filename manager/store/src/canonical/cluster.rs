@@ -50,7 +50,7 @@ records! {
     }
     Symptom { service, task, port }
     Pressure { shortages, kills, tightness }
-    Shortage { resource, is_exhausted, largest, growing }
+    Shortage { resource, is_exhausted, largest, growing;; is_other_disk }
     MemoryKill { service, task, is_at_limit }
     CleanupSpec { clean_at, keep_logs }
     SitePath { site, state }

@@ -119,8 +119,9 @@ pub fn of_node(mirror: &Mirror, row: &NodeRow, load: Option<&pb::NodeLoad>) -> V
     let mut problems = Vec::new();
     if node.status.state == NodeState::Ready {
         // A shortage comes as a finding, which also names the largest consumer.
-        let is_reported =
-            [Resource::Disk, Resource::Inodes].iter().any(|own| node.description.pressure.shortage(*own).is_some());
+        let is_reported = [Resource::Disk, Resource::Inodes]
+            .iter()
+            .any(|own| node.description.pressure.shortage(*own).is_some_and(|shortage| !shortage.is_other_disk));
         problems.extend(load.filter(|_| !is_reported).and_then(|load| of_disk(&node.display_name(), load)));
         problems.extend(status::of_manager(&row.view).map(|words| Problem::new(false, words, Text::default())));
         for problem in &node.description.port_problems {

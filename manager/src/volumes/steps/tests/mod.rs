@@ -130,6 +130,27 @@ fn a_move_switches_only_with_the_copy_for_its_own_stop() {
 }
 
 #[test]
+fn a_former_copy_ends_early_only_if_its_own_disk_is_full() {
+    use rswarm_types::pressure::{Resource, Shortage};
+    for is_other_disk in [false, true] {
+        let mut world = World::new(VolumeSettings::default());
+        let seal = world.stop();
+        world.report(B, world.copied(3, Some(seal)));
+        let mut group = world.group();
+        group.replicas[0].copy = Some(CopyLabel::default());
+
+        let mut description = Box::new(world.lab.node(A).description.clone());
+        description.pressure.shortages =
+            vec![Shortage { resource: Resource::Disk, is_exhausted: true, is_other_disk, ..Shortage::default() }];
+        let (boot_id, sandboxes) = ("boot".into(), Default::default());
+        let body = Body::OpenSession { node: A, boot_id, description, address: None, raft_lost: false, sandboxes };
+        world.lab.run(body).unwrap();
+        let choice = standbys::choose(&world.lab.state, &group, TimestampMs(world.lab.now));
+        assert_eq!(choice.replicas.len(), usize::from(is_other_disk));
+    }
+}
+
+#[test]
 fn a_failed_transfer_cancels_the_move_and_says_why() {
     let mut world = World::new(VolumeSettings::default());
     world.step(Step::Begin { to: B, limit: Bytes(0), is_drain: false }).unwrap();
