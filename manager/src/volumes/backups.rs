@@ -45,11 +45,16 @@ pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
     // The groups that have waited longest go first.
     let mut groups: Vec<_> = state.volume_groups().collect();
     groups.order_by_key(|group| group.backup.scheduled_from);
+    let is_set_up = |own: &&Service| {
+        let has_volumes = || own.spec.volume_mounts().next().is_some();
+        (MIGRATED_WITHIN..GRACE).contains(&wall.since(own.meta.created_at)) && !own.spec.is_one_off() && has_volumes()
+    };
+    let set_up: Vec<&Service> = state.services().map(|own| &**own).filter(is_set_up).collect();
     let mut changes = Vec::new();
     for group in groups {
         let step = match &group.backup.running {
             Some(run) => obstacle(state, group, run).map(|reason| Step::FailBackup { reason }),
-            None => start(state, group, wall, &mut busy),
+            None => start(state, group, wall, &set_up, &mut busy),
         };
         let change = |step| Change::Volume(Box::new(VolumeChange::Step { group: group.id, after: group.entry, step }));
         changes.extend(step.map(change));
@@ -57,11 +62,17 @@ pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
     changes
 }
 
-fn start(state: &State, group: &VolumeGroup, wall: TimestampMs, busy: &mut BTreeMap<NodeId, usize>) -> Option<Step> {
+fn start(
+    state: &State,
+    group: &VolumeGroup,
+    wall: TimestampMs,
+    set_up: &[&Service],
+    busy: &mut BTreeMap<NodeId, usize>,
+) -> Option<Step> {
     let settings = state.volume_settings(group).backup?;
     let is_idle = group.phase == Phase::Ready && group.is_marked && is_ready(state, group.owner?);
     let is_due = next_run(&settings.schedule, &group.backup, group.owned_since).is_some_and(|at| at <= wall);
-    let is_outdated = || predates_its_image(state, group, wall) || predates_its_setup(state, group, wall);
+    let is_outdated = || predates_its_image(state, group, wall) || predates_its_setup(state, group, set_up);
     if !is_idle || !is_due && !is_wanted_by_stack(state, group, wall) && !is_outdated() {
         return None;
     }
@@ -106,16 +117,16 @@ fn awaits_container(state: &State, group: &VolumeGroup, wall: TimestampMs) -> bo
 }
 
 /// Returns whether the last backup of a stack's data is from a service's first minutes, and these are over. Nothing tells
-/// when a program has finished its setup.
-fn predates_its_setup(state: &State, group: &VolumeGroup, wall: TimestampMs) -> bool {
+/// when a program has finished its setup. `set_up` has the services whose first minutes have ended recently.
+fn predates_its_setup(state: &State, group: &VolumeGroup, set_up: &[&Service]) -> bool {
     let began = group.backup.scheduled_from;
+    let was_new = |own: &Service| (own.meta.created_at..own.meta.created_at.after(MIGRATED_WITHIN)).contains(&began);
+    let is_set_up = |own: &Service| set_up.iter().any(|other| other.id == own.id);
+    // The search for a group's users visits all services, so it comes last.
     group.backup.last.is_some()
-        && wall.since(began) < GRACE
+        && set_up.iter().copied().any(was_new)
         && state.stack_backup(&group.volumes).is_some()
-        && usage::services(state, &group.volumes).into_iter().any(|own| {
-            let setup = own.meta.created_at..own.meta.created_at.after(MIGRATED_WITHIN);
-            !own.spec.is_one_off() && setup.contains(&began) && setup.end <= wall
-        })
+        && usage::services(state, &group.volumes).into_iter().any(|own| was_new(own) && is_set_up(own))
 }
 
 /// Returns whether the last backup is a save point whose new images have had the time to migrate their data. Otherwise,
