@@ -42,7 +42,7 @@ impl ControlService {
             let follow = state.follow(&change.name).filter(|own| own.is_deployed_with(token));
             let is_unattended = follow.is_some_and(|own| !own.is_asked());
             resolve(state, &mut change, environment, is_unattended)?;
-            if follow.is_some_and(|own| !state.has_consent(own)) {
+            if follow.is_some_and(|own| !state.has_commit_consent(own)) {
                 check_harmless(state, &change).map_err(refuse)?;
             }
             Ok(Body::DeployStack(Box::new(change)))

@@ -48,7 +48,7 @@ impl State {
 
     /// Returns whether a user has agreed that the next commit may leave data behind or empty a variable. A user who only
     /// sets a variable, or repeats the set-up for a new token, has not.
-    pub fn has_consent(&self, follow: &Follow) -> bool {
+    pub fn has_commit_consent(&self, follow: &Follow) -> bool {
         let once = follow.once.clone().unwrap_or_default();
         let is_first = self.deploys_of(&follow.stack).iter().all(|deploy| deploy.commit.is_empty());
         let has_other_aim = !once.variables.is_empty() || repeated(follow).is_some() && once.backup != NO_BACKUP;
@@ -175,10 +175,13 @@ mod tests {
         let sync = Follow { stack: "shop".into(), version: 1, ..Follow::default() };
         let once = Some(OneDeploy { variables: [("TAG".into(), "2".into())].into(), ..OneDeploy::default() });
         let set = Follow { once, ..sync.clone() };
-        assert!(state.has_consent(&set), "the first commit is like a deploy by hand");
+        assert!(state.has_commit_consent(&set), "the first commit is like a deploy by hand");
         state.put_deploy(Deploy { stack: "shop".into(), number: 1, commit: "a".into(), ..Deploy::default() });
         let again = Follow { replaced: vec![sync.clone()], ..sync.clone() };
         let poll = Follow { answered: 1, ..sync.clone() };
-        assert_eq!([sync, set, again, poll].map(|follow| state.has_consent(&follow)), [true, false, false, false]);
+        assert_eq!(
+            [sync, set, again, poll].map(|follow| state.has_commit_consent(&follow)),
+            [true, false, false, false]
+        );
     }
 }

@@ -131,7 +131,7 @@ async fn deploy(
     };
     let variables = follow.variables.iter().map(|(name, value)| (format!("{SET_PREFIX}{name}"), value.clone()));
     let variables = variables.chain([("RSWARM_TOKEN".to_owned(), secret)]).collect();
-    let has_consent = consensus.peek(|now| now.state.has_consent(follow));
+    let has_consent = consensus.peek(|now| now.state.has_commit_consent(follow));
     let arguments = arguments(follow, [repository.root(), &folder], has_consent);
     let Ended { code, said, printed } = super::command_line(daemon, &arguments, variables).await?;
     match said.replace(&format!("{FOLDER}/"), "") {
