@@ -82,7 +82,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     }
 }
 
-async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
+pub(super) async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
     let history = client.read(reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
     Ok(Wire::from_pb(history.deploys)?)
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use rswarm_api::pb;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
-use rswarm_types::stack::{SavePoint, SavedGroup, StackVerb};
+use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
 use rswarm_types::volume::Phase;
 
 use super::cluster_volume::{self, NS_PER_MS};
@@ -118,12 +118,10 @@ impl Restores {
             )));
         };
         let point = first_of_upgrade(&data.record.save_points, newest).clone();
-        let age = crate::human::ago(
-            point.backups.iter().map(|saved| saved.wall).min().unwrap_or_default(),
-            crate::human::now(),
-        );
+        let age = age_of(&point);
         // While a restore is open, this repeats a rollback that has already changed the history.
         if number.is_none() && data.record.restoring.is_empty() {
+            check_single_attempt(client, &data.record, &point).await?;
             let history =
                 client.read(crate::client::reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
             // A project that returns from `down` in steps has further entries after the saved one.
@@ -268,6 +266,30 @@ async fn restores_of(client: &Client, point: &SavePoint) -> Result<Vec<(String, 
         }
     }
     Ok(wanted)
+}
+
+/// Fails if the last upgrade took several attempts. Only the user knows whether the first one has damaged the data.
+async fn check_single_attempt(client: &Client, record: &StackRecord, last: &SavePoint) -> Result<()> {
+    let stack = &record.name;
+    let history = super::stack_history::deploys(client, stack).await?;
+    let (_, members) = super::stack_history::present(client, stack).await?;
+    let Some(first) = record.before_first_attempt(&Vec::from_iter(&history), &Vec::from_iter(&members)) else {
+        return Ok(());
+    };
+    let first = first_of_upgrade(&record.save_points, first);
+    Err(Error::Conflict(format!(
+        "the last upgrade of stack {stack} took several steps or attempts, and each may have migrated its data\n       \
+         for the data from before the first one, saved {}, add: --to {}\n       \
+         for the data from before the last one, saved {}, add: --to {}",
+        age_of(first),
+        first.deploy,
+        age_of(last),
+        last.deploy
+    )))
+}
+
+fn age_of(point: &SavePoint) -> String {
+    crate::human::ago(point.backups.iter().map(|saved| saved.wall).min().unwrap_or_default(), crate::human::now())
 }
 
 /// Returns a value of `--at` that chooses the backups of a save point.

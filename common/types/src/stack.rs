@@ -4,13 +4,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::NodeId;
-use crate::spec::{file_volume, folder_volume};
+use crate::history::{Deploy, IMAGE_FIELD, Origin};
+use crate::spec::{ServiceSpec, file_volume, folder_volume};
 use crate::units::TimestampMs;
 
 /// The value of `--backup` and of `x-rswarm.backup` that turns backups off.
 pub const NO_BACKUP: &str = "none";
 /// Label of a service whose user has accepted a new project folder. Its value is a [`ProjectOrigin::identity`].
 pub const ACCEPTED_FOLDER_LABEL: &str = "rswarm.stack.accepted-folder";
+/// Time within which a migration or a failed deploy and the next deploy count as one upgrade.
+pub const SAME_UPGRADE: Duration = Duration::from_secs(24 * 3_600);
 
 /// The facts about a stack that belong to none of its services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -191,6 +194,30 @@ impl StackRecord {
         self.save_points.last().filter(|point| point.backups.is_empty())
     }
 
+    /// Returns the save point from before the first attempt at the last upgrade, if a later one exists. A failed deploy,
+    /// or a new image for jobs alone, may have migrated the data in between. `members` are the stack's present services.
+    #[must_use]
+    pub fn before_first_attempt(&self, history: &[&Deploy], members: &[&ServiceSpec]) -> Option<&SavePoint> {
+        let is_job =
+            |name: &str| members.iter().any(|spec| spec.name == name && spec.mode.is_job() && spec.schedule.is_none());
+        let is_midway = |point: &SavePoint| {
+            let entry = history.iter().find(|entry| entry.number == point.deploy)?;
+            let mut images = entry.changes.iter().filter(|change| change.field == IMAGE_FIELD).peekable();
+            let is_unfinished = match entry.origin {
+                Origin::Rollback => entry.author.is_empty(),
+                Origin::Deploy | Origin::Other => {
+                    images.peek().is_some() && images.all(|change| is_job(&change.object))
+                }
+            };
+            Some(is_unfinished && point.backups.iter().all(|saved| saved.wall.since(entry.at) < SAME_UPGRADE))
+        };
+        let (last, earlier) = self.save_points.split_last()?;
+        if !is_midway(last)? {
+            return None;
+        }
+        earlier.iter().rfind(|point| is_midway(point) == Some(false))
+    }
+
     /// Returns whether the files of the last deploy had this service.
     #[must_use]
     pub fn lists(&self, service: &str) -> bool {
@@ -222,5 +249,34 @@ impl ProjectOrigin {
     #[must_use]
     pub fn may_share_host(&self, other: &Self) -> bool {
         self.host.is_empty() || other.host.is_empty() || self.host == other.host
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::audit::FieldChange;
+    use crate::spec::ServiceMode;
+
+    #[test]
+    fn failed_deploys_and_migrations_of_the_same_day_belong_to_one_upgrade() {
+        let job = ServiceSpec { name: "migrate".into(), mode: ServiceMode::GlobalJob, ..ServiceSpec::default() };
+        for (origin, author, changed, hours, expected) in [
+            (Origin::Rollback, "", "web", 1, Some(1)),
+            (Origin::Rollback, "", "web", 25, None),
+            (Origin::Rollback, "root", "web", 1, None),
+            (Origin::Other, "", "migrate", 1, Some(1)),
+            (Origin::Deploy, "root", "web", 1, None),
+        ] {
+            let saved = SavedGroup { wall: TimestampMs(hours * 3_600_000), ..SavedGroup::default() };
+            let points =
+                [1, 0, 9].map(|deploy| SavePoint { deploy, backups: vec![saved.clone()], ..SavePoint::default() });
+            let stack = StackRecord { save_points: points.into(), ..StackRecord::default() };
+            let changes =
+                vec![FieldChange { object: changed.into(), field: IMAGE_FIELD.into(), ..FieldChange::default() }];
+            let first = Deploy { number: 1, ..Deploy::default() };
+            let last = Deploy { number: 9, origin, author: author.into(), changes, ..Deploy::default() };
+            assert_eq!(stack.before_first_attempt(&[&first, &last], &[&job]).map(|point| point.deploy), expected);
+        }
     }
 }

@@ -276,15 +276,16 @@ impl Draft {
         self.state.put_deploy(Deploy { number: previous.number + 1, changes: changes(&previous, &entry), ..entry });
     }
 
-    /// Removes the oldest entries. The last two stay, and so does the one that a watched deploy would return to.
+    /// Removes the oldest entries. The last two stay, and so do those to which a failed upgrade would return.
     fn trim_history(&mut self, stack: &str) {
-        let pending = self.state.pending_rollback(stack).map(|target| target.number);
+        let needed =
+            [self.state.pending_rollback(stack).map(|target| target.number), self.deploy_before_attempts(stack)];
         let measured =
             |deploy: &Arc<Deploy>| (deploy.number, usize::from(deploy.origin != Origin::Other), bytes(deploy));
         let all: Vec<(u64, usize, usize)> = self.state.deploys_of(stack).into_iter().map(measured).collect();
         let (mut count, mut size) = all.iter().fold((0, 0), |sum, one| (sum.0 + one.1, sum.1 + one.2));
         for (number, own_count, own_size) in all.iter().copied().take(all.len().saturating_sub(2)) {
-            if (count > DEPLOYS_KEPT || size > STACK_HISTORY_BYTES_MAX) && pending != Some(number) {
+            if (count > DEPLOYS_KEPT || size > STACK_HISTORY_BYTES_MAX) && !needed.contains(&Some(number)) {
                 self.state.remove_deploy(stack, number);
                 (count, size) = (count - own_count, size - own_size);
             }

@@ -1,12 +1,11 @@
 //! Save points: a stack with a backup target is saved before a new image touches its data.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rswarm_types::command::Body;
 use rswarm_types::history::Deploy;
 use rswarm_types::spec::ServiceSpec;
-use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord};
+use rswarm_types::stack::{SAME_UPGRADE, SavePoint, SavedGroup, StackRecord};
 use rswarm_types::volume::VolumeGroup;
 
 use super::Draft;
@@ -14,8 +13,6 @@ use crate::State;
 
 /// Number of save points that a stack keeps without their deploys. Users try several versions before they restore one.
 const WITHOUT_DEPLOY_MAX: usize = 5;
-/// Time within which a one-off job with a new image and the next deploy count as one upgrade.
-const SAME_UPGRADE: Duration = Duration::from_secs(24 * 3_600);
 
 impl Draft {
     /// Opens a save point in each stack in which a command has changed an image. Rollbacks never wait for one.
@@ -85,6 +82,14 @@ impl Draft {
         let is_open = first.backups.iter().all(|saved| self.wall.since(saved.wall) < SAME_UPGRADE)
             && before.groups_of_stack(&stack.name).iter().all(|group| group.owned_since.index < began);
         is_open.then_some(began)
+    }
+
+    /// Returns the deploy whose save point may be the only one that the attempts at an upgrade have not damaged.
+    pub(super) fn deploy_before_attempts(&self, stack: &str) -> Option<u64> {
+        let record = self.state.stack(stack)?;
+        let history: Vec<&Deploy> = self.state.deploys_of(stack).into_iter().map(|entry| &**entry).collect();
+        let members: Vec<&ServiceSpec> = self.state.members(stack).into_iter().map(|own| &*own.spec).collect();
+        record.before_first_attempt(&history, &members).map(|point| point.deploy)
     }
 
     /// Completes the open save point when all backups have succeeded, and drops those whose deploys are forgotten.
