@@ -11,6 +11,7 @@ use rswarm_types::history::{Deploy, DeployedService, StackRollback};
 use rswarm_types::level::{self, HISTORY_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
+use rswarm_types::volume::Origin;
 use tonic::{Request, Status};
 
 use super::authorize::Permit;
@@ -105,9 +106,32 @@ fn check_rollback(permit: &Permit, state: &State, rollback: &StackRollback) -> R
         return Err(Status::not_found(format!("stack {stack} is down; to roll it back, first: rswarm up")));
     }
     let target = state.rollback_target(stack, rollback.to).map_err(refuse)?;
+    let undone = rollback_with_data(state, stack).and_then(|latest| undone_job(latest, target));
+    if let Some(job) = undone.filter(|_| rollback.to == 0) {
+        return Err(refuse(Refusal::Conflict(format!(
+            "the data of stack {stack} is from before deploy {0}, and a rollback would not run its job {job}\n       \
+             deploy its files again; or to go on without the job, add: --to {0}",
+            target.number
+        ))));
+    }
     let specs = target.specs().map(|spec| &**spec);
     port_capacity::check(state, specs, &|service| is_of_stack(service, stack)).map_err(refuse)?;
     Ok(target.number)
+}
+
+/// Returns a stack's latest entry, if it is a rollback after which data was restored.
+fn rollback_with_data<'a>(state: &'a State, stack: &str) -> Option<&'a Arc<Deploy>> {
+    let latest =
+        state.deploys_of(stack).pop().filter(|latest| latest.origin == rswarm_types::history::Origin::Rollback)?;
+    let is_saved = state.stack(stack)?.save_points.iter().any(|point| point.deploy == latest.restores);
+    let is_restored = |origin: &Origin| matches!(origin, Origin::Restored { entry } if entry.index > latest.index);
+    (is_saved && state.groups_of_stack(stack).iter().any(|group| is_restored(&group.origin))).then_some(latest)
+}
+
+/// Returns a job of `target` whose work a rollback with data has undone.
+fn undone_job<'a>(rollback: &Deploy, target: &'a Deploy) -> Option<&'a str> {
+    let job = target.specs().find(|spec| spec.mode.is_job() && spec.schedule.is_none() && !rollback.has(spec))?;
+    (target.number > rollback.restores).then_some(job.name.as_str())
 }
 
 /// Returns an entry for a client. Its services have only their names and images, so it has no value that is hidden
@@ -189,5 +213,16 @@ mod tests {
         assert_eq!(check("viewer:shop", "shop"), Err(Code::PermissionDenied));
         assert_eq!(check("deployer:blog", "shop"), Err(Code::NotFound));
         assert_eq!(check("admin", "blog"), Err(Code::NotFound));
+    }
+
+    #[test]
+    fn restored_data_lacks_only_the_jobs_of_later_deploys() {
+        let mode = rswarm_types::spec::ServiceMode::GlobalJob;
+        let spec = Arc::new(ServiceSpec { name: "migrate".into(), mode, ..ServiceSpec::default() });
+        let services = vec![DeployedService { spec, ..DeployedService::default() }];
+        let target = Deploy { number: 2, services, ..Deploy::default() };
+        assert_eq!(undone_job(&Deploy { restores: 1, ..Deploy::default() }, &target), Some("migrate"));
+        assert_eq!(undone_job(&Deploy { restores: 3, ..Deploy::default() }, &target), None);
+        assert_eq!(undone_job(&Deploy { restores: 1, ..target.clone() }, &target), None);
     }
 }
