@@ -41,6 +41,7 @@ impl Draft {
                 self.user(name)?;
                 // A later user with the same name must not inherit the sessions.
                 self.end_sessions(name);
+                self.disown_follows(name);
                 self.state.remove_subject(SubjectKind::User, name);
             }
             AccessChange::CreateToken(token) => self.create_token(token)?,

@@ -52,6 +52,24 @@ impl Draft {
         self.state.put_follow(Follow { pause: why.into(), version: self.index, answered: follow.asked, ..follow });
     }
 
+    /// Ties the set-ups of a removed user to their ended sessions. A later user with that name must not lend them rights.
+    pub(super) fn disown_follows(&mut self, user: &str) {
+        if self.state.level() < COMMITS_LEVEL {
+            return;
+        }
+        let (state, removed) = (self.state.clone(), Holder::User(user.to_owned()));
+        for old in state.follows() {
+            let mut follow = Follow::clone(old);
+            let owners = follow.replaced.iter_mut().filter_map(|former| former.owner.as_mut());
+            for owner in owners.chain(&mut follow.owner).filter(|owner| owner.holder == removed) {
+                owner.holder = Holder::Itself(Vec::new());
+            }
+            if follow != **old {
+                self.state.put_follow(follow);
+            }
+        }
+    }
+
     pub(super) fn change_follow(
         &mut self,
         FollowChange { stack, verb, spec, once }: &FollowChange,

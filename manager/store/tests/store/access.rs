@@ -9,6 +9,7 @@ use rswarm_types::access::allowance::Allowed;
 use rswarm_types::access::audit::{AuditEntry, Author, AuthorKind, Note};
 use rswarm_types::access::{AccessChange, Grant, Holder, SubjectKind, Token};
 use rswarm_types::command::{Answer, Body, Command, NewPayload, Record, StackChange, StackService};
+use rswarm_types::follow::FollowChange;
 use rswarm_types::limits::SIGN_INS_PER_USER_MAX;
 use rswarm_types::payload::{Content, PayloadSpec};
 use rswarm_types::spec::{STACK_LABEL, ServiceMode, ServiceSpec};
@@ -336,4 +337,18 @@ fn below_level_4_an_author_leaves_no_trace() {
         let command = Command { needs_level: body.needs_level(), ..plain.command(body) };
         assert!(matches!(plain.run_command(&command, [0; 32]), Err(Refusal::Unsupported(_))));
     }
+}
+
+#[test]
+fn a_new_user_does_not_inherit_the_repositories_of_a_namesake() {
+    let mut cell = Cell::new();
+    assert_eq!(cell.access(create_user("alex", &["admin"])), "");
+    assert_eq!(cell.access(sign_in(1, "alex", "hash1")), "");
+    let start = FollowChange { stack: "shop".into(), ..FollowChange::default() };
+    cell.run_as(cell.author(1), Body::Follow(Box::new(start))).unwrap();
+    let follows = |state: &State| state.rights_of_follow(state.follow("shop").unwrap(), TimestampMs(WALL)).is_ok();
+    assert!(follows(&cell.state));
+    assert_eq!(cell.access(AccessChange::RemoveUser { name: "alex".into() }), "");
+    assert_eq!(cell.access(create_user("alex", &["admin"])), "");
+    assert!(!follows(&cell.state));
 }
