@@ -3,11 +3,13 @@
 
 use rswarm_store::State;
 use rswarm_types::finding::Code;
-use rswarm_types::follow::{Follow, short_commit};
+use rswarm_types::follow::{Follow, GitOption, short_commit};
 use rswarm_types::history::{Deploy, DeployState, Origin};
+use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::source::TrackedPath;
 use rswarm_types::spec::{Platform, ServiceSpec};
+use rswarm_types::{TimestampMs, shell};
 
 use crate::diagnose::{Check, Finding};
 pub use crate::jobs::schedule::next;
@@ -103,6 +105,37 @@ pub(crate) fn undone_variables(state: &State, stack: &str) -> Option<String> {
     })
 }
 
+/// Returns whether the user or token that has set a stack up may no longer deploy it.
+pub(crate) fn is_orphan(state: &State, follow: &Follow) -> bool {
+    // Expired tokens leave the state, so the time does not matter.
+    !follow.is_only_tried() && state.rights_of_follow(follow, TimestampMs(0)).is_err()
+}
+
+/// Tells a stack's deployers how to take over its following. Without the same flags, they would deploy other files.
+pub(crate) fn handover(follow: &Follow) -> String {
+    let (spec, every) = (&follow.spec, format_duration(follow.spec.every));
+    let mut words = vec!["stack", "deploy", "--git", spec.url.as_str(), "--every", every.as_str()];
+    for (flag, name) in [("--git-secret", &spec.credentials), ("--webhook-secret", &spec.webhook)] {
+        if !name.is_empty() {
+            words.extend([flag, name.as_str()]);
+        }
+    }
+    for (flag, values) in [("-c", &spec.files), ("--env-file", &spec.env_files), ("--profile", &spec.profiles)] {
+        words.extend(values.iter().flat_map(|value| [flag, value.as_str()]));
+    }
+    for option in spec.flags.iter().filter(|option| **option != GitOption::FilesOfUp) {
+        words.push(option.flag());
+    }
+    words.push(&follow.stack);
+    let pause = if follow.pause.is_empty() { String::new() } else { format!(", although {}", follow.pause) };
+    format!(
+        "{} has set it up, and may no longer deploy the stack; \
+         to take it over and deploy the newest commit with your rights{pause}: {}",
+        follow.author,
+        shell::command(&words)
+    )
+}
+
 /// Returns the problem of a followed stack. Only its deployers get the reason for a refusal, which can quote its files.
 pub(crate) fn of_stack(state: &State, follow: &Follow) -> Option<Finding> {
     let Follow { stack, pause, poll_error, refusal, commit, .. } = follow;
@@ -114,6 +147,10 @@ pub(crate) fn of_stack(state: &State, follow: &Follow) -> Option<Finding> {
     let (code, is_fault, problem, advice) = if !pause.is_empty() {
         let advice = undone_variables(state, stack).unwrap_or(sync);
         (Code::GitPaused, false, format!("new commits are not deployed: {pause}"), advice)
+    } else if is_orphan(state, follow) {
+        // No poll may come to notice this, because the stack's webhook is refused too.
+        let problem = format!("cannot follow its repository: {} may no longer deploy the stack", follow.author);
+        (Code::GitUnreachable, true, problem, format!("see how to take it over: rswarm stack sync --show {stack}"))
     } else if !poll_error.is_empty() {
         (
             Code::GitUnreachable,
@@ -126,7 +163,7 @@ pub(crate) fn of_stack(state: &State, follow: &Follow) -> Option<Finding> {
     } else if let Some(TrackedPath { path, target, .. }) = unused_path(state, stack) {
         let advice = format!(
             "to deploy the files, give the folder a new name and mount it with :ro; to keep the data: rswarm stack sync --accept-data {} {stack}",
-            rswarm_types::shell::quoted(target)
+            shell::quoted(target)
         );
         (
             Code::GitFilesUnused,
@@ -239,5 +276,25 @@ mod tests {
             let web = crate::orchestrate::harness::replicated("shop_web", 1);
             assert_eq!(lab.state.registry_login(Some("shop"), &web).unwrap().0, users[1]);
         }
+    }
+
+    #[test]
+    fn a_lost_owner_is_reported_without_a_poll_and_the_advice_keeps_the_flags() {
+        use rswarm_types::access::{Holder, Token};
+        let owner = Some(Token {
+            id: rswarm_types::TokenId(1),
+            name: "alex".into(),
+            hash: [0; 32],
+            holder: Holder::User("alex".into()),
+            created_by: String::new(),
+            created_at: TimestampMs(0),
+            expires_at: TimestampMs(0),
+        });
+        let mut follow = Follow { stack: "shop".into(), owner, ..Follow::default() };
+        follow.spec.url = "git://ops#main".into();
+        follow.spec.files = vec!["staging.yml".into()];
+        follow.spec.flags = vec![GitOption::Prune, GitOption::FilesOfUp];
+        assert!(of_stack(&Lab::new(0).state, &follow).is_some_and(|finding| finding.is_fault));
+        assert!(handover(&follow).ends_with("--git 'git://ops#main' --every 0s -c staging.yml --prune shop"));
     }
 }

@@ -15,6 +15,7 @@ use rswarm_types::{Refusal, TimestampMs, TokenId};
 use tonic::{Request, Status};
 
 use super::{ControlService, refuse};
+use crate::follow::{handover, is_orphan};
 use crate::sign_in::hash_password;
 
 impl ControlService {
@@ -47,10 +48,12 @@ impl ControlService {
         let (id, created_by) = (TokenId(consensus.environment().random()), ask.permit.author.name.clone());
         let given = Given { id, created_by, wall: consensus.wall(), password_hash };
         let decide = |state: &State| Ok(Body::Access(Box::new(decided(state, &wanted, &given)?)));
-        let remaining = remaining_access(&consensus.local().state, &wanted, given.wall);
-        self.change(ask, decide).await?;
+        let before = consensus.local().state;
+        let remaining = remaining_access(&before, &wanted, given.wall);
+        let (version, _) = self.change_at(ask, decide).await?;
+        let after = self.state_at(version).await;
         Ok(pb::AccessAnswer {
-            warnings: warnings(&consensus.local().state, &wanted).into_iter().chain(remaining).collect(),
+            warnings: [warnings(&after, &wanted), remaining, ended_follows(&before, &after)].concat(),
         })
     }
 }
@@ -186,6 +189,12 @@ fn remaining_access(state: &State, wanted: &Change, wall: TimestampMs) -> Vec<St
         ));
     }
     all
+}
+
+/// Names the stacks whose commits a change has left without the rights to deploy.
+fn ended_follows(before: &State, after: &State) -> Vec<String> {
+    let ended = before.follows().filter(|follow| !is_orphan(before, follow) && is_orphan(after, follow));
+    ended.map(|follow| format!("stack {} gets no more commits: {}", follow.stack, handover(follow))).collect()
 }
 
 fn lock_warning(state: &State, stack: &str) -> Option<String> {

@@ -90,7 +90,9 @@ impl ControlService {
             let once = follow
                 .is_only_tried()
                 .then(|| rswarm_types::follow::OneDeploy { is_dry_run: true, ..Default::default() });
+            let is_orphan = crate::follow::is_orphan(&state, follow);
             Follow {
+                poll_error: if is_orphan { crate::follow::handover(follow) } else { follow.poll_error.clone() },
                 owner: None,
                 once,
                 replaced: Vec::new(),
