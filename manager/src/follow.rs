@@ -3,12 +3,13 @@
 
 use rswarm_store::State;
 use rswarm_types::finding::Code;
-use rswarm_types::follow::{Follow, GitOption, short_commit};
+use rswarm_types::follow::{DEPLOY_TIME_MAX, Follow, GitOption, short_commit};
 use rswarm_types::history::{Deploy, DeployState, Origin};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::source::TrackedPath;
-use rswarm_types::spec::{Platform, ServiceSpec};
+use rswarm_types::spec::{DependencyCondition, Platform, ServiceSpec};
+use rswarm_types::task_state::TaskState;
 use rswarm_types::{TimestampMs, shell};
 
 use crate::diagnose::{Check, Finding};
@@ -23,6 +24,22 @@ pub fn is_busy(state: &State, service: &Service) -> bool {
             .update
             .as_ref()
             .is_some_and(|status| !matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted))
+}
+
+/// Returns whether the next commit must wait, because it could stop a migration halfway. A user's sync never waits.
+pub fn awaits_migration(state: &State, follow: &Follow, wall: TimestampMs) -> bool {
+    let Some(latest) = state.deploys_of(&follow.stack).pop() else { return false };
+    let is_open = latest.state == DeployState::Watched && wall.since(latest.at) < DEPLOY_TIME_MAX;
+    if !is_open || follow.is_asked() || follow.attempt.is_some() {
+        return false;
+    }
+    latest
+        .specs()
+        .flat_map(|spec| &spec.depends_on)
+        .filter(|dependency| dependency.condition == DependencyCondition::Completed)
+        .filter_map(|dependency| state.service_named(&dependency.service))
+        .flat_map(|job| state.tasks_of_service(job.id))
+        .any(|task| matches!(task.status.state, TaskState::Starting | TaskState::Running))
 }
 
 /// Returns one volume of each group that the service uses and that has a backup target.
@@ -296,5 +313,29 @@ mod tests {
         follow.spec.flags = vec![GitOption::Prune, GitOption::FilesOfUp];
         assert!(of_stack(&Lab::new(0).state, &follow).is_some_and(|finding| finding.is_fault));
         assert!(handover(&follow).ends_with("--git 'git://ops#main' --every 0s -c staging.yml --prune shop"));
+    }
+
+    #[test]
+    fn a_commit_waits_for_a_running_migration_but_not_for_ever() {
+        let mut specs = ["shop_migrate", "shop_web"].map(|name| crate::orchestrate::harness::replicated(name, 1));
+        let condition = DependencyCondition::Completed;
+        specs[1].depends_on.push(rswarm_types::spec::Dependency { service: "shop_migrate".into(), condition });
+        let mut change = StackChange { name: "shop".into(), rolls_back_on_failure: true, ..StackChange::default() };
+        for (id, mut spec) in (50..).zip(specs) {
+            spec.labels.insert(STACK_LABEL.into(), "shop".into());
+            change.services.push(StackService {
+                id: ServiceId(id),
+                spec: Arc::new(spec),
+                auth: RegistryAuth::default(),
+            });
+        }
+        let mut lab = Lab::new(1);
+        lab.run(Body::DeployStack(Box::new(change))).unwrap();
+        let (follow, wall) = (Follow { stack: "shop".into(), ..Follow::default() }, lab.state.deploys_of("shop")[0].at);
+        assert!(!awaits_migration(&lab.state, &follow, wall));
+        lab.settle();
+        assert!(awaits_migration(&lab.state, &follow, wall));
+        assert!(!awaits_migration(&lab.state, &follow, wall.after(DEPLOY_TIME_MAX)));
+        assert!(!awaits_migration(&lab.state, &Follow { version: 1, ..follow }, wall));
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_manager::consensus::Consensus;
+use rswarm_manager::follow::awaits_migration;
 use rswarm_types::follow::DEPLOY_TIME_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
@@ -60,6 +61,8 @@ async fn repositories(daemon: &Daemon, consensus: &Consensus) {
             consensus.peek(|now| now.state.follows().filter(|follow| follow.pause.is_empty()).cloned().collect());
         polled.retain(|stack, _| all.iter().any(|follow| follow.stack == *stack));
         retries.retain(|stack, _| polled.contains_key(stack));
+        let wall = consensus.wall();
+        all.retain(|follow| !consensus.peek(|now| awaits_migration(&now.state, follow, wall)));
         all.sort_by_key(|follow| polled.get(&follow.stack).copied());
         for follow in all {
             let periods = [
