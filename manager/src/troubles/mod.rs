@@ -75,6 +75,12 @@ fn strayed(state: &State, back: &rebalance::Move) -> Option<Finding> {
 /// restored job has no update.
 fn undone_deploy(state: &State, stack: &str) -> Option<Finding> {
     let (failed, _) = state.undone_deploy(stack)?;
+    let saved = state.stack(stack).and_then(|record| record.save_points.last());
+    let data = if saved.is_some_and(|point| point.deploy == failed.restores) {
+        format!("; if it has damaged data, first: rswarm stack rollback --with-data {stack}")
+    } else {
+        String::new()
+    };
     let object = format!("stack {stack}");
     Some(Finding {
         code: Code::UpdateRolledBack,
@@ -83,7 +89,7 @@ fn undone_deploy(state: &State, stack: &str) -> Option<Finding> {
         object,
         is_fault: false,
         nodes: Vec::new(),
-        advice: format!("find out why: rswarm stack history --details {stack}; then deploy the stack again"),
+        advice: format!("find out why: rswarm stack history --details {stack}; then deploy the stack again{data}"),
     })
 }
 
