@@ -190,6 +190,29 @@ fn a_project_with_a_target_can_return_to_the_deploy_before_down() {
 }
 
 #[test]
+fn a_rollback_to_an_image_without_a_registry_survives_down_and_up() {
+    use crate::images::names::tests::{hold, image};
+    let [old, new] = ["a", "b"].map(|digit| format!("sha256:{}", digit.repeat(64)));
+    let up = |digest: &str| {
+        let mut spec = service("db", "rows", PATH);
+        spec.labels.insert(rswarm_types::spec::IMAGE_LABEL.into(), "app:1".into());
+        spec.task.container.image = format!("app:1@{digest}");
+        deploy(&[spec], &[])
+    };
+    let mut lab = Lab::new(1);
+    hold(&mut lab, 2, image("app:1", &old, 10));
+    force(&mut lab, up(&old));
+    force(&mut lab, up(&new));
+    lab.rollback(DB);
+    let held = [rswarm_api::pb::OwnImage { digests: vec![old.clone()], ..Default::default() }];
+    for body in [Body::RemoveStack { name: "shop".into() }, up(&old)] {
+        force(&mut lab, body);
+        assert_eq!(lab.state.tags_of_stack("shop")[0].digest, old);
+        assert_eq!(crate::images::needed(&lab.state, &held), [0]);
+    }
+}
+
+#[test]
 fn a_new_mount_inside_a_volume_needs_consent() {
     let mut spec = service("db", "site", "/site");
     let lab = running(spec.clone());

@@ -19,6 +19,7 @@ use rswarm_types::node::{HeldImage, Node, NodeState};
 use rswarm_types::parse::ImageName;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Role;
+use rswarm_types::tag::{TagRecord, TagSource};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, ServiceId, level};
@@ -72,7 +73,14 @@ pub fn needed(state: &State, images: &[pb::OwnImage]) -> Vec<u32> {
         state.services().flat_map(|own| own.revisions.iter().map(|revision| &revision.spec).chain(&own.previous));
     let earlier = earlier.chain(state.deploys().flat_map(|deploy| deploy.specs()));
     let for_rollbacks = needs(state, &mut earlier.map(|spec| &spec.task.container.image));
-    let present = state.services().map(|service| &service.spec.task.container.image);
+    // A project that is down returns with the image of its rollback, which may have no name and be in no registry.
+    let is_awaited = |record: &&TagRecord| {
+        record.source == TagSource::Rollback
+            && state.stack(&record.stack).is_some_and(|stack| stack.lists(&record.service))
+            && state.service_named(&record.service).is_none()
+    };
+    let awaited: Vec<String> = state.tag_records().filter(is_awaited).map(TagRecord::reference).collect();
+    let present = state.services().map(|service| &service.spec.task.container.image).chain(&awaited);
     let at_present = needs(state, &mut present.chain(state.backup_targets().map(|target| &target.image)));
     let last = state.services().flat_map(|own| {
         let good = own.revisions.iter().rfind(|revision| revision.was_up && revision.spec.task != own.spec.task);

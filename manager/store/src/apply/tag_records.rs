@@ -25,7 +25,7 @@ impl Draft {
         else {
             return;
         };
-        if source == TagSource::Given && self.is_local(&record) {
+        if source == TagSource::Given && self.is_left_to_nodes(&record) {
             return self.state.remove_tag_record(&record.key());
         }
         // An `up` after `down` names the recorded digest again, and must not replace the record's source.
@@ -49,7 +49,7 @@ impl Draft {
         if !spec.is_compose() {
             self.forget_tags_of(spec.stack().unwrap_or_default(), &spec.name, 0);
         } else if let Some(record) = record.filter(|_| self.state.level() >= TAGS_LEVEL) {
-            if self.is_local(&record) {
+            if self.is_left_to_nodes(&record) {
                 self.state.remove_tag_record(&record.key());
             } else {
                 // An image that was chosen before the cluster kept records has the index 0, so each recorded pull is newer.
@@ -67,8 +67,13 @@ impl Draft {
         (!rejected.is_empty()).then(|| Arc::new(ImageWatch { rejected, ..ImageWatch::default() }))
     }
 
-    /// Returns whether an image is in no registry. Users may remove such an image, so the nodes say what its name means.
-    fn is_local(&self, record: &TagRecord) -> bool {
+    /// Returns whether the nodes say what an image's name means. They do if no registry has the image, because users may
+    /// remove it. After a rollback, however, the name on the nodes means the rejected version.
+    fn is_left_to_nodes(&self, record: &TagRecord) -> bool {
+        let known = self.state.tag_records.get(&record.key());
+        if known.is_some_and(|old| old.record.source == TagSource::Rollback && old.record.digest == record.digest) {
+            return false;
+        }
         let mut images = self.state.nodes().flat_map(|node| &node.description.images);
         images.any(|image| image.is_local && image.digest == record.digest)
     }
