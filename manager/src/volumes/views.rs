@@ -145,7 +145,9 @@ fn view(state: &State, name: &str, node: Option<NodeId>, call: Call) -> pb::Volu
 
 /// Describes a slot with the group's volumes that should run but does not, and the failure of its task, if any.
 fn starting(state: &State, group: &VolumeGroup) -> Option<(String, String)> {
-    let services = usage::services(state, &group.volumes).into_iter().filter(|service| !service.spec.runs_to_an_end());
+    let services = usage::services(state, &group.volumes)
+        .into_iter()
+        .filter(|service| !service.spec.runs_to_an_end() && !service.is_stopped());
     let mut slots: BTreeMap<(String, Slot), Vec<&Task>> = BTreeMap::new();
     for task in services.flat_map(|service| state.tasks_of_service(service.id)) {
         // The slot of a global service on another node has nothing to wait for.
@@ -218,6 +220,22 @@ pub(crate) mod tests {
         lab.settle();
         let home = lab.running_nodes(db)[0];
         (lab, NodeId(home), NodeId(5 - home))
+    }
+
+    #[test]
+    fn work_on_a_volume_does_not_wait_for_a_stopped_service() {
+        use rswarm_types::command::Body;
+        use rswarm_types::stack::{StackEdit, StackVerb};
+        let (mut lab, mut spec) = (Lab::new(1), database(1));
+        spec.labels.insert(rswarm_types::spec::STACK_LABEL.into(), "shop".into());
+        let names = vec![spec.name.clone()];
+        lab.create(50, spec);
+        lab.settle();
+        let group = VolumeGroup { volumes: vec!["pgdata".into()], ..VolumeGroup::default() };
+        assert!(starting(&lab.state, &group).is_some());
+        let stop = StackEdit { stack: "shop".into(), verb: StackVerb::Stop, names, ..StackEdit::default() };
+        lab.run(Body::EditStack(stop)).unwrap();
+        assert_eq!(starting(&lab.state, &group), None);
     }
 
     #[test]
