@@ -81,13 +81,14 @@ impl UsedFolder {
     pub fn is_replaced(containers: &Path, path: &Path) -> io::Result<bool> {
         // Editors replace a file when they save it.
         let Some(now) = Record::of(path)?.filter(|now| !now.is_file) else { return Ok(false) };
-        let mut known = Vec::new();
-        for record in entries(&containers.join(FOLDERS).join(path_name(path)))? {
-            if record.extension().is_some_and(|end| end == "json") {
-                known.extend(Record::read(&record)?);
-            }
-        }
+        let known = Record::all(containers, path)?;
         Ok(!known.is_empty() && !known.iter().any(|last| last.is_same_folder(&now)))
+    }
+
+    /// Returns whether a service has started on the folder that is at this path now.
+    pub fn is_used(containers: &Path, path: &Path) -> io::Result<bool> {
+        let Some(now) = Record::of(path)? else { return Ok(false) };
+        Ok(Record::all(containers, path)?.iter().any(|last| last.is_same_folder(&now)))
     }
 
     /// Records the folder that is at the path now.
@@ -166,6 +167,17 @@ impl Record {
             project_created: None,
         };
         Ok((about.is_file() || about.is_dir()).then_some(record))
+    }
+
+    /// Returns the records of all services for a path.
+    fn all(containers: &Path, path: &Path) -> io::Result<Vec<Self>> {
+        let mut known = Vec::new();
+        for record in entries(&containers.join(FOLDERS).join(path_name(path)))? {
+            if record.extension().is_some_and(|end| end == "json") {
+                known.extend(Self::read(&record)?);
+            }
+        }
+        Ok(known)
     }
 
     fn read(file: &Path) -> io::Result<Option<Self>> {

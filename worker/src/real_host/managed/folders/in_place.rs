@@ -78,7 +78,7 @@ impl Folders {
         let note = self.of(group).join("sent/inodes").join(format!("{volume}.inode"));
         match (found(fs::read_to_string(&note))?, is_empty(&opened.path)?) {
             (Some(known), _) if known == inode => {}
-            (Some(_), true) => {
+            (Some(_), true) if !UsedFolder::is_used(&self.1.0, Path::new(path))? => {
                 return Err(io::Error::other(format!(
                     "{path} is empty, and has replaced the one with the data; {advice}"
                 )));
@@ -89,7 +89,7 @@ impl Folders {
                 )));
             }
             (None, true) => {}
-            (_, false) => write(&note, inode.as_bytes())?,
+            _ => write(&note, inode.as_bytes())?,
         }
         Ok(opened)
     }

@@ -336,6 +336,9 @@ fn a_missing_or_replaced_folder_gives_no_copy_but_leaves_the_mark() {
     assert_eq!(holding(&folders).mark.as_ref(), Some(&own));
     fs::create_dir(&path).unwrap();
     assert!(problem().unwrap().contains("is empty"));
+    let unknown = rswarm_runtime::Project { folder: None, accepted: None };
+    rswarm_runtime::UsedFolder::new(&folders.1.0, &path, "web.1", unknown).remember().unwrap();
+    assert_eq!(problem(), None, "a task has started on the new folder");
 }
 
 #[test]
