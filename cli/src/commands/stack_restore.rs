@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use rswarm_api::pb;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
+use rswarm_api::{Wire, pb};
+use rswarm_types::history::Deploy;
+use rswarm_types::parse::ImageName;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
 use rswarm_types::volume::Phase;
 
@@ -129,6 +131,16 @@ impl Restores {
             if is_outdated && point.deploy < history.previous {
                 return Err(Error::Conflict(format!(
                     "stack {stack} was not saved before its last change; its last saved data is that of deploy {0}, from {age}\n       to go back that far, add: --to {0}",
+                    point.deploy
+                )));
+            }
+            let deploys: Vec<Deploy> = Wire::from_pb(history.deploys)?;
+            let earlier = complete().map(|older| older.deploy).filter(|older| *older < point.deploy);
+            if let Some(first) = earlier.max().filter(|older| is_downgrade(&deploys, *older, point.deploy)) {
+                return Err(Error::Conflict(format!(
+                    "the upgrade of stack {stack} took several steps or attempts, and it has an image of deploy {first} again\n       \
+                     for the data from before that image was replaced, add: --to {first}\n       \
+                     to undo only the last change, and run the images of deploy {0}, add: --to {0}",
                     point.deploy
                 )));
             }
@@ -303,9 +315,36 @@ fn first_of_upgrade<'a>(all: &'a [SavePoint], newest: &'a SavePoint) -> &'a Save
     all.iter().find(|point| point.holds_from == newest.holds_from).unwrap_or(newest)
 }
 
+/// Returns whether the latest deploy has given a service its image of deploy `first` back, which deploy `second` lacked.
+fn is_downgrade(deploys: &[Deploy], first: u64, second: u64) -> bool {
+    let Some(latest) = deploys.last() else { return false };
+    latest.specs().any(|spec| {
+        let [first, second, now] = [first, second, latest.number].map(|number| {
+            let own = deploys.iter().find(|deploy| deploy.number == number)?.spec(&spec.name)?;
+            let ImageName { name, digest } = ImageName::of(&own.task.container.image);
+            Some(digest.unwrap_or(name))
+        });
+        now == first && second.is_some() && now != second
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_return_to_an_earlier_image_is_a_downgrade() {
+        use rswarm_types::history::DeployedService;
+        for (last, expected) in [("app:1", true), ("app:3", false)] {
+            let deploys = [(1, "app:1"), (2, "app:2"), (3, last)].map(|(number, image)| {
+                let mut spec = rswarm_types::spec::ServiceSpec::default();
+                spec.task.container.image = image.into();
+                let services = vec![DeployedService { spec: spec.into(), ..DeployedService::default() }];
+                Deploy { number, services, ..Deploy::default() }
+            });
+            assert_eq!(is_downgrade(&deploys, 1, 2), expected);
+        }
+    }
 
     #[test]
     fn a_rollback_takes_the_data_from_before_the_job_of_its_own_upgrade() {
