@@ -101,7 +101,11 @@ fn held_task(state: &State, service: &Service) -> Option<Finding> {
 fn lost_home(state: &State, service: &Service) -> Option<Finding> {
     let stack = state.stack_of(&service.spec).filter(|_| service.spec.is_at_home())?;
     let home = stack.home.filter(|home| state.host_of(*home).is_none())?;
-    let problem = format!("it needs the home of its stack, the removed node {}", home.short());
+    let mut problem = format!("it needs the home of its stack, the removed node {}", home.short());
+    // The restore of a stack would also replace the data that other nodes still have.
+    if !stack.backup.is_empty() && state.groups_of_stack(&stack.name).iter().all(|group| group.owner.is_none()) {
+        problem = format!("{problem}; to continue on this node with the backups: rswarm stack restore {}", stack.name);
+    }
     let advice = format!("let that host join again, or choose another home: rswarm stack move {} NODE", stack.name);
     Some(finding(Code::TaskHeld, true, service, &problem, advice))
 }

@@ -146,7 +146,8 @@ pub fn last_whole(group: &VolumeGroup) -> Option<&BackupResult> {
 /// Returns whether a failover would lose less than a restore. The copy that a move leaves behind is never updated.
 pub fn has_better_copy(group: &VolumeGroup) -> bool {
     let saved = last_whole(group).map(|last| last.wall).unwrap_or_default();
-    group.replicas.iter().filter_map(|replica| group.usable_copy(replica.node)).any(|copy| copy.wall >= saved)
+    let others = group.replicas.iter().filter(|replica| Some(replica.node) != group.owner);
+    others.filter_map(|replica| group.usable_copy(replica.node)).any(|copy| copy.wall >= saved)
 }
 
 /// Returns why a group gets no backup after this log index, unless somebody helps.
@@ -305,6 +306,16 @@ mod tests {
         let moved = EntryId { era: 0, index: 1 };
         assert_eq!(next_run(&daily(), &status(Some(48)), moved), Some(hour(48).after(RETRY_AFTER_MOVE)));
         assert_eq!(next_run(&daily(), &status(None), moved), Some(hour(48)));
+    }
+
+    #[test]
+    fn the_owners_copy_for_backups_is_no_reason_for_a_failover() {
+        use rswarm_types::volume::{CopyLabel, Replica};
+        for (node, expected) in [(2, false), (3, true)] {
+            let replica = Replica { node: NodeId(node), copy: Some(CopyLabel::default()), ..Replica::default() };
+            let group = VolumeGroup { owner: Some(NodeId(2)), replicas: vec![replica], ..VolumeGroup::default() };
+            assert_eq!(has_better_copy(&group), expected);
+        }
     }
 
     #[test]

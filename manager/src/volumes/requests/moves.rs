@@ -158,7 +158,7 @@ impl Planner<'_> {
         let loss = format!(
             "writes after {} ({} ago) will be missing: the copy on {node} is of that time",
             time(copy.wall),
-            age(copy.at, self.wish.call.now)
+            age(copy.wall, self.wish.call.wall)
         );
         let has_stopped = group.owner.is_none_or(|owner| group.answer(owner).is_some());
         let is_safe = wanted.is_owner_off || group.has_lease || has_stopped;

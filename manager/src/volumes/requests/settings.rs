@@ -67,7 +67,11 @@ impl Planner<'_> {
         let (mut after, change) = (self.state.clone(), VolumeChange::SetPolicy(Box::new(policy.clone())));
         try_out(&mut after, Body::Volume(Box::new(change)), self.wish.call.wall).result?;
         let Some(group) = after.group_of_volume(self.name) else { return Ok(()) };
-        let own = policy.settings.listed();
+        let mut own = policy.settings.clone();
+        if own.backup.is_none() && group.volumes.len() == 1 {
+            own.backup = after.stack_backup(&group.volumes);
+        }
+        let own = own.listed();
         let others = after.volume_settings(group).listed().into_iter().filter(|setting| !own.contains(setting));
         let others: Vec<String> = others.map(|(key, value)| format!("{key}={value}")).collect();
         if !others.is_empty() {

@@ -103,7 +103,12 @@ pub fn obstacle(state: &State, group: &VolumeGroup) -> Option<String> {
             let silent = silent(state, group);
             let marked =
                 answers.iter().find(|answer| answer.mark.as_ref().is_some_and(|m| m.role != MarkRole::Standby));
-            let confirm = |node| format!("rswarm volume update --confirm {} {name}", state.node_name(node));
+            let confirm = |node: NodeId| {
+                // A host that has left and returned is listed twice.
+                let host = state.node_name(node);
+                let word = if state.find_node(&host).is_ok() { host } else { node.to_string() };
+                format!("rswarm volume update --confirm {word} {name}")
+            };
             let waits = if silent.is_empty() { String::new() } else { format!("; no answer from {}", names(&silent)) };
             Some(match (group.newest_writer(), marked) {
                 (Some(writer), _) => format!("{reason}{waits}; to continue without waiting: {}", confirm(writer)),
