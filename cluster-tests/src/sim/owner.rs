@@ -189,7 +189,7 @@ impl Owner {
                 let manager = self.manager();
                 self.in_background(async move {
                     let refused = match manager {
-                        Some(manager) => refuse_if_led(&manager.core.consensus, session, host.id.address()).await,
+                        Some(manager) => refuse_if_led(&manager.core.consensus, || session, host.id.address()).await,
                         None => Ok(()),
                     };
                     Event::Prepared(ticket, refused.map_err(Arc::new))

@@ -42,7 +42,7 @@ pub async fn prepare(daemon: &Daemon, init: Init) -> Result<ForcedCluster, Membe
     if let Some(member) = &view.member
         && let Some((manager, _)) = &member.manager
     {
-        refuse_if_led(&manager.core().consensus, member.worker.connected(), member.file.advertise).await?;
+        refuse_if_led(&manager.core().consensus, || member.worker.connected(), member.file.advertise).await?;
     }
     let old_port = file.listen.port();
     let file = at_addresses(file, &init, &address::local_addresses())?;
@@ -53,22 +53,22 @@ pub async fn prepare(daemon: &Daemon, init: Init) -> Result<ForcedCluster, Membe
     Ok(ForcedCluster { init, file })
 }
 
-/// Checks that a manager cannot reach a leader. `session` is the manager to which the node's worker is connected, and `own`
-/// the address of the node.
+/// Checks that a manager cannot reach a leader. `session` returns the manager to which the node's worker is connected, and `own`
+/// is the address of the node.
 ///
 /// # Errors
 ///
 /// If there is a leader.
 pub async fn refuse_if_led(
     consensus: &Consensus,
-    session: Option<SocketAddr>,
+    session: impl FnOnce() -> Option<SocketAddr>,
     own: SocketAddr,
 ) -> Result<(), MembershipError> {
     refuse_if_majority(consensus).await?;
     // If this manager leads or hears from a leader, the check above has covered that leader. Otherwise, a session of
     // the worker shows that another manager has a leader, because managers without one close their sessions.
     let is_led = consensus.hears_leader() || consensus.engine().status().is_leader();
-    let elsewhere = session.filter(|address| !is_led && *address != own);
+    let elsewhere = session().filter(|address| !is_led && *address != own);
     let Some(other) = elsewhere else { return Ok(()) };
     Err(MembershipError::Refused(format!(
         "the manager at {other} has a leader: there is nothing to force\n       \
