@@ -21,6 +21,9 @@ const EXAMINE_PERIOD: Duration = Duration::from_secs(300);
 const EXAMINE_PAUSE: Duration = Duration::from_secs(10);
 /// Maximum number of nodes that an alert names.
 const NODES_MAX: usize = 10;
+/// Findings that have an object, but that only a ready node reports.
+const FROM_NODES: [Code; 6] =
+    [Code::DiskLow, Code::DiskFull, Code::InodesLow, Code::MemoryLow, Code::ProcessesLow, Code::MemoryKill];
 
 /// The problems at one moment.
 #[derive(Debug, Default)]
@@ -34,6 +37,16 @@ pub struct Look {
     /// Time of a clock that never jumps.
     pub now: TimestampMs,
     pub wall: TimestampMs,
+}
+
+impl Look {
+    /// Returns whether a problem may still exist although it was not found: its node is silent, or it has become worse.
+    fn hides(&self, alert: &Alert) -> bool {
+        let is_from_node = alert.object.is_empty() || FROM_NODES.into_iter().any(|code| alert.code == code);
+        let is_full = |found: &Finding| found.code == Code::DiskFull && found.nodes == alert.nodes;
+        is_from_node && alert.nodes.iter().any(|node| self.silent.contains(node))
+            || alert.code == Code::DiskLow && self.known.iter().chain(self.measured.iter().flatten()).any(is_full)
+    }
 }
 
 /// The problems that were seen recently, by id. A new leader starts without them, which only delays its messages.
@@ -132,7 +145,7 @@ impl Watch {
                 }
                 return true;
             }
-            if alert.object.is_empty() && alert.nodes.iter().any(|node| look.silent.contains(node)) {
+            if look.hides(alert) {
                 seen.gone = None;
                 return recorded.is_some();
             }
@@ -313,5 +326,19 @@ mod tests {
         let problem = format!("a\nResolved: b\u{1b}[31m{}", "x".repeat(10_000));
         let line = alert_for(&Finding { problem, ..finding("clock-skew", "n1") }, false).problem;
         assert!(line.starts_with("a Resolved: b") && line.len() <= 400 && !line.contains(char::is_control), "{line}");
+    }
+
+    #[test]
+    fn a_shortage_ends_neither_when_it_gets_worse_nor_when_its_node_is_down() {
+        let mut leader = Leader::default();
+        for code in ["disk-low", "disk-full"] {
+            leader.sees(&[Finding { object: "node n2".into(), ..finding(code, "n2") }], 100);
+        }
+        leader.look.silent.insert("n2".into());
+        leader.sees(&[], 100);
+        assert_eq!(leader.sent, ["60 +disk-low/node n2", "160 +disk-full/node n2"]);
+        leader.look.silent.clear();
+        leader.sees(&[], 100);
+        assert!(leader.record.alerts.is_empty());
     }
 }

@@ -71,7 +71,10 @@ pub(super) fn kills(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec<Fi
                 ),
             };
             let problem = format!("the kernel killed a process of {} within the last hour: {why}", task.short_name());
-            found.entry(name).or_insert_with(|| finding(Code::MemoryKill, false, service, &problem, advice));
+            found.entry(name).or_insert_with(|| Finding {
+                nodes: vec![node.display_name()],
+                ..finding(Code::MemoryKill, false, service, &problem, advice)
+            });
         }
     }
     found.into_values().collect()
