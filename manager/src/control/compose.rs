@@ -40,7 +40,13 @@ impl ControlService {
         };
         let others = state.stacks().filter(is_other).map(brief).collect();
         let home = home(&state, &stack, first.map(|node| node.id).unwrap_or_default());
-        let own = first.filter(|_| has_records && state.stack(&stack).is_none() && state.port_allow().is_empty());
+        let own = match state.stack(&stack) {
+            Some(record) => {
+                record.home.and_then(|id| state.node(id)).filter(|_| super::port_access::is_unpublished(&state, &stack))
+            }
+            None => first,
+        };
+        let own = own.filter(|_| has_records && state.port_allow().is_empty());
         let far = state.nodes().filter(|node| own.is_some_and(|own| own.site != node.site));
         let far_addresses = far.flat_map(|node| node.public_addresses().take(1)).map(|one| one.to_string()).collect();
         let site = own.map_or("", |own| rswarm_types::site::shown(&own.site)).to_owned();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rswarm_store::State;
 use rswarm_types::access::fields::joined;
 use rswarm_types::command::StackChange;
-use rswarm_types::edge::domain;
+use rswarm_types::edge::{domain, guards};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 use rswarm_types::site;
@@ -139,15 +139,41 @@ pub(super) fn of_stack(before: &State, after: &State, stack: &str) -> Vec<String
     after.users_of_data(stack).flat_map(|service| warnings(before, after, service)).collect()
 }
 
+/// Warns if a change lets a cluster with several sites serve private names on a public address.
+fn published_names(before: &State, after: &State, service: &Service) -> Option<String> {
+    let known = before.service(service.id).map(|old| guards::open_private_names(&old.spec)).unwrap_or_default();
+    let mut new = guards::open_private_names(&service.spec);
+    new.retain(|one| !known.contains(one));
+    if new.is_empty() || after.sites().nth(1).is_none() {
+        return None;
+    }
+    let edge = &after.cluster()?.spec.edge;
+    let address = after.nodes().filter(|node| edge.selects(node)).find_map(|node| node.public_addresses().next())?;
+    let (name, new) = (&service.spec.name, crate::diagnose::shorten(&new));
+    Some(format!(
+        "service {name}: everyone reaches {new}, also on the public address {address}\n         \
+         to limit that: rswarm service update --port-site SITE {name}"
+    ))
+}
+
+/// Returns whether a stack runs without any port or domain, so that nobody has chosen their sites yet.
+pub(super) fn is_unpublished(state: &State, stack: &str) -> bool {
+    let is_closed =
+        |own: &Arc<Service>| own.spec.endpoint.ports.is_empty() && domain::labels(&own.spec.labels).next().is_none();
+    state.stack(stack).is_some_and(|record| record.port_sites.is_empty() && record.left_ports.is_empty())
+        && state.users_of_data(stack).next().is_some()
+        && state.users_of_data(stack).all(is_closed)
+}
+
 /// Returns a warning for each port that a change has opened further, or has opened to the internet without a list.
 pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<String> {
     let (name, endpoint) = (&service.spec.name, &service.spec.endpoint);
     let old = before.service(service.id);
+    let mut all = Vec::from_iter(published_names(before, after, service));
     if old.is_some_and(|old| old.spec.endpoint == *endpoint) {
-        return Vec::new();
+        return all;
     }
     let was = old.map(|old| before.port_reach(old)).unwrap_or_default();
-    let mut all = Vec::new();
     for now in after.port_reach(service) {
         let is_widened =
             |number| old.is_some_and(|old| old.spec.endpoint.is_widened_by(endpoint, number, after.port_allow()));

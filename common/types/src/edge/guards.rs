@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::domain::{self, Domain};
 use super::rule::{self, Rule};
+use crate::spec::ServiceSpec;
 
 type Labels = BTreeMap<String, String>;
 
@@ -23,6 +24,19 @@ pub struct Opened {
 #[must_use]
 pub fn guards(rule: &Rule) -> bool {
     !(rule.allow.is_empty() && rule.auth.is_empty() && rule.forward_auth.is_empty())
+}
+
+/// Returns the private names of a service that have no site, list, login or named rule. A client needs no DNS record to
+/// send such a name to a public address.
+#[must_use]
+pub fn open_private_names(spec: &ServiceSpec) -> Vec<String> {
+    let is_open = |one: &Domain| {
+        spec.endpoint.access.sites.is_empty()
+            && domain::is_private(&one.name)
+            && !guards(&one.own)
+            && one.rules.is_empty()
+    };
+    domain::of_labels(&spec.labels).into_iter().filter(is_open).map(|one| one.to_string()).collect()
 }
 
 /// Returns the protected domains of `before` that anybody can visit with `after`, also through a shorter path or a
@@ -75,5 +89,16 @@ mod tests {
             let found: String = opened(&before, &after, &Labels::new()).into_iter().map(|one| one.remedy).collect();
             assert_eq!(found, texts);
         }
+    }
+
+    #[test]
+    fn a_private_name_is_open_without_a_site_or_a_list() {
+        let mut spec = ServiceSpec::default();
+        for (text, count) in [("example.org", 0), ("nas.lan,allow=10.0.0.0/8", 0), ("nas.lan", 1)] {
+            spec.labels.insert("rswarm.domain".into(), text.into());
+            assert_eq!(open_private_names(&spec).len(), count, "{text}");
+        }
+        spec.endpoint.access.sites.push("attic".into());
+        assert!(open_private_names(&spec).is_empty());
     }
 }
