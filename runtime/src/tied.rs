@@ -30,6 +30,8 @@ fn run(line: &[OsString]) -> io::Result<std::convert::Infallible> {
         return Err(io::Error::other("the daemon has ended"));
     }
     nice(NICE)?;
+    // With the daemon's score, the program would outlive every database. Ignore errors: it can run without the change.
+    let _ = std::fs::write("/proc/self/oom_score_adj", rswarm_types::pressure::BUILD_SCORE.to_string());
     let error = Command::new(program).args(arguments).exec();
     Err(io::Error::other(format!("cannot run {}: {error}", program.display())))
 }

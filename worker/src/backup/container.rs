@@ -99,6 +99,7 @@ impl Containers {
         plan.mounts = folders.into_iter().map(mount).collect();
         plan.capabilities = CAPABILITIES.map(str::to_owned).into();
         plan.resources.cpu_shares = CPU_SHARES;
+        plan.oom_score_adj = rswarm_types::pressure::BUILD_SCORE;
         plan.host.is_volatile = true;
         self.runtime.start(plan).await.map_err(|error| failed(chain(&error)))?;
         let argv = vec!["restic".to_owned(), "version".to_owned()];
