@@ -1,11 +1,12 @@
 //! Finds restic, and runs it on the host or in a container.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use rswarm_api::pb;
@@ -23,6 +24,8 @@ use super::repository::Repository;
 const DEFAULT_IMAGE: &str = "restic/restic:0.18.1";
 /// Maximum time for `restic version`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a folder counts as a target after its last use. It covers weekly backups.
+const TARGET_LASTS: Duration = Duration::from_secs(8 * 24 * 3_600);
 /// Variables of the daemon that restic also gets.
 const PROXIES: [&str; 6] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"];
 /// Variables of the daemon that only the host's restic gets, because they contain paths.
@@ -36,6 +39,8 @@ pub struct Restic {
     /// Folder for restic's cache and temporary files.
     folder: PathBuf,
     containers: Containers,
+    /// The last use of each target that is a folder.
+    targets: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
 /// Where restic comes from.
@@ -94,7 +99,14 @@ impl Program {
 impl Restic {
     /// `exe` is the rswarm program. restic keeps its cache in `folder`, which is created when needed.
     pub fn new(exe: PathBuf, folder: PathBuf, runtime: Runtime, images: ImageStore) -> Self {
-        Self { exe, folder, containers: Containers::new(runtime, images) }
+        Self { exe, folder, containers: Containers::new(runtime, images), targets: Arc::default() }
+    }
+
+    /// Returns the folders of the backup targets that this daemon has used recently.
+    pub fn target_folders(&self) -> Vec<String> {
+        let mut targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        targets.retain(|_, used| used.elapsed() < TARGET_LASTS);
+        targets.keys().cloned().collect()
     }
 
     /// Removes the containers of an earlier daemon, and of runs that were cancelled.
@@ -117,6 +129,12 @@ impl Restic {
         let (own, checked) = (self.folder.clone(), target.clone());
         let prepared = blocking(move || prepare(&own, checked.as_deref())).await;
         prepared.map_err(|error| ResticError::Failed(error.to_string()))??;
+        if target.is_some() {
+            self.targets
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .insert(access.target_url.clone(), Instant::now());
+        }
         let mut mounts = vec![(self.folder.clone(), false)];
         mounts.extend(target.map(|path| (path, false)));
         let dir = match files {

@@ -157,7 +157,7 @@ impl Node {
         loop {
             // A busy agent must not end the shortage of another disk, so the last tasks stay.
             tasks = timeout(SAMPLE_PART_TIMEOUT, self.worker.table_tasks()).await.unwrap_or(tasks);
-            let (folder, mut written) = (data_dir.clone(), Vec::new());
+            let (folder, mut written) = (data_dir.clone(), self.host.restic.target_folders());
             for task in tasks.iter().filter(|task| task.desired <= DesiredState::Running) {
                 written.extend(task.spec.written_folders().map(str::to_owned));
             }
