@@ -240,9 +240,12 @@ async fn save_cluster(client: &Client, target: &str, is_quiet: bool) {
     if !target.is_empty()
         && let Err(error) = super::backup_target::save_to(client, target, is_quiet).await
     {
-        note(&format!(
-            "warning: {error}\n         save the stack's services too: rswarm backup-target save {target}\n"
-        ));
+        // A target that refuses the cluster would do so again.
+        let command = match error {
+            Error::Conflict(_) => "backup save FILE".to_owned(),
+            _ => format!("backup-target save {target}"),
+        };
+        note(&format!("warning: {error}\n         save the stack's services too: rswarm {command}\n"));
     }
 }
 

@@ -178,6 +178,9 @@ codes! {
         "a check has found errors in a repository, and no check of all its data has passed since";
     BackupFailed = "backup-failed", BackupOverdue = "backup-overdue", BackupPaused = "backup-paused":
         "the last backup had an error; one is late; a target is paused";
+    BackupNodeGone = "backup-node-gone", ClusterUnsaved = "cluster-unsaved":
+        "the node with a target's folder was removed or has joined again; all targets are folders on workers, \
+         which get only volumes";
     PauseLong = "pause-long":
         "the last copy froze a volume's tasks for more than half of `max_pause`";
     StandbyMissing = "standby-missing", StandbyOutdated = "standby-outdated":

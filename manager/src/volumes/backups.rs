@@ -13,7 +13,7 @@ use rswarm_types::spec::{Mount, Schedule};
 use rswarm_types::stack::StackRecord;
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::TaskState;
-use rswarm_types::volume::{BackupResult, BackupSettings};
+use rswarm_types::volume::{BackupResult, BackupSettings, BackupTarget};
 use rswarm_types::volume::{
     BackupRun, BackupStatus, Consistency, EntryId, Phase, Purpose, Step, VolumeChange, VolumeGroup,
 };
@@ -231,6 +231,16 @@ pub fn runner(state: &State, group: &VolumeGroup) -> Option<NodeId> {
         None => standbys.map(|replica| replica.node).chain(group.owner).collect(),
     };
     nodes.into_iter().find(|node| is_ready(state, *node))
+}
+
+/// Returns the problem and its remedy if the node with a target's folder will not return.
+pub(super) fn gone_node(state: &State, target: &BackupTarget) -> Option<(String, String)> {
+    let gone = target.node.filter(|node| state.host_of(*node) != Some(*node))?;
+    let (name, node) = (&target.name, state.host_of(gone).map_or_else(|| "NODE".to_owned(), |again| again.short()));
+    Some((
+        format!("backup target {name} gets no backups, because its node has left the cluster"),
+        format!("name the node that has its folder now: rswarm backup-target update --node {node} {name}"),
+    ))
 }
 
 /// Returns why a group lacks a backup that it should have by now.

@@ -70,6 +70,8 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
                 problem,
                 format!("rswarm backup-target resume {name}"),
             ));
+        } else if let Some((problem, advice)) = backups::gone_node(state, target) {
+            found.push(finding(Code::BackupNodeGone, &object, true, problem, advice));
         } else if cluster_backup::runner(state, target, NodeId::default()).is_ok() {
             let again = format!("remove the cause, and try again: rswarm backup-target save {name}");
             if let Some(last) = target.cluster.last.as_ref().filter(|last| !last.error.is_empty()) {
@@ -85,8 +87,20 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
             }
         }
     }
+    found.extend(unsaved_cluster(state));
     found.order_by_key(|finding| !finding.is_fault);
     found
+}
+
+/// Reports a cluster that has backup targets, but none for its own state.
+fn unsaved_cluster(state: &State) -> Option<Finding> {
+    state.backup_targets().next()?;
+    if state.backup_targets().any(|target| cluster_backup::runner(state, target, NodeId::default()).is_ok()) {
+        return None;
+    }
+    let problem = "no backup target has the cluster's services and secrets: a folder on a worker gets only volumes";
+    let advice = "add a target that is a bucket or a manager's folder, or regularly run: rswarm backup save FILE";
+    Some(finding(Code::ClusterUnsaved, "cluster", false, problem.into(), advice.into()))
 }
 
 /// Returns whether all backups so far have failed. `backup-failed` then says all that `backup-overdue` would.
@@ -201,5 +215,22 @@ mod tests {
         let told = |now| outdated(&lab.state, &group, &StandbySettings::new(1), TimestampMs(now));
         assert!(told(180_000).is_empty());
         assert_eq!(told(181_000), ["the standby on n3 is 3m1s old; its interval is 1m0s"]);
+    }
+
+    #[test]
+    fn a_target_on_a_worker_saves_no_cluster_and_needs_its_node() {
+        use rswarm_types::command::Body;
+        use rswarm_types::volume::{BackupTarget, VolumeChange};
+
+        let mut lab = Lab::new(1);
+        assert!(unsaved_cluster(&lab.state).is_none());
+        for (node, is_unsaved) in [(Some(NodeId(2)), true), (None, false)] {
+            let target = BackupTarget { name: "far".into(), url: "/backups".into(), node, ..BackupTarget::default() };
+            assert!(backups::gone_node(&lab.state, &target).is_none());
+            lab.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+            assert_eq!(unsaved_cluster(&lab.state).is_some(), is_unsaved);
+        }
+        let orphan = BackupTarget { node: Some(NodeId(9)), ..BackupTarget::default() };
+        assert!(backups::gone_node(&lab.state, &orphan).is_some());
     }
 }

@@ -33,6 +33,9 @@ impl Planner<'_> {
                 "target {target} is paused\n       resume it: rswarm backup-target resume {target}"
             )));
         }
+        if let Some((problem, advice)) = state.backup_target(target).and_then(|own| backups::gone_node(state, own)) {
+            return Err(refuse(&format!("{problem}\n       {advice}")));
+        }
         let node = group.owner.filter(|owner| self.is_up(*owner)).and_then(|_| backups::runner(state, group));
         let node = node.ok_or_else(|| refuse(&format!("its node, or the node of target {target}, is not ready")))?;
         Ok(step(group, Step::StartBackup { node, maintains: false }))

@@ -75,7 +75,9 @@ pub async fn fetch(daemon: &Daemon, from: pb::RestoreFrom) -> Result<Fetched, St
 
 /// Restores the files of the last backup up to `at`, and returns its time.
 async fn download(repository: &Repository, at: Option<u64>) -> Result<u64, String> {
-    const NONE: &str = "it has no backup of a cluster; check the address, including its prefix";
+    const NONE: &str = "it has no backup of a cluster; check the address, including its prefix\n       \
+        a worker's folder has only volumes: create a cluster, and a target with --recovery-key-file; \
+        then: rswarm volume restore --target TARGET VOLUME";
     match repository.contact().await {
         Err(ResticError::Missing) => return Err(NONE.to_owned()),
         contact => contact.map_err(|error| error.to_string())?,
