@@ -187,10 +187,6 @@ impl Player<'_> {
             return Ok(());
         };
         if let Err(refusal) = self.enter(&Command::RollBackWithData.into()).await {
-            // After a failed deploy, the user must choose between two save points.
-            if refusal.contains("took several steps or attempts") {
-                return Ok(());
-            }
             return fault("no rollback", &refusal, "the stack was saved before its image changed");
         }
         self.allow_restore(&upgrade.rows);
