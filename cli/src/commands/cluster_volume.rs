@@ -117,7 +117,7 @@ pub(super) async fn finish(
     if !flags.detach {
         let continues = match goal {
             Goal::Move => continues("move", name),
-            Goal::Restore => continues("restore", name),
+            Goal::Restore | Goal::RestoredData => continues("restore", name),
             Goal::Failover => continues("failover", name),
             _ => "the cluster continues; watch it: rswarm volume ls --cluster".to_owned(),
         };

@@ -10,7 +10,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::history::Deploy;
 use rswarm_types::parse::ImageName;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
-use rswarm_types::volume::Phase;
+use rswarm_types::volume::{Phase, VolumeGroup};
 
 use super::cluster_volume::{self, NS_PER_MS};
 use super::stack_data::{self, StackData};
@@ -21,6 +21,7 @@ use crate::errors::{Error, Result};
 use crate::logs;
 use crate::output::{line, note};
 use crate::progress::volume::Goal;
+use crate::volume_wait::volume_named;
 
 /// The restores that bring a stack's data back.
 pub struct Restores {
@@ -36,7 +37,7 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
         return cancel(client, &args.stack).await;
     }
     let at = args.at.as_deref().map(|text| logs::past_moment("--at", text, Timestamp::now())).transpose()?;
-    let restores = match args.deploy {
+    let mut restores = match args.deploy {
         Some(_) => Restores::of_deploy(client, &args.stack, args.deploy).await?,
         None => Restores::at(client, &args.stack, at.map(|at| at / NS_PER_MS)).await?,
     };
@@ -45,7 +46,7 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
         stack_data::set_home(client, &args.stack, node.id).await?;
         note(&format!("{} is the new home of stack {}\n", node.display_name(), args.stack));
     }
-    restores.check(client, args.dry_run).await?;
+    restores.check(client, args.dry_run, args.wait.detach).await?;
     if args.dry_run {
         return Ok(());
     }
@@ -156,10 +157,19 @@ impl Restores {
     }
 
     /// Fails unless all restores can begin, and names the data that they leave out.
-    pub async fn check(&self, client: &Client, prints_plan: bool) -> Result<()> {
+    pub async fn check(&mut self, client: &Client, prints_plan: bool, is_detached: bool) -> Result<()> {
         let client = &client.waiting_for("looking for the data to restore".into());
-        for (volume, wanted) in &self.wanted {
-            let notes = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await?;
+        for (volume, wanted) in &mut self.wanted {
+            let mut tried = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await;
+            // The node with the backups need not suit the tasks, because this command moves the data back.
+            if !is_detached
+                && matches!(tried, Err(Error::Conflict(_)))
+                && let Some(node) = other_holder(client, volume, &wanted.target).await
+            {
+                wanted.node = node;
+                tried = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await;
+            }
+            let notes = tried?;
             if prints_plan {
                 notes.iter().try_for_each(|text| line(text))?;
             }
@@ -218,7 +228,8 @@ impl Restores {
         for (at, (volume, wanted)) in self.wanted.iter().enumerate() {
             let group = cluster_volume::record(client, volume).await?;
             // A rollback may have merged two groups again, so that one restore covers both.
-            if self.wanted[..at].iter().any(|(earlier, same)| same == wanted && group.volumes.contains(earlier)) {
+            let is_same = |other: &request::Restore| (other.at, &other.snapshot) == (wanted.at, &wanted.snapshot);
+            if self.wanted[..at].iter().any(|(earlier, same)| is_same(same) && group.volumes.contains(earlier)) {
                 continue;
             }
             begun.push((volume, group));
@@ -226,10 +237,40 @@ impl Restores {
         }
         // Each wait includes the start of the tasks, which needs all restores. So the first failure must end them all.
         let wait = &Waiting { quiet: wait.quiet || begun.len() > 1, ..*wait };
-        let waits =
-            begun.iter().map(|(volume, before)| cluster_volume::finish(client, volume, Goal::Restore, before, wait));
+        let waits = begun.iter().map(|(volume, before)| finish(client, volume, before, wait));
         futures::future::try_join_all(waits).await.map(drop)
     }
+}
+
+/// Returns the node with a target's folder, unless it has the volume too. An empty `target` means the volume's own.
+async fn other_holder(client: &Client, volume: &str, target: &str) -> Option<String> {
+    let known = volume_named(client, volume).await.ok()?;
+    let name = if target.is_empty() { known.settings.backup.as_ref()?.target.as_str() } else { target };
+    let found = super::backup_target::targets(client).await.ok()?.into_iter().find(|own| own.name == name)?;
+    Some(found.node).filter(|node| !node.is_empty() && *node != known.view.node)
+}
+
+/// Waits for a restore. If that takes the data to the node with the backups, moves it back afterwards.
+async fn finish(client: &Client, volume: &str, before: &VolumeGroup, wait: &Waiting) -> Result<()> {
+    let begun = cluster_volume::record(client, volume).await?;
+    let place = begun.target().or(begun.owner);
+    let Some(owner) = before.owner.filter(|owner| before.phase == Phase::Ready && place != Some(*owner)) else {
+        return cluster_volume::finish(client, volume, Goal::Restore, before, wait).await;
+    };
+    let name = super::node::node_named(client, &owner.to_string()).await?.node.display_name();
+    let command = format!("rswarm volume move {volume} {name}");
+    if wait.detach {
+        note(&format!("warning: volume {volume} leaves {name}; after the restore, move it back: {command}\n"));
+        return Ok(());
+    }
+    note(&format!("volume {volume} then moves back to {name}; if this command ends early: {command}\n"));
+    cluster_volume::finish(client, volume, Goal::RestoredData, before, wait).await?;
+    let restored = cluster_volume::record(client, volume).await?;
+    let action = Action::BeginMove(request::Move { node: owner.to_string(), limit: 0 });
+    if cluster_volume::begin(client, volume, action).await?.is_unchanged {
+        return Ok(());
+    }
+    cluster_volume::finish(client, volume, Goal::Move, &restored, wait).await
 }
 
 /// Returns a volume by which a restore finds the backup of a row's group at a time; `None` = all its volumes are younger.

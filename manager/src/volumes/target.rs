@@ -145,7 +145,7 @@ pub(super) fn anchor(state: &State, volumes: &[String]) -> Option<String> {
 }
 
 /// Checks that a move of these volumes leaves no data of their tasks behind.
-fn is_whole(state: &State, volumes: &[String]) -> Result<(), String> {
+pub(super) fn is_whole(state: &State, volumes: &[String]) -> Result<(), String> {
     // Volumes without an owner are restored, so they leave no node.
     let has_node = |name: &&String| state.group_of_volume(name).is_none_or(|group| group.owner.is_some());
     let Some(first) = volumes.first().filter(has_node) else { return Ok(()) };

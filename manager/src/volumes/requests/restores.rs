@@ -81,10 +81,22 @@ impl Planner<'_> {
             return Err(self.cannot("restore", &why));
         }
         let fits = |node: NodeId| target::fits(&self.state, &group.volumes, node).map(|()| node);
+        let can_return =
+            || owner.is_some_and(|owner| fits(owner).is_ok()) && target::is_whole(&self.state, &group.volumes).is_ok();
         let to = match given.or(source_node).or(owner) {
             Some(node) if Some(node) == owner => Ok(node),
             // No other node can read the data, so the tasks may have to wait for a move.
             Some(node) if owner.is_none() && Some(node) == source_node && self.is_up(node) => Ok(node),
+            // Running tasks would stop until that move, so the caller must name the node.
+            Some(node) if Some(node) == source_node && self.is_up(node) && can_return() => match given {
+                Some(_) => Ok(node),
+                None => fits(node).map_err(|why| {
+                    let node = self.state.node_name(node);
+                    format!(
+                        "{why}\n       restore it there, and move it back: rswarm volume restore --node {node} {name}"
+                    )
+                }),
+            },
             Some(node) => fits(node),
             // A container that examines the new volume most likely runs where the user is.
             None if is_new && fits(self.wish.call.node).is_ok() => Ok(self.wish.call.node),

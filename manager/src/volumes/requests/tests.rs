@@ -220,3 +220,21 @@ fn a_restore_is_refused_while_another_node_than_the_lost_owner_has_the_newest_da
     let text = planned(&state, "pgdata", Action::Restore(wanted), &Seen::default()).unwrap_err();
     assert!(text.contains("--confirm"), "{text}");
 }
+
+#[test]
+fn a_backup_is_restored_on_a_node_that_cannot_run_its_tasks_only_if_the_caller_names_it() {
+    let (mut lab, home, other) = with_database();
+    let target =
+        BackupTarget { name: "far".into(), url: "/backups".into(), node: Some(other), ..BackupTarget::default() };
+    let adoption = VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner: Some(home) };
+    for change in [VolumeChange::SetTarget(Box::new(target)), adoption] {
+        lab.run(Body::Volume(Box::new(change))).unwrap();
+    }
+    lab.avail(other, rswarm_types::spec::Availability::Pause);
+    let restore = |node: String| {
+        let wanted = asked::Restore { target: "far".into(), node, ..Default::default() };
+        planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen::default())
+    };
+    assert!(restore(String::new()).unwrap_err().contains("--node"));
+    restore(other.to_string()).unwrap();
+}
