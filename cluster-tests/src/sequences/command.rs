@@ -59,7 +59,8 @@ pub enum Command {
     RemoveStack(&'static str),
     Down(&'static str),
     RollBackStack,
-    RollBackWithData,
+    /// With the value of `--to`.
+    RollBackWithData(Option<u64>),
     BackUpStack,
     RestoreStack,
     MoveStack(String),
@@ -187,7 +188,10 @@ impl Typed {
             Command::Down(stack) => format!("{rswarm} down -p {stack}"),
             Command::RemoveStack(stack) => format!("{rswarm} stack rm {stack}"),
             Command::RollBackStack => format!("{rswarm} stack rollback -d{accept} {STACK}"),
-            Command::RollBackWithData => format!("{rswarm} stack rollback --with-data -q {TIMEOUT} {STACK}"),
+            Command::RollBackWithData(to) => {
+                let to = to.map(|number| format!(" --to {number}")).unwrap_or_default();
+                format!("{rswarm} stack rollback --with-data{to} -q {TIMEOUT} {STACK}")
+            }
             Command::BackUpStack => format!("{rswarm} stack backup -q {TIMEOUT} {STACK}"),
             Command::RestoreStack => format!("{rswarm} stack restore -q {TIMEOUT} {STACK}"),
             Command::MoveStack(host) => format!("{rswarm} stack move -q {TIMEOUT} {STACK} {host}"),

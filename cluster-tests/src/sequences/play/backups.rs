@@ -55,6 +55,13 @@ impl Backups {
     }
 }
 
+/// Returns the later deploy, if a rollback offers the data of two, as after a downgrade or a failed attempt.
+fn later_of_two_deploys(refusal: &str) -> Option<u64> {
+    let numbers = refusal.split("--to ").skip(1).filter_map(|rest| rest.split_whitespace().next()?.parse().ok());
+    let numbers: Vec<u64> = numbers.collect();
+    numbers.iter().copied().max().filter(|_| numbers.len() == 2)
+}
+
 impl Player<'_> {
     /// Returns whether the database runs as asked, and has never had replicas with data on other nodes.
     pub(super) fn runs_one_database(&self) -> bool {
@@ -186,7 +193,11 @@ impl Player<'_> {
         let Some(upgrade) = upgrade.filter(|own| !own.before.is_broken && !own.before.has_canary) else {
             return Ok(());
         };
-        if let Err(refusal) = self.enter(&Command::RollBackWithData.into()).await {
+        let mut answer = self.enter(&Command::RollBackWithData(None).into()).await;
+        if let Some(number) = answer.as_ref().err().and_then(|refusal| later_of_two_deploys(refusal)) {
+            answer = self.enter(&Command::RollBackWithData(Some(number)).into()).await;
+        }
+        if let Err(refusal) = answer {
             return fault("no rollback", &refusal, "the stack was saved before its image changed");
         }
         self.allow_restore(&upgrade.rows);

@@ -322,7 +322,7 @@ impl Player<'_> {
         if answer.is_ok() {
             self.played.accepted += 1;
             self.user.is_calm = false;
-            if matches!(typed.command, Command::RollBack(_) | Command::RollBackStack | Command::RollBackWithData) {
+            if matches!(typed.command, Command::RollBack(_) | Command::RollBackStack | Command::RollBackWithData(_)) {
                 self.user.limited = None;
             }
             self.user.stopped = self.user.stopped.after(&typed.command);

@@ -27,7 +27,7 @@ impl Stopped {
                 Way::Edit | Way::Upload | Way::Follow | Way::Sync => self.with_new_services(),
                 _ => Self::None,
             },
-            Command::RollBackStack | Command::RollBackWithData | Command::RestoreStack => self.with_new_services(),
+            Command::RollBackStack | Command::RollBackWithData(_) | Command::RestoreStack => self.with_new_services(),
             _ => self,
         }
     }
