@@ -147,7 +147,8 @@ codes! {
         "at least 5 and a tenth of the latest requests through one edge [failed](../guides/updates.md#canaries). \
          The edge looks back 20 requests and 20 s, but at most 5 minutes";
     MemoryKill = "memory-kill":
-        "within the last hour, the kernel has killed a process of the service's present version for lack of memory";
+        "within the last hour, the kernel has killed a process of the service's present version, or of a \
+         standalone container that still exists, for lack of memory";
     PortClosed = "port-closed":
         "a task has run for 20 s, and has never listened on the TCP port that its service publishes or its domain \
          uses. Ranges are not checked";

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rswarm_store::State;
+use rswarm_types::ServiceId;
 use rswarm_types::finding::Code;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::pressure::{Resource, Shortage};
@@ -18,9 +19,26 @@ fn ready(state: &State) -> impl Iterator<Item = &Node> {
     state.nodes().filter(|node| node.status.state == NodeState::Ready).map(AsRef::as_ref)
 }
 
-/// Returns the shortages of all nodes. They name the tasks and volumes of all stacks.
+/// Returns the shortages of all nodes, and the kills of standalone containers. They name objects of all stacks.
 pub(crate) fn shortages(state: &State) -> Vec<Finding> {
-    ready(state).flat_map(|node| node.description.pressure.shortages.iter().map(|one| of_node(node, one))).collect()
+    ready(state)
+        .flat_map(|node| node.description.pressure.shortages.iter().map(|one| of_node(node, one)))
+        .chain(ready(state).filter_map(standalone_kill))
+        .collect()
+}
+
+fn standalone_kill(node: &Node) -> Option<Finding> {
+    let kill = node.description.pressure.kills.iter().find(|kill| kill.service == ServiceId::NONE)?;
+    let (name, id) = (node.display_name(), kill.task.short());
+    Some(Finding {
+        code: Code::MemoryKill,
+        check: Check::Nodes,
+        object: format!("node {name}"),
+        is_fault: false,
+        problem: format!("container {id} on {name} ran out of memory within the last hour"),
+        advice: "find out why: rswarm status --since 1h".into(),
+        nodes: vec![name],
+    })
 }
 
 fn of_node(node: &Node, shortage: &Shortage) -> Finding {
@@ -78,4 +96,20 @@ pub(super) fn kills(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec<Fi
         }
     }
     found.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::pressure::MemoryKill;
+
+    use super::*;
+
+    #[test]
+    fn only_a_kill_outside_of_services_belongs_to_the_node() {
+        let mut node = Node::default();
+        for (service, is_reported) in [(ServiceId(50), false), (ServiceId::NONE, true)] {
+            node.description.pressure.kills.push(MemoryKill { service, ..MemoryKill::default() });
+            assert_eq!(standalone_kill(&node).is_some(), is_reported);
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rswarm_metrics::{Folders, Room, oom_kills_of_host};
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::pressure::{Claim, KILLS_MAX, MemoryKill, Resource};
-use rswarm_types::{Bytes, Table, TaskId, TimestampMs};
+use rswarm_types::{Bytes, ServiceId, Table, TaskId, TimestampMs};
 
 use super::rules::{self, Growth};
 use super::{claim, short_name};
@@ -99,6 +99,7 @@ impl Watch {
         // Builds and backups have containers without a task. They must die before a database that grows.
         let has_build = is_tight && host.runtime.observe().len() > containers.len();
         self.watched.retain(|id, _| containers.contains_key(id));
+        self.kills.retain(|(kill, _)| kill.service != ServiceId::NONE || tasks.get(kill.task).is_some());
         self.growth.retain(|id| is_tight && containers.get(&id).is_some_and(Container::is_running));
         for (task, container) in tasks.iter().filter_map(|task| Some((task, containers.get(&task.id)?))) {
             let (id, mut own) = (task.id.to_string(), self.watched.remove(&task.id).unwrap_or_default());
@@ -177,13 +178,12 @@ impl Watch {
         };
         let service = (!task.is_standalone()).then_some(task.service);
         host.incidents.note(at, service, &format!("kill {name} {is_at_limit}"), text);
-        if service.is_some() {
-            let new = (MemoryKill { service: task.service, task: task.id, is_at_limit }, Instant::now());
-            self.kills.retain(|(_, at)| at.elapsed() < KILL_LASTS);
-            match self.kills.iter().position(|(old, _)| old.service == task.service) {
-                Some(at) => self.kills[at] = new,
-                None => self.kills.extend((self.kills.len() < KILLS_MAX).then_some(new)),
-            }
+        // All standalone containers share one entry.
+        let new = (MemoryKill { service: task.service, task: task.id, is_at_limit }, Instant::now());
+        self.kills.retain(|(_, at)| at.elapsed() < KILL_LASTS);
+        match self.kills.iter().position(|(old, _)| old.service == task.service) {
+            Some(at) => self.kills[at] = new,
+            None => self.kills.extend((self.kills.len() < KILLS_MAX).then_some(new)),
         }
     }
 }
