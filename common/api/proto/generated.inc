@@ -11746,7 +11746,7 @@ pub struct StackHome {
     pub others: ::prost::alloc::vec::Vec<StackRecord>,
     #[prost(bool, tag = "6002")]
     pub stays_together: bool,
-    /// Since 0.6.0. far_addresses: the public addresses of the nodes at other sites than `site`, which is the home's. Only for a new stack.
+    /// Since 0.6.0. far_addresses: the public addresses of the nodes at other sites than `site`, which is the home's. Only for a stack without ports.
     #[prost(string, tag = "6003")]
     pub site: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "6004")]
