@@ -130,21 +130,23 @@ async fn change_settings(client: &Client, change: impl Fn(&mut EdgeSpec) -> Resu
 /// Waits until services have converged, and then until the edges serve the routes of `specs`.
 ///
 /// Only rswarm's own domains make the command fail. Routes in Traefik's labels cause warnings, because Traefik itself
-/// may still serve them.
-pub async fn converge(client: &Client, services: &[Awaited], specs: &[ServiceSpec], flags: &WaitFlags) -> Result<()> {
+/// may still serve them. Returns `false` if Ctrl-C has ended the wait for the tasks.
+pub async fn converge(client: &Client, services: &[Awaited], specs: &[ServiceSpec], flags: &WaitFlags) -> Result<bool> {
     let began = Instant::now();
     let any_labels = EdgeSpec { reads_traefik_labels: true, ..EdgeSpec::default() };
     let routed: Vec<&ServiceSpec> = specs.iter().filter(|s| rswarm_types::edge::has_routes(s, &any_labels)).collect();
-    if !converge_tasks(client, services, flags).await? || routed.is_empty() || flags.only_ready.is_some() {
-        return Ok(());
+    let has_converged = converge_tasks(client, services, flags).await?;
+    if !has_converged || routed.is_empty() || flags.only_ready.is_some() {
+        return Ok(has_converged);
     }
     let own: Vec<String> = routed.iter().flat_map(|s| domain::of_labels(&s.labels)).map(|d| d.to_string()).collect();
     if own.is_empty() && !settings(client).await?.1.edge.reads_traefik_labels {
-        return Ok(());
+        return Ok(true);
     }
     let is_awaited = |view: &pb::DomainView| routed.iter().any(|spec| spec.name == view.service);
     let is_needed = |view: &pb::DomainView| own.contains(&view.name);
-    Wait { is_awaited: &is_awaited, is_needed: &is_needed, is_retry: false }.run(client, flags, began).await
+    Wait { is_awaited: &is_awaited, is_needed: &is_needed, is_retry: false }.run(client, flags, began).await?;
+    Ok(true)
 }
 
 /// The domains that a command waits for.

@@ -44,7 +44,7 @@ async fn wait(client: &Client, services: &[Awaited], specs: &[ServiceSpec], flag
     }
     let converged = edge::converge(client, services, specs, flags).await;
     warn_of_covered(client, specs).await;
-    converged
+    converged.map(drop)
 }
 
 pub async fn create(client: &Client, mut args: Create) -> Result<()> {

@@ -256,8 +256,8 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
         None => edge::converge(client, &awaited, &specs, wait).await,
     };
     warn_of_covered(client, &specs).await;
-    converged?;
-    stack_data::after_deploy(client, &name, &specs, protects, wait).await
+    // After Ctrl-C, a backup could save a migration halfway.
+    if converged? { stack_data::after_deploy(client, &name, &specs, protects, wait).await } else { Ok(()) }
 }
 
 fn id_of(named: &Named) -> Result<String> {

@@ -168,7 +168,8 @@ pub async fn after_deploy(
     let has_new_data = data.is_some_and(|data| data.protected().iter().any(|row| row.backed_up == 0));
     let has_database = specs.iter().flat_map(|spec| &spec.task.container.mounts).any(Mount::is_at_database_folder);
     if has_new_data && has_database && access::rights(client).await?.is_admin() {
-        await_initialised(client, stack).await?;
+        let continues = "the cluster makes the first backups; watch them: rswarm volume ls --cluster";
+        patiently(await_initialised(client, stack), flags.timeout, continues).await?;
     }
     if names_target || has_new_data { first_backups(client, stack, flags).await } else { Ok(()) }
 }

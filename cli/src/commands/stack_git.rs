@@ -177,7 +177,9 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
         return Ok(());
     }
     let (awaited, specs) = present(client, stack).await?;
-    watch.follow(client, 0, &awaited, &specs, flags).await?;
+    if !watch.follow(client, 0, &awaited, &specs, flags).await? {
+        return Ok(());
+    }
     super::stack_data::after_deploy(client, stack, &specs, protects, flags).await
 }
 

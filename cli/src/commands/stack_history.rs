@@ -83,7 +83,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     }
 }
 
-pub(super) async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
+async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
     let history = client.read(reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
     Ok(Wire::from_pb(history.deploys)?)
 }
@@ -120,6 +120,7 @@ impl Watch {
     }
 
     /// Waits for the leader's verdict on the deploy with this log index, and for the rollback after a failure.
+    /// Returns `false` after Ctrl-C.
     pub async fn follow(
         &self,
         client: &Client,
@@ -127,7 +128,7 @@ impl Watch {
         awaited: &[Awaited],
         specs: &[ServiceSpec],
         flags: &WaitFlags,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let (stack, end) = (&self.stack, flags.timeout.map(|timeout| Instant::now() + timeout));
         let rest =
             || WaitFlags { timeout: end.map(|end| end.saturating_duration_since(Instant::now())), ..flags.clone() };
@@ -137,7 +138,7 @@ impl Watch {
         };
         // `converge_tasks` shows the progress, but only the leader's verdict counts.
         let problem = match converge_tasks(client, awaited, flags).await {
-            Ok(false) => return Ok(()),
+            Ok(false) => return Ok(false),
             Ok(true) => None,
             Err(error) => Some(error),
         };
@@ -148,7 +149,7 @@ impl Watch {
             deploy = self.verdict(client, number, if is_left_open { Some(Instant::now()) } else { end }) => deploy?,
             _ = tokio::signal::ctrl_c() => {
                 note(&format!("\nOperation continuing in background.\nUse `rswarm stack history {stack}` to check progress.\n"));
-                return Ok(());
+                return Ok(false);
             }
         };
         let (reason, look) = (one_line(&deploy.reason), format!("look at: rswarm stack history --details {stack}"));
@@ -182,7 +183,7 @@ impl Watch {
             }
         };
         errors.push(Error::Failed(format!("{failure}\n       {look}")));
-        Error::gather(errors)
+        Error::gather(errors).map(|()| true)
     }
 
     /// Returns the number of the watched entry for the deploy with this log index; index 0 = unknown. A deploy that

@@ -124,18 +124,18 @@ impl Restores {
         let age = age_of(&point);
         // While a restore is open, this repeats a rollback that has already changed the history.
         if number.is_none() && data.record.restoring.is_empty() {
-            check_single_attempt(client, &data.record, &point).await?;
             let history =
                 client.read(crate::client::reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
+            let deploys: Vec<Deploy> = Wire::from_pb(history.deploys)?;
+            check_single_attempt(client, &data.record, &deploys, &point).await?;
             // A project that returns from `down` in steps has further entries after the saved one.
-            let is_outdated = history.deploys.last().is_some_and(|last| newest.asked < last.index);
+            let is_outdated = deploys.last().is_some_and(|last| newest.asked < last.index);
             if is_outdated && point.deploy < history.previous {
                 return Err(Error::Conflict(format!(
                     "stack {stack} was not saved before its last change; its last saved data is that of deploy {0}, from {age}\n       to go back that far, add: --to {0}",
                     point.deploy
                 )));
             }
-            let deploys: Vec<Deploy> = Wire::from_pb(history.deploys)?;
             let earlier = complete().map(|older| older.deploy).filter(|older| *older < point.deploy);
             if let Some(first) = earlier.max().filter(|older| is_downgrade(&deploys, *older, point.deploy)) {
                 return Err(Error::Conflict(format!(
@@ -322,11 +322,15 @@ async fn restores_of(client: &Client, point: &SavePoint) -> Result<Vec<(String, 
 }
 
 /// Fails if the last upgrade took several attempts. Only the user knows whether the first one has damaged the data.
-async fn check_single_attempt(client: &Client, record: &StackRecord, last: &SavePoint) -> Result<()> {
+async fn check_single_attempt(
+    client: &Client,
+    record: &StackRecord,
+    history: &[Deploy],
+    last: &SavePoint,
+) -> Result<()> {
     let stack = &record.name;
-    let history = super::stack_history::deploys(client, stack).await?;
     let (_, members) = super::stack_history::present(client, stack).await?;
-    let Some(first) = record.before_first_attempt(&Vec::from_iter(&history), &Vec::from_iter(&members)) else {
+    let Some(first) = record.before_first_attempt(&Vec::from_iter(history), &Vec::from_iter(&members)) else {
         return Ok(());
     };
     let first = first_of_upgrade(&record.save_points, first);
