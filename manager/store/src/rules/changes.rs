@@ -12,7 +12,7 @@ use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::task::Slot;
-use rswarm_types::volume::{BackupSettings, Hook, VolumePolicy, VolumeSettings};
+use rswarm_types::volume::{BackupSettings, Hook, Retention, VolumePolicy, VolumeSettings};
 
 use super::owners::{services_of, services_outside, stack_of_service};
 use super::review::{Findings, allowed, rolls_back};
@@ -124,6 +124,27 @@ impl Findings<'_> {
                 review.refuse("it is in use outside the stack".into(), "ask an admin to change it");
             }
         });
+    }
+
+    /// Refuses settings that would expire the backups which an admin has set up for the whole stack. A new volume counts
+    /// too, because its settings may come to apply to an older group.
+    pub fn changed_retention(&mut self, before: &State) {
+        let state = self.state;
+        let policies = before.volume_policies().chain(state.volume_policies());
+        let names: BTreeSet<&str> = policies.map(|policy| policy.name.as_str()).collect();
+        for name in names {
+            let [old, new] = [before, state].map(|state| {
+                let backup = state.volume_policy(name).and_then(|policy| policy.settings.backup.as_ref());
+                backup.map_or(Retention::DEFAULT, |backup| backup.keep).counts()
+            });
+            if old.into_iter().zip(new).any(|(old, new)| new < old) {
+                self.refuse(
+                    &format!("volume {name}"),
+                    "it would keep fewer backups",
+                    "let an admin deploy that change",
+                );
+            }
+        }
     }
 
     /// Checks the settings of volumes in a deploy.

@@ -283,8 +283,15 @@ impl Deployer<'_> {
         }
         let [old, new] = [before, after].map(|state| state.stack(&change.name).cloned().unwrap_or_default());
         let object = format!("stack {}", change.name);
-        if old.backup != new.backup || !old.backup.is_empty() && old.without_backup != new.without_backup {
+        let gets_default = before.stack(&change.name).is_none()
+            && before.backup_target(&new.backup).is_some_and(|target| target.is_default);
+        if old.backup != new.backup && !gets_default
+            || !old.backup.is_empty() && old.without_backup != new.without_backup
+        {
             findings.refuse(&object, "the deploy changes its backups", "let an admin deploy that change");
+        }
+        if !old.backup.is_empty() {
+            findings.changed_retention(before);
         }
         // The record also changes the stack's services that are not in this deploy.
         let is_moved = |folder: &rswarm_types::stack::ProjectFolder| {

@@ -529,6 +529,24 @@ fn settings_of_volumes_and_their_hooks_stay_in_the_stack() {
 }
 
 #[test]
+fn a_deployer_gets_the_default_target_and_cannot_expire_its_backups() {
+    let mut cell = cluster();
+    let target = BackupTarget { name: "vault".into(), is_default: true, ..BackupTarget::default() };
+    cell.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+    let keeping = |daily: u32| {
+        let mut policy = VolumePolicy { name: "shop_data".into(), ..VolumePolicy::default() };
+        policy.settings.backup.insert(BackupSettings::new("vault".into())).keep.daily = daily;
+        deploy(StackChange { volumes: vec![policy], ..stack(web(|_| {})) })
+    };
+    passes(&mut cell, deploy(stack(web(|_| {}))));
+    denied(&mut cell, keeping(1), "fewer backups");
+    passes(&mut cell, keeping(30));
+    denied(&mut cell, deploy(stack(web(|_| {}))), "fewer backups");
+    cell.run(keeping(1)).unwrap();
+    passes(&mut cell, keeping(1));
+}
+
+#[test]
 fn a_new_image_needs_a_digest_or_an_allowance() {
     let mut cell = cluster();
     let with = |image: &str| web(|spec| spec.task.container.image = image.into());
