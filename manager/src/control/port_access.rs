@@ -144,7 +144,7 @@ fn published_names(before: &State, after: &State, service: &Service) -> Option<S
     let known = before.service(service.id).map(|old| guards::open_private_names(&old.spec)).unwrap_or_default();
     let mut new = guards::open_private_names(&service.spec);
     new.retain(|one| !known.contains(one));
-    if new.is_empty() || after.sites().nth(1).is_none() {
+    if new.is_empty() || !after.has_sites() {
         return None;
     }
     let edge = &after.cluster()?.spec.edge;

@@ -94,7 +94,8 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
 
 /// Reports a cluster that has backup targets, but none for its own state.
 fn unsaved_cluster(state: &State) -> Option<Finding> {
-    state.backup_targets().next()?;
+    // A node that has left may have been a manager, and its target has a finding of its own.
+    state.backup_targets().find(|target| backups::gone_node(state, target).is_none())?;
     if state.backup_targets().any(|target| cluster_backup::runner(state, target, NodeId::default()).is_ok()) {
         return None;
     }
