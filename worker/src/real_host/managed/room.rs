@@ -40,15 +40,19 @@ impl Folders {
 
     /// Runs work that writes a few small files. On a full disk, it gets a part of the reserve.
     pub fn with_room<T>(&self, work: impl FnOnce() -> T) -> T {
-        if room(&self.0).is_ok_and(|(free, _)| free < FULL_BELOW_BYTES) { self.lend(work) } else { work() }
+        if self.is_disk_full() { self.lend(work) } else { work() }
     }
 
     /// Like [`Self::with_room`], for repeatable work that seldom needs room.
     pub fn retry_with_room<T>(&self, work: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match work() {
-            Err(error) if shortage_in(&chain(&error)).is_some() => self.with_room(work),
+            Err(error) if shortage_in(&chain(&error)).is_some() && self.is_disk_full() => self.lend(work),
             result => result,
         }
+    }
+
+    fn is_disk_full(&self) -> bool {
+        room(&self.0).is_ok_and(|(free, _)| free < FULL_BELOW_BYTES)
     }
 
     fn lend<T>(&self, work: impl FnOnce() -> T) -> T {
