@@ -18,6 +18,8 @@ use crate::meter;
 const COSTS: &str = include_str!("costs.txt");
 /// Background work only adds to a count, so the smallest of several batches is the cost of the work itself.
 const BATCHES: usize = 5;
+/// Lists are slow, so only short batches fit between two runs of the daemon's timers.
+const LIST_BATCHES: usize = 25;
 const SERVICES: u64 = 200;
 
 /// Counts that differ from the recorded ones.
@@ -37,9 +39,9 @@ impl Changes {
         }
     }
 
-    /// Counts what a process does for each of the `operations` in `work`.
-    fn measure(&mut self, name: &str, pid: u32, operations: u64, work: &dyn Fn()) {
-        let batches: Vec<[u64; 2]> = (0..BATCHES).map(|_| meter::allocations(pid, work)).collect();
+    /// Counts what a process does for each of the `operations` in `work`, in the cheapest of `runs` batches.
+    fn measure(&mut self, name: &str, pid: u32, runs: usize, operations: u64, work: &dyn Fn()) {
+        let batches: Vec<[u64; 2]> = (0..runs).map(|_| meter::allocations(pid, work)).collect();
         for (at, kind) in ["allocations", "bytes"].into_iter().enumerate() {
             self.note(
                 &format!("{name}, {kind}"),
@@ -48,7 +50,7 @@ impl Changes {
                 5.0,
             );
         }
-        let calls = (0..BATCHES).map(|_| meter::calls(pid, work)).min().unwrap();
+        let calls = (0..runs).map(|_| meter::calls(pid, work)).min().unwrap();
         self.note(&format!("{name}, system calls"), calls, operations, 15.0);
     }
 
@@ -88,8 +90,8 @@ fn writes_lists_requests_and_an_idle_daemon_cost_what_is_recorded() {
         r#"{"TaskTemplate": {"ContainerSpec": {"Image": "a@sha256:DIGEST"}}, "Mode": {"Replicated": {"Replicas": 0}}}"#;
     let (service, each) = (service.replace("DIGEST", &"0".repeat(64)), SERVICES / (2 * BATCHES as u64));
     let create = [&docker[..], &["--json", &service]].concat();
-    changes.measure("write", daemon, each, &|| curl(host, "http://docker/services/create", each, &create));
-    changes.measure("list", daemon, 10, &|| curl(host, "http://docker/services", 10, &docker));
+    changes.measure("write", daemon, BATCHES, each, &|| curl(host, "http://docker/services/create", each, &create));
+    changes.measure("list", daemon, LIST_BATCHES, 2, &|| curl(host, "http://docker/services", 2, &docker));
 
     cluster::load(host, "busybox").unwrap();
     let backend = shown(&built("backend").unwrap().unwrap());
@@ -102,7 +104,7 @@ fn writes_lists_requests_and_an_idle_daemon_cost_what_is_recorded() {
     let edge = host.exec(&["pgrep", "--ns", &daemon.to_string(), "--nslist", "uts", "-f", "^[^ ]* edge "]);
     let edge = edge.unwrap().text().unwrap().trim().parse().unwrap();
     for (name, flag) in [("HTTP/1.1 request", "--http1.1"), ("HTTP/2 request", "--http2")] {
-        changes.measure(name, edge, 300, &|| curl(host, url, 300, &[flag]));
+        changes.measure(name, edge, BATCHES, 300, &|| curl(host, url, 300, &[flag]));
     }
     changes.assert_none();
 }
