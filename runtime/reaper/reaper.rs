@@ -50,7 +50,7 @@ struct Stream {
     carry: [u8; CARRY],
 }
 
-/// Whether records were lost since the last one in the file.
+/// The state of a gap in the log: a failed write loses records, and a later note tells readers so.
 enum Gap {
     None,
     Unnoted,

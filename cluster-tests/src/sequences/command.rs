@@ -59,7 +59,7 @@ pub enum Command {
     RemoveStack(&'static str),
     Down(&'static str),
     RollBackStack,
-    /// With the value of `--to`.
+    /// The number is the deploy that `--to` names.
     RollBackWithData(Option<u64>),
     BackUpStack,
     RestoreStack,

@@ -211,7 +211,7 @@ impl RealHost {
         let (mark, marks) = (mark.clone(), Arc::clone(&self.managed.marks));
         let spare = self.managed.spare.clone();
         let changed = self.managed.change(mark.group, move |folders| {
-            // These hashes describe the folders that leave.
+            // The change replaces the group's folders, so a move's hashes of them become invalid.
             spare.forget(mark.group)?;
             // No container may start between the check and the end of the change.
             marks.update(|marks, allowed| {
