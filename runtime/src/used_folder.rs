@@ -85,10 +85,11 @@ impl UsedFolder {
         Ok(!known.is_empty() && !known.iter().any(|last| last.is_same_folder(&now)))
     }
 
-    /// Returns whether a service has started on the folder that is at this path now.
+    /// Returns whether services have started on the folder that is at this path now, and none misses an earlier one.
     pub fn is_used(containers: &Path, path: &Path) -> io::Result<bool> {
         let Some(now) = Record::of(path)? else { return Ok(false) };
-        Ok(Record::all(containers, path)?.iter().any(|last| last.is_same_folder(&now)))
+        let known = Record::all(containers, path)?;
+        Ok(!known.is_empty() && known.iter().all(|last| last.is_same_folder(&now)))
     }
 
     /// Records the folder that is at the path now.

@@ -326,8 +326,13 @@ fn a_missing_or_replaced_folder_gives_no_copy_but_leaves_the_mark() {
     let path = project.path().join("data");
     let own = mark_with(&path, MarkRole::Owner, 1);
     let problem = || folders.open_source(GROUP, &own.in_place[0]).err().map(|error| error.to_string());
+    let start = |task| {
+        let unknown = rswarm_runtime::Project { folder: None, accepted: None };
+        rswarm_runtime::UsedFolder::new(&folders.1.0, &path, task, unknown).remember().unwrap();
+    };
     fill(&path, "ours");
     folders.write_mark(&own).unwrap();
+    start("db.1");
     assert_eq!(problem(), None);
     fs::remove_file(path.join("file")).unwrap();
     assert_eq!(problem(), None, "a service may empty its folder");
@@ -336,9 +341,10 @@ fn a_missing_or_replaced_folder_gives_no_copy_but_leaves_the_mark() {
     assert_eq!(holding(&folders).mark.as_ref(), Some(&own));
     fs::create_dir(&path).unwrap();
     assert!(problem().unwrap().contains("is empty"));
-    let unknown = rswarm_runtime::Project { folder: None, accepted: None };
-    rswarm_runtime::UsedFolder::new(&folders.1.0, &path, "web.1", unknown).remember().unwrap();
-    assert_eq!(problem(), None, "a task has started on the new folder");
+    start("web.1");
+    assert!(problem().unwrap().contains("is empty"), "the database still misses its data");
+    start("db.1");
+    assert_eq!(problem(), None, "all services have started on the new folder");
 }
 
 #[test]
