@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::{try_join, try_join_all};
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
+use rswarm_types::NodeId;
 use rswarm_types::history::Deploy;
 use rswarm_types::parse::ImageName;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
@@ -237,8 +239,24 @@ impl Restores {
         }
         // Each wait includes the start of the tasks, which needs all restores. So the first failure must end them all.
         let wait = &Waiting { quiet: wait.quiet || begun.len() > 1, ..*wait };
-        let waits = begun.iter().map(|(volume, before)| finish(client, volume, before, wait));
-        futures::future::try_join_all(waits).await.map(drop)
+        let (mut staying, mut returning) = (Vec::new(), Vec::new());
+        for (volume, before) in &begun {
+            match announce_return(client, volume, before, wait).await? {
+                None => staying.push(cluster_volume::finish(client, volume, Goal::Restore, before, wait)),
+                Some(owner) => returning.push(async move {
+                    cluster_volume::finish(client, volume, Goal::RestoredData, before, wait).await?;
+                    // A failed move concerns only its own volume, so the other moves go on.
+                    Ok::<_, Error>(move_back(client, volume, owner, wait).await)
+                }),
+            }
+        }
+        let returned = async {
+            let mut failures = try_join_all(returning).await?.into_iter().filter_map(|moved| moved.err());
+            let last = failures.next_back();
+            failures.for_each(|error| note(&format!("error: {error}\n")));
+            last.map_or(Ok(()), Err)
+        };
+        try_join(try_join_all(staying), returned).await.map(drop)
     }
 }
 
@@ -250,21 +268,30 @@ async fn other_holder(client: &Client, volume: &str, target: &str) -> Option<Str
     Some(found.node).filter(|node| !node.is_empty() && *node != known.view.node)
 }
 
-/// Waits for a restore. If that takes the data to the node with the backups, moves it back afterwards.
-async fn finish(client: &Client, volume: &str, before: &VolumeGroup, wait: &Waiting) -> Result<()> {
+/// Says whether a restore has taken a volume to the node with the backups. Returns the node to which this command must move
+/// it back.
+async fn announce_return(
+    client: &Client,
+    volume: &str,
+    before: &VolumeGroup,
+    wait: &Waiting,
+) -> Result<Option<NodeId>> {
     let begun = cluster_volume::record(client, volume).await?;
     let place = begun.target().or(begun.owner);
     let Some(owner) = before.owner.filter(|owner| before.phase == Phase::Ready && place != Some(*owner)) else {
-        return cluster_volume::finish(client, volume, Goal::Restore, before, wait).await;
+        return Ok(None);
     };
     let name = super::node::node_named(client, &owner.to_string()).await?.node.display_name();
     let command = format!("rswarm volume move {volume} {name}");
     if wait.detach {
         note(&format!("warning: volume {volume} leaves {name}; after the restore, move it back: {command}\n"));
-        return Ok(());
+        return Ok(None);
     }
     note(&format!("volume {volume} then moves back to {name}; if this command ends early: {command}\n"));
-    cluster_volume::finish(client, volume, Goal::RestoredData, before, wait).await?;
+    Ok(Some(owner))
+}
+
+async fn move_back(client: &Client, volume: &str, owner: NodeId, wait: &Waiting) -> Result<()> {
     let restored = cluster_volume::record(client, volume).await?;
     let action = Action::BeginMove(request::Move { node: owner.to_string(), limit: 0 });
     if cluster_volume::begin(client, volume, action).await?.is_unchanged {
