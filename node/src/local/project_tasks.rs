@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_api::{Wire, pb};
+use rswarm_api::{Reason, Wire, pb};
 use rswarm_client::Daemon;
 use rswarm_client::run_state::{has_stopped, start_result};
 use rswarm_types::TaskId;
@@ -14,7 +14,7 @@ use rswarm_types::stack::StackVerb;
 use rswarm_types::standalone::StopOrder;
 use rswarm_types::task::{Slot, Task};
 use rswarm_worker::Worker;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use super::LocalApi;
 
@@ -92,27 +92,38 @@ async fn of_ended(managers: &Daemon, id: TaskId, name: &str) -> Result<Option<Ar
 }
 
 /// Finds the service of a container that is on another node, or that `compose create` has not started yet. Fails if the
-/// managers do not answer in time, because the container may exist.
+/// managers do not answer, because the container may exist.
 async fn elsewhere(managers: &Daemon, container: &str) -> Result<Option<Arc<ServiceSpec>>, Status> {
-    let late = || {
-        Status::unavailable(format!(
-            "container {container} is not on this node, and the managers did not answer within {FOUND_WITHIN:?}\n       \
-             try again, or look at: rswarm status"
-        ))
-    };
     let mut control = managers.control();
     let listing = rswarm_client::lists::services(control.clone(), tonic::Request::new(Default::default()));
     // A node that has no cluster, or may not ask its managers, knows only its own containers.
-    let Ok(services) = tokio::time::timeout(FOUND_WITHIN, listing).await.map_err(|_| late())? else { return Ok(None) };
-    let mut services = services.into_inner();
-    let task = tokio::time::timeout(FOUND_WITHIN, control.get_task(pb::Ref { name: container.to_owned() })).await;
-    let owner = task.map_err(|_| late())?.ok().map(|task| task.into_inner().service);
+    let Some(mut services) = look_up(container, listing).await? else { return Ok(None) };
+    let task = look_up(container, control.get_task(pb::Ref { name: container.to_owned() })).await?;
+    let owner = task.map(|task| task.service);
     services.retain(|view| {
         let Service { id, spec, .. } = &view.service;
         let has_name = spec.container_name(Slot::Number(1)) == container.trim_start_matches('/');
         spec.is_compose() && (has_name || owner == Some(id.to_pb()) || TaskId(id.0).container_id() == container)
     });
     Ok(services.pop().filter(|_| services.is_empty()).map(|view| view.service.spec))
+}
+
+/// Returns the managers' answer to a question about a container, or `None` if they refuse it. Fails if they do not answer.
+async fn look_up<T>(
+    container: &str,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<Option<T>, Status> {
+    let is_outage = |error: &Status| {
+        error.code() == Code::Unavailable && matches!(Reason::of(error), None | Some(Reason::NoLeader))
+    };
+    match tokio::time::timeout(FOUND_WITHIN, call).await {
+        Ok(Ok(answer)) => Ok(Some(answer.into_inner())),
+        Ok(Err(error)) if !is_outage(&error) => Ok(None),
+        _ => Err(Status::unavailable(format!(
+            "container {container} is not on this node, and the managers do not answer\n       \
+             try again, or look at: rswarm status"
+        ))),
+    }
 }
 
 impl ProjectService {
@@ -179,5 +190,19 @@ impl ProjectService {
             Err(error) if error.code() != Code::AlreadyExists => Err(refusal(error.message())),
             done => done,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_outage_of_the_managers_does_not_mean_that_a_container_is_missing() {
+        let found = async |error: Status| look_up::<()>("db", async { Err(error) }).await.map_err(|error| error.code());
+        assert_eq!(found(Status::unavailable("connection refused")).await, Err(Code::Unavailable));
+        assert_eq!(found(Reason::NoLeader.on(Status::unavailable("no leader"))).await, Err(Code::Unavailable));
+        assert_eq!(found(Reason::NotInSwarm.on(Status::unavailable("no cluster"))).await, Ok(None));
+        assert_eq!(found(Status::not_found("no such task")).await, Ok(None));
     }
 }
