@@ -100,7 +100,7 @@ fn unsaved_cluster(state: &State) -> Option<Finding> {
         return None;
     }
     let problem = "no backup target has the cluster's services and secrets: a folder on a worker gets only volumes";
-    let advice = "add a target that is a bucket or a manager's folder, or regularly run: rswarm backup save FILE";
+    let advice = "add a target that is a bucket or a manager's folder; until then, often run: rswarm backup save FILE";
     Some(finding(Code::ClusterUnsaved, "cluster", false, problem.into(), advice.into()))
 }
 
