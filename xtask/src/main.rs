@@ -110,10 +110,11 @@ cargo xtask COMMAND
                       processor [default: this machine's], and their checksums; --program
                       packages an existing binary [default folder: target/packages]
   vagrant             check the folder vagrant/ without starting a machine
-  release-check [install|upgrade|lab]…
+  release-check [--program FILE] [install|upgrade|lab]…
                       build the packages, install and upgrade the .deb in a Debian 13 machine
                       with systemd and Docker, and run all tests of the lab with its program
-                      [default: all parts]; the same command continues an interrupted run
+                      [default: all parts]; the same command continues an interrupted run;
+                      --program packages an existing static binary
   vm [--kernel VERSION] [cluster|suite]
                       test a cluster of two virtual machines with Debian's kernel, also
                       after a power failure, then run the network tests in a third one;

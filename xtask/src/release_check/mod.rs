@@ -34,7 +34,13 @@ impl Packages {
 }
 
 /// Runs the named parts, or all. Skips whatever has already passed with the same program.
+///
+/// `--program FILE` packages an existing static program instead of the release build.
 pub fn run(args: &[&str]) -> Result<ExitCode> {
+    let (package_options, args) = match args {
+        ["--program", _, ..] => args.split_at(2),
+        _ => args.split_at(0),
+    };
     if let Some(other) = args.iter().find(|part| !PARTS.contains(part)) {
         return Err(format!("unknown part {other:?}: the parts are {}", PARTS.join(", ")).into());
     }
@@ -42,24 +48,25 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     println!(
         "On two cores, all parts take about an hour, after an hour to compile. You can interrupt and continue them."
     );
-    let old = Packages::new(&release::packages()?, release::VERSION)?;
-    package::run(&[])?;
+    package::run(package_options)?;
     let new = Packages::new(&sh::target_dir().join("packages"), env!("CARGO_PKG_VERSION"))?;
+    // The previous release takes long to compile, so only the parts that need it wait for that.
+    let old = || Packages::new(&release::packages()?, release::VERSION);
     let parts = if args.is_empty() { &PARTS } else { args };
     for part in parts {
         println!("\n== {part}");
         match *part {
-            "install" => in_machine(part, machine::INSTALL, &new, &old)?,
-            "upgrade" => in_machine(part, machine::UPGRADE, &new, &old)?,
-            _ => in_lab(&new, &old)?,
+            "install" => in_machine(part, machine::INSTALL, &new, &new)?,
+            "upgrade" => in_machine(part, machine::UPGRADE, &new, &old()?)?,
+            _ => in_lab(&new, &old()?)?,
         }
     }
     println!("{} has passed: {}", new.deb.display(), parts.join(", "));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs a story from its start, because each step builds on the earlier ones.
-fn in_machine(name: &str, story: Story, new: &Packages, old: &Packages) -> Result<()> {
+/// Runs a story from its start, because each step builds on the earlier ones. It begins by installing `first`.
+fn in_machine(name: &str, story: Story, new: &Packages, first: &Packages) -> Result<()> {
     // The .deb contains the time of its build, so compare its sources.
     let mut inputs = sh::files(&sh::root().join("dist"), &[""])?;
     inputs.extend([machine::SCRIPT, "README.md", "xtask/src/package.rs"].map(|file| sh::root().join(file)));
@@ -70,7 +77,7 @@ fn in_machine(name: &str, story: Story, new: &Packages, old: &Packages) -> Resul
         println!("this package has already passed");
         return Ok(());
     }
-    machine::run(story, &new.deb, &old.deb)?;
+    machine::run(story, &new.deb, &first.deb)?;
     progress.add(&steps)
 }
 
