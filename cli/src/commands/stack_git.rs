@@ -163,7 +163,9 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
             daemon.follow_stack(stack, FollowVerb::Stop).await.map_err(|status| client.explain(status))?;
         }
         let state = if is_new { "does not follow" } else { "goes on following" };
-        return Err(Error::Failed(format!("cannot deploy {}; stack {stack} {state} it\n{why}", follow.spec.url)));
+        let values = if sets_variables && !is_new { ", with the new values of --set" } else { "" };
+        let url = &follow.spec.url;
+        return Err(Error::Failed(format!("cannot deploy {url}; stack {stack} {state} it{values}\n{why}")));
     }
     if sets_variables && own_version != Some(follow.version) {
         return Err(Error::Failed(format!(
