@@ -1,6 +1,7 @@
 //! What a deployment means for the stack's volumes. Pure.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
@@ -10,7 +11,7 @@ use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::stack::NO_BACKUP;
 use rswarm_types::task::Slot;
-use rswarm_types::volume::Writers;
+use rswarm_types::volume::{BackupSettings, Writers};
 use rswarm_types::{Refusal, TimestampMs};
 
 use crate::volumes::{requests, usage};
@@ -130,6 +131,37 @@ pub(super) fn turned_off(state: &State, change: &StackChange) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Returns a warning for each part of a stack's data that has backups only before a deployment. [`turned_off`] reports
+/// the volumes that lose their own settings.
+pub(super) fn ended_backups(before: &State, after: &State, stack: &str) -> Vec<String> {
+    let has_target = |state: &State| state.stack(stack).is_some_and(|own| !own.backup.is_empty());
+    if has_target(before) && !has_target(after) {
+        return vec![format!("this deploy ends the backups of stack {stack}")];
+    }
+    let paths = before.data_of_stack(stack).into_iter().flat_map(|data| &data.paths);
+    let names: BTreeSet<String> = paths.flat_map(|path| before.volumes_behind(path)).collect_tree();
+    let told = |name: &String| {
+        let old = backup_of(before, name)?;
+        let Some(new) = backup_of(after, name) else {
+            let had_own = before.volume_policy(name).is_some_and(|policy| policy.settings.backup.is_some());
+            return (!had_own).then(|| format!("this deploy ends the backups of volume {name}"));
+        };
+        let is_kept = |path: &String| new.paths.iter().any(|outer| Path::new(path).starts_with(outer));
+        let keeps_all = new.paths.is_empty() || !old.paths.is_empty() && old.paths.iter().all(is_kept);
+        (!keeps_all).then(|| format!("this deploy limits the backups of volume {name} to {}", new.paths.join(", ")))
+    };
+    names.iter().filter_map(told).collect()
+}
+
+/// Returns the settings with which a volume is backed up, whether they come from itself, its group or its stack.
+fn backup_of(state: &State, volume: &str) -> Option<BackupSettings> {
+    if let Some(group) = state.group_of_volume(volume) {
+        return state.volume_settings(group).backup;
+    }
+    let own = state.volume_policy(volume).and_then(|policy| policy.settings.backup.clone());
+    own.or_else(|| state.stack_backup(&[volume.to_owned()]))
 }
 
 /// Returns the settings of volumes that differ between two states.

@@ -140,6 +140,7 @@ fn check_harmless(before: &State, change: &StackChange) -> Result<(), Refusal> {
         return Ok(());
     }
     let mut warnings = stack_volumes::turned_off(before, change);
+    warnings.extend(stack_volumes::ended_backups(before, &after, name));
     // Warnings that already apply to the running services are no reason to refuse a commit.
     let known = data::of_stack(&State::empty(), before, name);
     warnings.extend(data::of_stack(before, &after, name).into_iter().filter(|warning| !known.contains(warning)));
@@ -313,10 +314,59 @@ pub(super) fn stack_answer(answer: Answer) -> Result<pb::StackAnswer, Status> {
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::command::NetworkSpecWithId;
+    use std::time::Duration;
+
+    use rswarm_types::command::{NetworkSpecWithId, StackService};
+    use rswarm_types::spec::ServiceSpec;
+    use rswarm_types::volume::{BackupSettings, BackupTarget, VolumeChange, VolumePolicy};
 
     use super::*;
-    use crate::orchestrate::harness::Lab;
+    use crate::orchestrate::harness::{Lab, database};
+
+    /// Returns a deploy of the stack `shop`, whose service has the volume `pgdata` at /data before `edit`.
+    fn shop(edit: impl FnOnce(&mut ServiceSpec)) -> StackChange {
+        let labels = [(STACK_LABEL.to_owned(), "shop".to_owned())].into();
+        let mut spec = ServiceSpec { name: "shop_db".into(), labels, ..database(1) };
+        edit(&mut spec);
+        let services = vec![StackService { id: ServiceId(50), spec: Arc::new(spec), auth: Default::default() }];
+        StackChange { name: "shop".into(), services, ..StackChange::default() }
+    }
+
+    fn run(lab: &mut Lab, change: StackChange) {
+        lab.run(Body::DeployStack(Box::new(change))).unwrap();
+        lab.run_for(Duration::from_secs(30));
+    }
+
+    /// Returns the reason why the leader refuses a commit; empty = it does not.
+    fn objection(lab: &Lab, change: &StackChange) -> String {
+        check_harmless(&lab.state, change).err().map(|refusal| refusal.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_commit_cannot_end_or_narrow_the_backups_from_a_stacks_target() {
+        let mut lab = Lab::new(1);
+        let target = BackupTarget { name: "far".into(), ..BackupTarget::default() };
+        lab.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+        run(&mut lab, StackChange { backup: "far".into(), ..shop(|_| {}) });
+        let with_paths = |paths: Vec<String>| {
+            let mut policy = VolumePolicy { name: "pgdata".into(), ..VolumePolicy::default() };
+            policy.settings.backup = Some(BackupSettings { paths, ..BackupSettings::new("far".into()) });
+            StackChange { volumes: vec![policy], ..shop(|_| {}) }
+        };
+        assert_eq!(objection(&lab, &shop(|_| {})), "");
+        assert_eq!(objection(&lab, &with_paths(Vec::new())), "");
+        for (change, wanted) in [
+            (StackChange { backup: "none".into(), ..shop(|_| {}) }, "ends the backups of stack shop"),
+            (
+                StackChange { without_backup: vec!["pgdata".into()], ..shop(|_| {}) },
+                "ends the backups of volume pgdata",
+            ),
+            (with_paths(vec!["dump".into()]), "limits the backups of volume pgdata to dump"),
+        ] {
+            let said = objection(&lab, &change);
+            assert!(said.contains(wanted), "{wanted}: {said}");
+        }
+    }
 
     #[test]
     fn an_existing_network_that_differs_from_the_stack_file_is_reported() {
