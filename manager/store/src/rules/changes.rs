@@ -12,7 +12,7 @@ use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::task::Slot;
-use rswarm_types::volume::{BackupSettings, Hook, Retention, VolumePolicy, VolumeSettings};
+use rswarm_types::volume::{BackupSettings, Hook, VolumePolicy, VolumeSettings};
 
 use super::owners::{services_of, services_outside, stack_of_service};
 use super::review::{Findings, allowed, rolls_back};
@@ -126,24 +126,31 @@ impl Findings<'_> {
         });
     }
 
-    /// Refuses settings that would expire the backups which an admin has set up for the whole stack. A new volume counts
-    /// too, because its settings may come to apply to an older group.
-    pub fn changed_retention(&mut self, before: &State) {
-        let state = self.state;
-        let policies = before.volume_policies().chain(state.volume_policies());
-        let names: BTreeSet<&str> = policies.map(|policy| policy.name.as_str()).collect();
-        for name in names {
-            let [old, new] = [before, state].map(|state| {
-                let backup = state.volume_policy(name).and_then(|policy| policy.settings.backup.as_ref());
-                backup.map_or(Retention::DEFAULT, |backup| backup.keep).counts()
-            });
-            if old.into_iter().zip(new).any(|(old, new)| new < old) {
-                self.refuse(
-                    &format!("volume {name}"),
-                    "it would keep fewer backups",
-                    "let an admin deploy that change",
-                );
+    /// Refuses each change to the backups that an admin has set up for the whole stack on `target`, except keeping more
+    /// of them. A new volume counts too, because its settings may come to apply to an older group.
+    pub fn changed_backups(&mut self, before: &State, target: &str) {
+        let (state, mut problems) = (self.state, BTreeSet::new());
+        let mut compare = |name: &str, settings: [Option<BackupSettings>; 2]| {
+            let [old, new] = settings.map(|own| own.unwrap_or_else(|| BackupSettings::new(target.to_owned())));
+            if old.keep.counts().into_iter().zip(new.keep.counts()).any(|(old, new)| new < old) {
+                problems.insert((name.to_owned(), "it would keep fewer backups"));
+            } else if old != (BackupSettings { keep: old.keep, ..new }) {
+                problems.insert((name.to_owned(), "its backups would get other settings"));
             }
+        };
+        for policy in before.volume_policies().chain(state.volume_policies()) {
+            let own = |state: &State| state.volume_policy(&policy.name).and_then(|it| it.settings.backup.clone());
+            compare(&policy.name, [before, state].map(own));
+        }
+        // Even the default settings of one volume can replace those of another volume in its group.
+        for group in before.volume_groups() {
+            let settings = [before, state].map(|state| state.volume_settings(group).backup);
+            if settings.iter().all(Option::is_some) {
+                compare(&group.name, settings);
+            }
+        }
+        for (name, problem) in problems {
+            self.refuse(&format!("volume {name}"), problem, "let an admin deploy that change");
         }
     }
 

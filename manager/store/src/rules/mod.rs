@@ -291,7 +291,7 @@ impl Deployer<'_> {
             findings.refuse(&object, "the deploy changes its backups", "let an admin deploy that change");
         }
         if !old.backup.is_empty() {
-            findings.changed_retention(before);
+            findings.changed_backups(before, &old.backup);
         }
         // The record also changes the stack's services that are not in this deploy.
         let is_moved = |folder: &rswarm_types::stack::ProjectFolder| {

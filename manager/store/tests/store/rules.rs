@@ -547,6 +547,34 @@ fn a_deployer_gets_the_default_target_and_cannot_expire_its_backups() {
 }
 
 #[test]
+fn a_deployer_cannot_change_what_a_stacks_target_backs_up_or_when() {
+    let mut cell = cluster();
+    let target = BackupTarget { name: "vault".into(), ..BackupTarget::default() };
+    cell.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+    cell.run(deploy(StackChange { backup: "vault".into(), ..stack(web(|_| {})) })).unwrap();
+    let with = |name: &str, backup: &BackupSettings| {
+        let mut policy = VolumePolicy { name: name.into(), ..VolumePolicy::default() };
+        policy.settings.backup = Some(backup.clone());
+        policy
+    };
+    let file = |volumes: Vec<VolumePolicy>| deploy(StackChange { volumes, ..stack(web(|_| {})) });
+    let usual = BackupSettings::new("vault".into());
+    let (narrow, mut hourly) = (BackupSettings { paths: vec!["dump".into()], ..usual.clone() }, usual.clone());
+    hourly.schedule.cron = "@hourly".into();
+    for backup in [&narrow, &hourly] {
+        denied(&mut cell, file(vec![with("shop_rows", backup)]), "other settings");
+    }
+    passes(&mut cell, file(vec![with("shop_rows", &usual)]));
+    cell.run(file(vec![with("shop_rows", &hourly)])).unwrap();
+    passes(&mut cell, file(vec![with("shop_rows", &hourly)]));
+
+    allow(&mut cell, "managers", "");
+    let (owner, volumes) = (Some(cell.worker(2)), vec!["shop_logs".to_owned(), "shop_rows".to_owned()]);
+    cell.run(Body::Volume(Box::new(VolumeChange::Adopt { id: GroupId(70), volumes, owner }))).unwrap();
+    denied(&mut cell, file(vec![with("shop_logs", &usual), with("shop_rows", &hourly)]), "other settings");
+}
+
+#[test]
 fn a_new_image_needs_a_digest_or_an_allowance() {
     let mut cell = cluster();
     let with = |image: &str| web(|spec| spec.task.container.image = image.into());
