@@ -232,7 +232,12 @@ impl Admission<'_> {
         let mut all =
             if was_compose || state.is_guarded(&service.spec) { state.obstacles(service) } else { Vec::new() };
         let mut twins = forbidden_twins(state, service);
-        // With Swarm's meaning, only a rename without `--prune` is refused.
+        // With Swarm's meaning, only another stack's database and a rename without `--prune` are refused.
+        if twins.is_empty() {
+            let is_foreign = |other: &ServiceSpec| service.spec.stack().zip(other.stack()).is_some_and(|(a, b)| a != b);
+            twins = state.twins(service);
+            twins.retain(|twin| twin.has_same_database && !twin.is_tolerated && is_foreign(&twin.service.spec));
+        }
         if let Body::DeployStack(change) = self.body
             && self.old().is_none()
             && twins.is_empty()

@@ -106,6 +106,37 @@ fn services_of_one_file_share_a_volume_unless_they_are_databases() {
 }
 
 #[test]
+fn swarm_stacks_share_a_volume_unless_two_database_servers_have_their_files_in_it() {
+    let file = |stack: &str, id: u128, image: &str, path: &str, env: &[&str]| {
+        let mut spec = service("db", "rows", path);
+        spec.name = format!("{stack}_db");
+        spec.labels = [(STACK_LABEL.into(), stack.into())].into();
+        spec.task.container.image = image.into();
+        spec.task.container.env = env.iter().map(|entry| (*entry).to_owned()).collect();
+        let services = vec![StackService { id: ServiceId(id), spec: Arc::new(spec), auth: Default::default() }];
+        StackChange { name: stack.into(), services, ..StackChange::default() }
+    };
+    let body = |change: StackChange| Body::DeployStack(Box::new(change));
+    let cases: [(&str, &str, &[&str], bool); 5] = [
+        ("postgres:15", PATH, &[], false),
+        ("redis:7", "/data", &[], false),
+        ("postgres:15", PATH, &["PGDATA=/var/lib/postgresql/data/staging"], true),
+        ("postgres:15", "/var/lib/postgresql/dumps", &[], true),
+        ("nginx:1.27", "/uploads", &[], true),
+    ];
+    for (image, path, env, is_admitted) in cases {
+        let mut lab = Lab::new(1);
+        force(&mut lab, body(file("shop", 50, image, path, &[])));
+        let staging = file("staging", 60, image, path, env);
+        assert_eq!(admits(&lab, body(staging.clone())), is_admitted, "{image} at {path} with {env:?}");
+        assert!(admits(&lab, body(StackChange { accept_data: vec![path.into()], ..staging.clone() })));
+        // Stacks that already run in this way can still be updated.
+        force(&mut lab, body(staging));
+        assert!(admits(&lab, body(file("staging", 60, &format!("{image}.1"), path, env))));
+    }
+}
+
+#[test]
 fn an_unnamed_volume_gets_its_name_without_a_restart_and_survives_a_snapshot() {
     let spec = service("db", "", PATH);
     let mut lab = running(spec.clone());

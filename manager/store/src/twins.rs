@@ -8,6 +8,7 @@ use rswarm_types::service_data::{Consent, DataKind, Risk};
 use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::volume::Writers;
 
+use crate::volumes::SLOT;
 use crate::{Obstacle, State};
 
 /// A service that runs the same program on one of another service's paths. Replicas are their own service's twins.
@@ -18,6 +19,8 @@ pub struct Twin<'a> {
     pub is_on_server: bool,
     /// Both ran before the cluster had the gate, so it lets them start.
     pub is_tolerated: bool,
+    /// Both are database servers with their own files in one folder. Other twins may share their data on purpose.
+    pub has_same_database: bool,
 }
 
 impl State {
@@ -47,12 +50,15 @@ impl State {
 
     fn twin<'a>(&self, own: &ServiceSpec, service: &'a Service) -> Option<Twin<'a>> {
         let other = &*service.spec;
-        let mut pairs = written(own).flat_map(|mount| written(other).map(move |theirs| (mount, theirs)));
-        let (mount, theirs) = pairs.find(|(mount, theirs)| {
-            place(mount) == place(theirs)
-                && self.writers(mount.volume_source()) != Some(Writers::Many)
-                && self.is_second_instance((own, mount), (other, theirs))
-        })?;
+        let pairs = written(own).flat_map(|mount| written(other).map(move |theirs| (mount, theirs)));
+        let shared: Vec<(&Mount, &Mount)> = pairs
+            .filter(|(mount, theirs)| {
+                place(mount) == place(theirs)
+                    && self.writers(mount.volume_source()) != Some(Writers::Many)
+                    && self.is_second_instance((own, mount), (other, theirs))
+            })
+            .collect();
+        let &(mount, theirs) = shared.first()?;
         let has_agreed = |risk| {
             self.has_consent(own, &Consent::new(&mount.target, risk, &other.name))
                 || self.has_consent(other, &Consent::new(&theirs.target, risk, &own.name))
@@ -71,7 +77,18 @@ impl State {
         let (problem, remedy) = words(own, other, &mount.data_name(), is_hidden);
         let obstacle =
             Obstacle { consent: Consent::new(&mount.target, Risk::SecondWriter, &other.name), problem, remedy };
-        Some(Twin { service, obstacle, is_on_server, is_tolerated: has_agreed(Risk::OldSecondWriter) })
+        let has_same_database = shared.iter().any(|&(mount, theirs)| {
+            // Other templates may give each service its own volume.
+            let is_one_place = !place(mount).replace(SLOT, "").contains("{{");
+            is_one_place && own.database_in(mount).is_some_and(|folder| other.database_in(theirs) == Some(folder))
+        });
+        Some(Twin {
+            service,
+            obstacle,
+            is_on_server,
+            is_tolerated: has_agreed(Risk::OldSecondWriter),
+            has_same_database,
+        })
     }
 
     /// Decides about two services that write the same data.
@@ -150,7 +167,7 @@ fn words(own: &ServiceSpec, other: &ServiceSpec, data: &str, is_hidden: bool) ->
         Some(stack) if other.is_compose() => {
             format!("update that project with -p {stack}, or first: rswarm down -p {stack}")
         }
-        _ => format!("first: rswarm service rm {}", other.name),
+        _ => format!("give each its own data; or to replace it, first: rswarm service rm {}", other.name),
     };
     (format!("{} runs the same program on {data}, and two writers can destroy that data", other.name), remedy)
 }

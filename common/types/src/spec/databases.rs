@@ -45,6 +45,23 @@ impl ServiceSpec {
         DATABASES.contains(&self.image_name())
             && container.command.iter().chain(&container.args).next().is_none_or(starts_server)
     }
+
+    /// Returns the folder inside a mount in which a database server has its own files. `None` = the service is no such
+    /// server, or the mount has other files, such as dumps.
+    #[must_use]
+    pub fn database_in(&self, mount: &Mount) -> Option<&Path> {
+        if !self.is_database_server() {
+            return None;
+        }
+        if let Some(folder) = self.task.container.env.iter().rev().find_map(|entry| entry.strip_prefix("PGDATA=")) {
+            return Path::new(folder).strip_prefix(&mount.target).ok();
+        }
+        let is_usual = match self.image_name() {
+            "redis" | "valkey" => mount.is_at("/data"),
+            _ => mount.is_at("/var/lib/postgresql/data") || DATABASE_FOLDERS.iter().any(|folder| mount.is_at(folder)),
+        };
+        is_usual.then(|| Path::new(""))
+    }
 }
 
 impl Mount {
