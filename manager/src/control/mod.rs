@@ -39,6 +39,7 @@ mod sign_in;
 mod sites;
 mod stack_data;
 mod stack_history;
+mod stack_payloads;
 mod stack_source;
 mod stack_volumes;
 mod stacks;

@@ -18,7 +18,7 @@ use tonic::{Request, Status};
 use super::authorize::Permit;
 use super::deployers::lock_warnings;
 use super::services::{prepare, stays_stopped};
-use super::{ControlService, port_access, refuse, stack_volumes, unexpected};
+use super::{ControlService, port_access, refuse, stack_payloads, stack_volumes, unexpected};
 use crate::environment::Environment;
 use crate::troubles::data;
 use crate::volumes::requests::try_out;
@@ -30,7 +30,8 @@ impl ControlService {
         let (before, name) = (self.core.consensus.local().state, change.name.clone());
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
-        let token = ask.permit.author.token;
+        warnings.extend(stack_payloads::overwritten(&before, &change));
+        let (token, is_admin) = (ask.permit.author.token, ask.permit.rights.is_admin());
         let is_only_run = change.services.iter().all(|new| new.spec.is_one_off());
         let keeps_stopped = change.starting == Starting::Keep;
         if let Some(follow) = before.follow(&name).filter(|follow| !follow.is_deployed_with(token) && !is_only_run) {
@@ -43,7 +44,7 @@ impl ControlService {
             let is_unattended = follow.is_some_and(|own| !own.is_asked());
             resolve(state, &mut change, environment, is_unattended)?;
             if follow.is_some_and(|own| !state.has_commit_consent(own)) {
-                check_harmless(state, &change).map_err(refuse)?;
+                check_harmless(state, &change, is_admin).map_err(refuse)?;
             }
             Ok(Body::DeployStack(Box::new(change)))
         });
@@ -76,6 +77,7 @@ impl ControlService {
         let before = self.read().await?.state;
         let mut warnings = unchanged(&before, &change);
         warnings.extend(stack_volumes::turned_off(&before, &change));
+        warnings.extend(stack_payloads::overwritten(&before, &change));
         resolve(&before, &mut change, self.core.consensus.environment(), false)?;
         let name = change.name.clone();
         self.plan_of(&permit, &before, &name, Body::DeployStack(Box::new(change)), warnings).await
@@ -133,7 +135,7 @@ impl ControlService {
 }
 
 /// Refuses a deploy whose warnings about data nobody would read.
-fn check_harmless(before: &State, change: &StackChange) -> Result<(), Refusal> {
+fn check_harmless(before: &State, change: &StackChange, is_admin: bool) -> Result<(), Refusal> {
     let (mut after, name) = (before.clone().without_logs(), &change.name);
     // The log refuses an invalid deploy for its own reason.
     if try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result.is_err() {
@@ -141,6 +143,10 @@ fn check_harmless(before: &State, change: &StackChange) -> Result<(), Refusal> {
     }
     let mut warnings = stack_volumes::turned_off(before, change);
     warnings.extend(stack_volumes::ended_backups(before, &after, name));
+    // The log refuses this to deployers whatever the content, so that they cannot confirm a guess.
+    if is_admin {
+        warnings.extend(stack_payloads::overwritten(before, change));
+    }
     // Warnings that already apply to the running services are no reason to refuse a commit.
     let known = data::of_stack(&State::empty(), before, name);
     warnings.extend(data::of_stack(before, &after, name).into_iter().filter(|warning| !known.contains(warning)));
@@ -277,6 +283,7 @@ fn resolve(
         };
         own.insert(network.spec.name.clone(), network.id.to_string());
     }
+    stack_payloads::mark_shared(state, change);
     for payload in &mut change.payloads {
         payload.id = PayloadId(environment.random());
     }
@@ -339,7 +346,7 @@ mod tests {
 
     /// Returns the reason why the leader refuses a commit; empty = it does not.
     fn objection(lab: &Lab, change: &StackChange) -> String {
-        check_harmless(&lab.state, change).err().map(|refusal| refusal.to_string()).unwrap_or_default()
+        check_harmless(&lab.state, change, true).err().map(|refusal| refusal.to_string()).unwrap_or_default()
     }
 
     #[test]
