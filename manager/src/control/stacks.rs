@@ -151,10 +151,27 @@ fn check_harmless(before: &State, change: &StackChange, is_admin: bool) -> Resul
     let known = data::of_stack(&State::empty(), before, name);
     warnings.extend(data::of_stack(before, &after, name).into_iter().filter(|warning| !known.contains(warning)));
     if warnings.is_empty() {
+        warnings = unguarded_obstacles(before, &after, name);
+    }
+    if warnings.is_empty() {
         return Ok(());
     }
     let all = warnings.join("\n       ");
     Err(Refusal::Conflict(format!("{all}\n       to deploy this commit anyway: rswarm stack sync {name}")))
+}
+
+/// Returns the new obstacles of the services that the gate does not stop. Not every obstacle has a warning.
+fn unguarded_obstacles(before: &State, after: &State, stack: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    for service in after.members(stack).into_iter().filter(|own| !after.is_guarded(&own.spec)) {
+        let known = before.service(service.id).map(|old| before.obstacles(old)).unwrap_or_default();
+        for new in after.obstacles(service) {
+            if known.iter().all(|old| old.consent != new.consent) {
+                all.push(format!("service {}: {}; {}", service.spec.name, new.problem, new.remedy));
+            }
+        }
+    }
+    all
 }
 
 /// Returns the subnets that the stack's networks request.
@@ -324,7 +341,7 @@ mod tests {
     use std::time::Duration;
 
     use rswarm_types::command::{NetworkSpecWithId, StackService};
-    use rswarm_types::spec::ServiceSpec;
+    use rswarm_types::spec::{Mount, ServiceSpec};
     use rswarm_types::volume::{BackupSettings, BackupTarget, VolumeChange, VolumePolicy};
 
     use super::*;
@@ -395,5 +412,18 @@ mod tests {
                 && said[0].contains("changes: driver_opts, internal\n"),
             "{said:?}"
         );
+    }
+
+    #[test]
+    fn a_commit_cannot_hide_data_below_a_new_mount() {
+        let mut lab = Lab::new(1);
+        run(&mut lab, shop(|_| {}));
+        let with_uploads = |target: &str| {
+            let mount = Mount { source: "uploads".into(), target: target.into(), ..Mount::default() };
+            shop(|spec| spec.task.container.mounts.push(mount))
+        };
+        assert_eq!(objection(&lab, &with_uploads("/uploads")), "");
+        let said = objection(&lab, &with_uploads("/data/uploads"));
+        assert!(said.contains("the new mount at /data/uploads would hide the files"), "{said}");
     }
 }

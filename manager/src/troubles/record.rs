@@ -129,6 +129,9 @@ pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<
             state.describe(name, old)
         ));
     }
+    for obstacle in state.covered_data(&service.spec) {
+        all.push(format!("service {name}: {}; {}", obstacle.problem, obstacle.remedy));
+    }
     if let Some(data) = before.data_of(&service.spec) {
         let ending = data.paths.iter().filter(|old| old.kind == DataKind::Temporary && before.exists(data, old));
         for path in ending

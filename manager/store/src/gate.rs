@@ -180,7 +180,7 @@ impl State {
     }
 
     /// Finds the new mounts inside a path with data. They would hide the files that the service has written there.
-    fn covered_data(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
+    pub fn covered_data(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
         let Some(data) = self.data_of(spec).filter(|data| data.at(UNKNOWN_PATH).is_none()) else { return Vec::new() };
         let is_new = |mount: &&Mount| {
             let is_data = matches!(DataKind::of(spec, mount), Some(DataKind::Named | DataKind::Project));
