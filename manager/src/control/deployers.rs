@@ -210,11 +210,7 @@ impl ControlService {
         permit.check_new("service", &spec.name, &spec.labels)?;
         let stack = spec.labels.get(STACK_LABEL).cloned().unwrap_or_default();
         permit.check_references(state, &stack, spec, change)?;
-        let asked = spec.task.placement.constraints.len();
-        rules::prepare(state, &stack, spec);
-        if spec.task.placement.constraints.len() > asked {
-            super::stack_volumes::check_off_managers(state, &stack, spec).map_err(super::refuse)?;
-        }
+        prepare_spec(state, &stack, spec).map_err(refuse)?;
         let is_commit = state.follow(&stack).is_some_and(|follow| follow.is_deployed_with(permit.author.token));
         match self.check_image(state, &stack, spec, auth).await {
             // The image or its login may still arrive, so the leader must try the commit again.
@@ -224,6 +220,23 @@ impl ControlService {
             checked => checked,
         }
     }
+}
+
+/// Adapts a deployer's spec to the rules. Refuses a service that cannot leave the managers, although it now has to.
+fn prepare_spec(state: &State, stack: &str, spec: &mut ServiceSpec) -> Result<(), Refusal> {
+    let (asked, is_pinned) = (spec.task.placement.constraints.len(), rules::fits_only_managers(state, spec));
+    rules::prepare(state, stack, spec);
+    if spec.task.placement.constraints.len() == asked {
+        return Ok(());
+    }
+    if is_pinned {
+        return Err(Refusal::Conflict(format!(
+            "service {} has constraints that only managers match, but a deployer's tasks must run on workers\n       \
+             an admin can allow it: rswarm stack allow --managers {stack}",
+            spec.name
+        )));
+    }
+    super::stack_volumes::check_off_managers(state, stack, spec)
 }
 
 /// Returns warnings if a change takes a stack away from its deployers.
@@ -259,7 +272,7 @@ mod tests {
 
     use super::*;
     use crate::control::visible::tests::web_of;
-    use crate::orchestrate::harness::{Lab, join_network};
+    use crate::orchestrate::harness::{Lab, MANAGER, join_network};
 
     #[test]
     fn a_new_object_needs_the_label_and_the_prefix_of_the_callers_stack() {
@@ -301,5 +314,24 @@ mod tests {
             Permit::with(&["deployer:shop"]).check_parts(&Lab::new(0).state, &change).map_err(|status| status.code())
         };
         assert_eq!((check("shop_db"), check("shared")), (Ok(()), Err(Code::PermissionDenied)));
+    }
+
+    #[test]
+    fn a_service_that_is_pinned_to_a_manager_never_gets_the_constraint_for_workers() {
+        let mut lab = Lab::new(1);
+        let with = |operator: &str| {
+            let mut spec = web_of("shop");
+            spec.task.placement.constraints = vec![format!("node.id{operator}{MANAGER}")];
+            spec
+        };
+        assert_eq!(prepare_spec(&lab.state, "shop", &mut with("!=")), Ok(()));
+        let mut stuck = with("==");
+        let said = prepare_spec(&lab.state, "shop", &mut stuck).unwrap_err().to_string();
+        assert!(said.contains("stack allow --managers shop"), "{said}");
+
+        lab.create(50, stuck);
+        let mut of_admin = with("==");
+        rules::keep_on_workers(&lab.state, "shop", &mut of_admin);
+        assert_eq!(of_admin, with("=="));
     }
 }

@@ -38,6 +38,13 @@ pub fn needs_workers(state: &State, stack: &str) -> bool {
         && !allowed(state, stack).contains(&Allowed::Managers)
 }
 
+/// Returns whether a service's constraints allow a manager, but no worker.
+#[must_use]
+pub fn fits_only_managers(state: &State, spec: &ServiceSpec) -> bool {
+    let fits = |role: Role| state.nodes().any(|node| node.membership.role == role && spec.allows(node));
+    !fits(Role::Worker) && fits(Role::Manager)
+}
+
 impl Findings<'_> {
     /// Checks a created or updated service. `auth` is the registry login that the command brings.
     pub fn changed_service(&mut self, before: &State, service: &Service, auth: Option<&RegistryAuth>) {

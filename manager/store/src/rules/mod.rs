@@ -21,7 +21,7 @@ use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenId, validate};
 
 use crate::state::State;
-pub use changes::{allows_copies, has_image, needs_workers};
+pub use changes::{allows_copies, fits_only_managers, has_image, needs_workers};
 pub use owners::{stack_of_network, stack_of_payload, stack_of_service, stack_of_volume};
 use review::{Findings, allowed, payload_allowance};
 pub use review::{locked, overlaps};
@@ -107,9 +107,13 @@ pub fn prepare_for_admin(state: &State, stack: &str, specs: &mut [&mut ServiceSp
     }
 }
 
-/// Keeps the constraint that [`prepare`] has added, if an admin's file has the same constraints as the deployer's.
+/// Keeps the constraint that [`prepare`] has added, if an admin's file has the same constraints as the deployer's,
+/// unless it leaves the service without a node.
 pub fn keep_on_workers(state: &State, stack: &str, spec: &mut ServiceSpec) {
     let Ok(known) = state.find_service(&spec.name) else { return };
+    if fits_only_managers(state, spec) {
+        return;
+    }
     let (old, new) = (&known.spec.task.placement.constraints, &mut spec.task.placement.constraints);
     if old.split_last().is_some_and(|(last, rest)| last == WORKERS_ONLY && rest == &new[..])
         && needs_workers(state, stack)
