@@ -12,7 +12,7 @@ use rswarm_types::limits::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX};
 use rswarm_types::source::SOURCE_BYTES_MAX;
 use rswarm_types::spec::{NetworkSpec, PortConfig, PublishMode, STACK_LABEL, SubnetSpec};
 use rswarm_types::stack::Starting;
-use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, validate};
+use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, shell, validate};
 use tonic::{Request, Status};
 
 use super::authorize::Permit;
@@ -20,7 +20,7 @@ use super::deployers::lock_warnings;
 use super::services::{prepare, stays_stopped};
 use super::{ControlService, port_access, refuse, stack_payloads, stack_volumes, unexpected};
 use crate::environment::Environment;
-use crate::troubles::data;
+use crate::troubles::{data, record};
 use crate::volumes::requests::try_out;
 
 impl ControlService {
@@ -156,8 +156,27 @@ fn check_harmless(before: &State, change: &StackChange, is_admin: bool) -> Resul
     if warnings.is_empty() {
         return Ok(());
     }
-    let all = warnings.join("\n       ");
-    Err(Refusal::Conflict(format!("{all}\n       to deploy this commit anyway: rswarm stack sync {name}")))
+    warnings.push(format!("to deploy this commit anyway: rswarm stack sync {name}"));
+    let flags = lasting_consents(before, &after, name).join(" ");
+    if !flags.is_empty() {
+        warnings.push(format!("if no commit needs to keep the data without a name: rswarm stack sync {flags} {name}"));
+    }
+    Err(Refusal::Conflict(warnings.join("\n       ")))
+}
+
+/// Returns the flags that give up the anonymous volumes of changed services. Otherwise, each release is refused again.
+fn lasting_consents(before: &State, after: &State, stack: &str) -> Vec<String> {
+    let mut flags = Vec::new();
+    for service in after.members(stack) {
+        let spec = &service.spec;
+        let has_new_tasks = before.service(service.id).is_some_and(|old| old.spec.task != spec.task);
+        for path in record::ending_volumes(before, service) {
+            if has_new_tasks && spec.mount_at(&path).is_none_or(|mount| mount.is_anonymous()) {
+                flags.push(format!("--accept-data {}", shell::word(&format!("{}:{path}", spec.name_in_stack()))));
+            }
+        }
+    }
+    flags
 }
 
 /// Returns the new obstacles of the services that the gate does not stop. Not every obstacle has a warning.
@@ -425,5 +444,21 @@ mod tests {
         assert_eq!(objection(&lab, &with_uploads("/uploads")), "");
         let said = objection(&lab, &with_uploads("/data/uploads"));
         assert!(said.contains("the new mount at /data/uploads would hide the files"), "{said}");
+    }
+
+    #[test]
+    fn the_refusal_for_an_anonymous_volume_advises_a_consent_that_lasts() {
+        let release = |image: &str| {
+            shop(|spec| {
+                spec.task.container.image = image.into();
+                spec.task.container.mounts = vec![Mount { target: "/tmp".into(), ..Mount::default() }];
+            })
+        };
+        let mut lab = Lab::new(1);
+        run(&mut lab, release("web:1"));
+        let said = objection(&lab, &release("web:2"));
+        assert!(said.contains("rswarm stack sync --accept-data db:/tmp shop"), "{said}");
+        run(&mut lab, StackChange { accept_data: vec!["db:/tmp".into()], ..release("web:2") });
+        assert_eq!(objection(&lab, &release("web:3")), "");
     }
 }

@@ -3,7 +3,7 @@
 
 pub(crate) mod data;
 pub(crate) mod pressure;
-mod record;
+pub(crate) mod record;
 mod visitors;
 
 use std::cell::LazyCell;

@@ -132,19 +132,21 @@ pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<
     for obstacle in state.covered_data(&service.spec) {
         all.push(format!("service {name}: {}; {}", obstacle.problem, obstacle.remedy));
     }
-    if let Some(data) = before.data_of(&service.spec) {
-        let ending = data.paths.iter().filter(|old| old.kind == DataKind::Temporary && before.exists(data, old));
-        for path in ending
-            .map(|old| &old.mount.target)
-            .filter(|path| !data.consents.contains(&Consent::new(path, Risk::Temporary, "")))
-        {
-            all.push(format!("service {name}: the volume at {path} has no name, so its data ends with the old task"));
-        }
+    for path in ending_volumes(before, service) {
+        all.push(format!("service {name}: the volume at {path} has no name, so its data ends with the old task"));
     }
     if before.service(service.id).is_none() && !service.spec.is_one_off() {
         all.extend(possible_renames(before, after, service));
     }
     all
+}
+
+/// Returns the paths whose data ends with a service's present tasks, although nobody has agreed to that.
+pub(crate) fn ending_volumes(state: &State, service: &Service) -> Vec<String> {
+    let Some(data) = state.data_of(&service.spec) else { return Vec::new() };
+    let ending = data.paths.iter().filter(|old| old.kind == DataKind::Temporary && state.exists(data, old));
+    let paths = ending.map(|old| old.mount.target.clone());
+    paths.filter(|path| !data.consents.contains(&Consent::new(path, Risk::Temporary, ""))).collect()
 }
 
 /// Warns about the services of a stack that a new one may be under another name and with other settings.
