@@ -221,6 +221,11 @@ impl Admission<'_> {
             Body::CreateService { .. } | Body::EditStack(_) => {
                 format!("to go on anyway, deploy with rswarm, and add: {flags}")
             }
+            // Docker's client and `service scale` send these commands too, and lack the flag.
+            Body::UpdateService { rollback, .. } => {
+                let verb = if *rollback { "rollback" } else { "update" };
+                format!("to go on anyway, do this with rswarm service {verb}, and add: {flags}")
+            }
             _ => format!("to go on anyway, add: {flags}"),
         };
         Err(Refusal::Conflict(format!("{}\n       {consent}", lines.join("\n       "))))

@@ -82,6 +82,24 @@ fn a_consent_holds_for_one_change() {
 }
 
 #[test]
+fn the_refusal_of_an_update_names_the_command_that_has_the_flag() {
+    let mut spec = service("db", "rows", PATH);
+    let lab = running(spec.clone());
+    spec.task.container.mounts.clear();
+    let update = Body::UpdateService {
+        id: DB,
+        version: lab.state.service(DB).unwrap().meta.version,
+        spec: Arc::new(spec),
+        auth: None,
+        rollback: false,
+        revision: 0,
+        accept_data: Vec::new(),
+    };
+    let said = admit(&lab.state, update, TimestampMs(lab.now)).unwrap_err().to_string();
+    assert!(said.contains(&format!("with rswarm service update, and add: --accept-data {PATH}")), "{said}");
+}
+
+#[test]
 fn a_new_name_of_a_volume_is_consent_but_a_rollback_and_other_updates_are_not() {
     let mut lab = running(service("db", "old", PATH));
     let renamed = deploy(&[service("db", "new", PATH)], &[]);
