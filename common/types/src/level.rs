@@ -179,6 +179,9 @@ pub const AUTOSCALE_LEVEL: u32 = 4;
 /// Level from which rollbacks skip unfinished updates, keep later changes, and run no job.
 pub const ROLLBACK_LEVEL: u32 = 5;
 
+/// Level from which a failed deploy returns to no version that still waits for its migration.
+pub const MIGRATIONS_LEVEL: u32 = 6;
+
 /// Level from which stateful replicas keep their addresses, and can start in parallel.
 pub const REPLICAS_LEVEL: u32 = 5;
 

@@ -21,6 +21,14 @@ fn job(tag: &str) -> ServiceSpec {
     ServiceSpec { mode: ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 1 }, ..service("migrate", tag) }
 }
 
+/// Returns a job that fails once. Each `version` needs a new run.
+fn failing_job(version: &str) -> ServiceSpec {
+    let mut spec = job("crashes");
+    spec.task.restart.condition = RestartCondition::None;
+    spec.task.container.args = vec![version.into()];
+    spec
+}
+
 fn after_job(spec: ServiceSpec) -> ServiceSpec {
     let on = Dependency { service: "shop_migrate".into(), condition: DependencyCondition::Completed };
     ServiceSpec { depends_on: vec![on], ..spec }
@@ -45,6 +53,17 @@ fn empty() -> Lab {
 fn running() -> Lab {
     let mut lab = empty();
     assert_eq!(outcome(&mut lab, vec![service("web", "1")]).0.state, DeployState::Succeeded);
+    lab
+}
+
+/// Returns a cluster in which version 1 of `shop_web` runs, because the migration of version 2 has failed.
+fn unmigrated() -> Lab {
+    let mut lab = empty();
+    for (migration, tag) in [(job("completes"), "1"), (failing_job("2"), "2")] {
+        deploy(&mut lab, vec![migration, after_job(service("web", tag))], false);
+        lab.run_for(Duration::from_secs(30));
+    }
+    assert_eq!(images(&lab), ["app:1"; 2]);
     lab
 }
 
@@ -121,6 +140,31 @@ fn a_job_that_is_not_restarted_fails_the_deploy_at_once() {
     let mut job = job("crashes");
     job.task.restart.condition = RestartCondition::None;
     assert!(is_rolled_back(vec![job, after_job(service("web", "2"))], "shop_migrate.1 ended") < 5);
+}
+
+#[test]
+fn a_failure_never_returns_to_a_version_whose_migration_has_failed() {
+    for tag in ["2", "3"] {
+        let mut lab = unmigrated();
+        let (failed, _) = outcome(&mut lab, vec![failing_job("3"), after_job(service("web", tag))]);
+        assert_eq!(failed.state, DeployState::RolledBack);
+        assert_eq!(images(&lab), ["app:1"; 2]);
+        // The files of version 2 run their migration again.
+        let (failed, _) = outcome(&mut lab, vec![failing_job("2"), after_job(service("web", "2"))]);
+        assert_eq!(failed.state, DeployState::RolledBack);
+        // The restored job has completed before, so a change of only the service does not wait for it.
+        outcome(&mut lab, vec![job("completes"), after_job(service("web", "4"))]);
+        assert_eq!(images(&lab), ["app:4"; 2]);
+    }
+}
+
+#[test]
+fn a_first_deploy_whose_migration_has_failed_is_nothing_to_return_to() {
+    let mut lab = empty();
+    for tag in ["1", "2"] {
+        let (failed, _) = outcome(&mut lab, vec![failing_job(tag), after_job(service("web", tag))]);
+        assert!(failed.reason.ends_with("no earlier deploy") && images(&lab).is_empty(), "{failed:#?}");
+    }
 }
 
 #[test]

@@ -147,10 +147,12 @@ impl Draft {
             self.state.put_deploy(Deploy { state: DeployState::Replaced, ..latest.as_ref().clone() });
         }
         let is_unchanged = before.is_like(&after);
+        // If none of the stack's services has ever worked, a failure has nothing to return to.
+        let has_way_back = !before.services.is_empty() || before.state != DeployState::Replaced;
         if adds_before {
             self.append(before);
         }
-        let previous = self.latest_entry(&stack).map_or(0, |entry| entry.number);
+        let previous = self.latest_entry(&stack).filter(|_| has_way_back).map_or(0, |entry| entry.number);
         (after.origin, after.state, after.restores) = match cause {
             Cause::Rollback(number) => (Origin::Rollback, DeployState::Unwatched, number),
             Cause::WatchedDeploy | Cause::AutoUpdate if !is_unchanged || inherited.is_some() => {

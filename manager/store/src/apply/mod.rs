@@ -14,6 +14,7 @@ mod guards;
 mod history;
 mod later_changes;
 mod locations;
+mod migrations;
 mod network;
 mod node;
 mod payload;

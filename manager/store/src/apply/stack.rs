@@ -33,7 +33,9 @@ impl Draft {
             )));
         }
         let mut before = self.present_entry(&stack.name);
-        if stack.rolls_back_on_failure && self.state.pending_rollback(&stack.name).is_none() {
+        let restores_before = stack.rolls_back_on_failure && self.state.pending_rollback(&stack.name).is_none();
+        let old = restores_before.then(|| self.state.clone());
+        if restores_before {
             self.leave_out_canaries(&mut before);
         }
         let unproven = self.unproven_services(&stack.name);
@@ -45,6 +47,9 @@ impl Draft {
         self.record_look_ups(stack);
         self.reconnect_history(&stack.name);
         self.touch_stack(&stack.name);
+        if let Some(old) = &old {
+            self.leave_out_unmigrated(&mut before, old);
+        }
         self.abandon_before(&mut before, &unproven);
         self.deploy_policies(stack)?;
         // The files of `run` may have further settings, which the stack does not keep.
