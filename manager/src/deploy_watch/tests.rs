@@ -43,6 +43,7 @@ fn empty() -> Lab {
     lab.fate = Box::new(|task| match task.spec.task.container.image.as_str() {
         "app:crashes" => Fate::Ends(500, TaskState::Failed),
         "app:completes" => Fate::Ends(1_000, TaskState::Complete),
+        "app:takes-a-minute" => Fate::Ends(60_000, TaskState::Complete),
         "app:takes-an-hour" => Fate::Ends(3_600_000, TaskState::Complete),
         _ => Fate::Runs,
     });
@@ -164,6 +165,27 @@ fn a_first_deploy_whose_migration_has_failed_is_nothing_to_return_to() {
     for tag in ["1", "2"] {
         let (failed, _) = outcome(&mut lab, vec![failing_job(tag), after_job(service("web", tag))]);
         assert!(failed.reason.ends_with("no earlier deploy") && images(&lab).is_empty(), "{failed:#?}");
+    }
+}
+
+#[test]
+fn undoing_a_failed_migration_starts_no_version_that_waits_for_it() {
+    for removes in [false, true] {
+        let mut lab = unmigrated();
+        let specs = |migration| vec![migration, after_job(service("web", "2")), after_job(service("new", "2"))];
+        deploy(&mut lab, specs(failing_job("2")), false);
+        lab.run_for(Duration::from_secs(30));
+        let id = lab.state.find_service("shop_migrate").unwrap().id;
+        if removes {
+            lab.run(Body::RemoveService { id }).unwrap();
+        } else {
+            lab.rollback(id);
+        }
+        lab.run_for(Duration::from_secs(30));
+        assert_eq!(images(&lab), ["app:1"; 2]);
+        deploy(&mut lab, specs(job("takes-a-minute")), false);
+        lab.run_for(Duration::from_secs(120));
+        assert_eq!(images(&lab), ["app:2"; 4]);
     }
 }
 

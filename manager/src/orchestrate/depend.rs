@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
+use rswarm_types::history::Origin;
 use rswarm_types::message::WAITS_FOR_SERVICES;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
@@ -19,7 +20,7 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<String> {
         .spec
         .depends_on
         .iter()
-        .filter(|dependency| !is_met(state, dependency))
+        .filter(|dependency| !is_met(state, dependency) || has_lost_job(state, service, dependency))
         .map(rswarm_types::message::unmet)
         .collect();
     // The history may have lost the tasks that started.
@@ -47,6 +48,31 @@ fn was_started(task: &Task) -> bool {
     task.running_since > TimestampMs(0)
         || task.status.state == TaskState::Starting
         || task.spec.is_compose() && task.has_started()
+}
+
+/// Returns whether a job was rolled back or removed while the service's version waited for it. That version must not
+/// start without its migration. A later version of the service does not wait.
+fn has_lost_job(state: &State, service: &Service, dependency: &Dependency) -> bool {
+    let Some(stack) = service.spec.stack().filter(|_| dependency.condition == DependencyCondition::Completed) else {
+        return false;
+    };
+    let is_undone = match state.service_named(&dependency.service) {
+        Some(job) => (job.skips_run || job.is_rollback()) && job.spec_version > service.spec_version,
+        None => state.deploys_of(stack).iter().any(|entry| {
+            entry.origin != Origin::Other
+                && entry.index >= service.spec_version
+                && entry.spec(&dependency.service).is_some()
+        }),
+    };
+    is_undone && (service.has_open_update() || has_first_tasks(state, service))
+}
+
+/// Returns whether a service without an update still has its first tasks, and not those of a restart or a scaling.
+fn has_first_tasks(state: &State, service: &Service) -> bool {
+    (service.previous.is_none() || service.spec.mode.is_job())
+        && service.run_state.restarted == TimestampMs(0)
+        && present_tasks(state, service).next().is_some()
+        && present_tasks(state, service).all(|task| task.is_live() && task.replaces.is_none())
 }
 
 /// Returns whether a dependency is met. A service that does not exist is not waited for. Neither is a sleeping or

@@ -60,7 +60,7 @@ pub struct Memory {
     /// The slots of the tasks that the last plan removes. The state no longer tells them afterwards.
     pub(super) removed: Vec<(ServiceId, Slot)>,
 
-    /// Services, each with a service that waits for it.
+    /// Services, each with a service that waits for it. `ServiceId::NONE` stands for one that does not exist.
     pub(super) awaited: BTreeSet<(ServiceId, ServiceId)>,
     globals: BTreeSet<ServiceId>,
     /// Services that mount volumes or folders with data.
@@ -228,7 +228,8 @@ impl Memory {
             self.known.entry(*id).and_modify(|known| known.rests_until = TimestampMs(0));
             self.agenda.add(*id, None);
         }
-        for id in changed.services.union(&changed.task_services) {
+        let missing = (!changed.services.is_empty()).then_some(ServiceId::NONE);
+        for id in changed.services.union(&changed.task_services).chain(&missing) {
             while let Some(pair) = self.awaited.range((*id, ServiceId(0))..=(*id, ServiceId(u128::MAX))).next().copied()
             {
                 self.awaited.remove(&pair);

@@ -130,8 +130,8 @@ impl Turns<'_> {
         p.waits_for = awaited(state, service);
         p.is_halted = heal::is_halted(p, service);
         if p.waits_for.is_some() {
-            let others = service.spec.depends_on.iter().filter_map(|on| state.find_service(&on.service).ok());
-            memory.awaited.extend(others.map(|other| (other.id, id)));
+            let others = service.spec.depends_on.iter().map(|on| state.find_service(&on.service));
+            memory.awaited.extend(others.map(|other| (other.map_or(ServiceId::NONE, |other| other.id), id)));
         }
         // Old tasks may have another leader than the current spec.
         let of_tasks = state.tasks_of_service(id).take_while(|_| service.spec.is_compose()).map(|task| &task.spec);
