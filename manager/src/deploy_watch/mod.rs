@@ -12,6 +12,7 @@ use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::access::hide;
 use rswarm_types::command::Body;
+use rswarm_types::follow::DEPLOY_TIME_MAX;
 use rswarm_types::history::{Deploy, DeployState};
 use rswarm_types::limits::{DEPLOY_DEADLINE_MS, DEPLOY_RESTARTS_MAX, UPDATE_STALL_MS};
 use rswarm_types::service::{Service, UpdateState};
@@ -44,7 +45,8 @@ fn verdict(state: &State, deploy: &Deploy, now: TimestampMs) -> Option<Result<()
     let former = state.deploy(&deploy.stack, deploy.restores);
     let is_new = |spec: &Arc<ServiceSpec>| !former.is_some_and(|former| former.has(spec));
     let deadline = Duration::from_millis(DEPLOY_DEADLINE_MS);
-    let mut look = Look { state, deploy, now, progress: deploy.started, deadline, findings: Vec::new() };
+    let mut look =
+        Look { state, deploy, now, progress: deploy.started, deadline, findings: Vec::new(), migration: None };
     for service in state.services_labelled_with_stack(&deploy.stack) {
         // New tasks may need the resources or ports of those that are stopping.
         let is_stopping = |task: &Arc<Task>| {
@@ -58,7 +60,12 @@ fn verdict(state: &State, deploy: &Deploy, now: TimestampMs) -> Option<Result<()
             look.service(service);
         }
     }
-    look.verdict()
+    match (look.verdict()?, look.migration.filter(|_| former.is_some())) {
+        // The rollback would stop the migration halfway.
+        (Err(_), Some(_)) if now.since(deploy.started) < DEPLOY_TIME_MAX => None,
+        (Err(why), Some(job)) => Some(Err(format!("{why}; the rollback stops {job}, which has not ended in time"))),
+        (result, _) => Some(result),
+    }
 }
 
 /// The kinds of findings. If several end a deploy at once, the first kind gives the reason.
@@ -87,6 +94,8 @@ struct Look<'a> {
     progress: TimestampMs,
     deadline: Duration,
     findings: Vec<(Kind, String)>,
+    /// The name of a running job that other services wait for.
+    migration: Option<String>,
 }
 
 impl Look<'_> {
@@ -227,6 +236,9 @@ impl Look<'_> {
             let why = last_end.map_or_else(|| format!("the tasks of slot {slot} keep failing"), |task| ending(task));
             self.note(Kind::Struggles, service, &why);
             return;
+        }
+        if live.is_some_and(|task| task.is_active()) && self.is_awaited(&spec.name) {
+            self.migration = Some(spec.name.clone());
         }
         let is_paused = matches!(slot, Slot::Node(id) if state.node(id).is_none_or(|node| !node.is_schedulable()));
         match live {

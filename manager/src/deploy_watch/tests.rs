@@ -190,6 +190,18 @@ fn undoing_a_failed_migration_starts_no_version_that_waits_for_it() {
 }
 
 #[test]
+fn a_rollback_waits_for_a_running_migration_but_not_for_ever() {
+    for (tag, expected, is_stopped) in [("takes-a-minute", 60..70, false), ("never-ends", 3_600..3_610, true)] {
+        let (mut lab, mut broken) = (running(), service("docs", "crashes"));
+        broken.task.restart.condition = RestartCondition::None;
+        let (failed, seconds) = outcome(&mut lab, vec![job(tag), after_job(service("web", "2")), broken]);
+        assert!(failed.state == DeployState::RolledBack && expected.contains(&seconds), "{seconds} {failed:#?}");
+        assert_eq!(failed.reason.contains("the rollback stops shop_migrate"), is_stopped, "{}", failed.reason);
+        assert_eq!(images(&lab), ["app:1"; 2]);
+    }
+}
+
+#[test]
 fn a_rollback_is_reported_once_until_the_next_deploy_even_if_it_only_removes_a_job() {
     let told = |lab: &Lab| -> Vec<String> {
         troubles::all(&lab.state, TimestampMs(lab.now)).into_iter().map(|found| found.problem).collect()
