@@ -62,13 +62,14 @@ impl Daemon {
         found.extend(self.built_earlier(&unbuilt, settling, notes).await?);
         let names = stack.services.iter().map(|spec| ImageName::of(&spec.task.container.image).name).collect();
         let records = if settling.lookup == Lookup::Never { Vec::new() } else { self.tags(&stack.name, names).await? };
-        let (mut logins, mut searched, mut kept) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let (mut logins, mut searched, mut kept) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let own: BTreeSet<String> = found.keys().cloned().collect();
         for spec in stack.services.iter().filter(|spec| !own.contains(&spec.task.container.image)) {
             let image = &spec.task.container.image;
             let (known, pull) = (settling.candidates(spec, &records), stack.pulls.get(image));
-            if known.running.is_some() && settling.keeps_running(spec, stack) {
-                kept.insert(spec.name.clone());
+            let running = known.running.or_else(|| settling.running_beside(spec, stack));
+            if let Some(running) = running.filter(|_| settling.keeps_running(spec, stack)) {
+                kept.insert(spec.name.clone(), running);
                 continue;
             }
             let is_asked = match settling.lookup {
@@ -194,6 +195,25 @@ impl<'a> Settling<'a> {
         }
     }
 
+    /// Returns a service of the stack that already runs the tag that `spec` gets. A deploy that keeps the running digests
+    /// must not add a second version of a tag.
+    fn running_beside(&self, spec: &ServiceSpec, stack: &Stack) -> Option<&'a ServiceSpec> {
+        let image = &spec.task.container.image;
+        let keeps_tag = |old: &ServiceSpec| {
+            stack.services.iter().all(|new| new.name != old.name || new.task.container.image == *image)
+        };
+        let runs_tag = |old: &&ServiceSpec| {
+            self.lookup == Lookup::Changed
+                && old.stack() == Some(stack.name.as_str())
+                && !old.is_one_off()
+                && has_version_of(old, image)
+                && old.task.container.image.contains('@')
+                && keeps_tag(old)
+        };
+        // A job may still have the version that the other services have left in a rollback.
+        self.present.iter().map(|view| &*view.service.spec).filter(runs_tag).min_by_key(|old| old.mode.is_job())
+    }
+
     /// Returns whether a deploy leaves the choice of a service's image to a schedule of `auto_update`.
     fn follows_schedule(&self, spec: &ServiceSpec, stack: &Stack) -> bool {
         let all: Vec<&ServiceSpec> = stack.services.iter().collect();
@@ -217,11 +237,11 @@ impl<'a> Settling<'a> {
         }
     }
 
-    /// The services in `kept` ignore what was `found` for other services with the same image.
+    /// The services in `kept` get the image of the spec there, and ignore what was `found` for other services.
     fn settle_all(
         &self,
         stack: &mut Stack,
-        (found, kept): (&Images, &BTreeSet<String>),
+        (found, kept): (&Images, &BTreeMap<String, &ServiceSpec>),
         records: &[TagRecord],
         notes: &mut Vec<String>,
     ) -> Result<Vec<String>, Status> {
@@ -238,9 +258,11 @@ impl<'a> Settling<'a> {
         let mut looked_up = Vec::new();
         for (spec, is_scheduled) in stack.services.iter_mut().zip(scheduled) {
             let image = spec.task.container.image.clone();
+            let known = self.candidates(spec, records);
             let candidates = Candidates {
-                found: found.get(&image).filter(|_| !is_scheduled && !kept.contains(&spec.name)),
-                ..self.candidates(spec, records)
+                found: found.get(&image).filter(|_| !is_scheduled && !kept.contains_key(&spec.name)),
+                running: kept.get(&spec.name).copied().or(known.running),
+                ..known
             };
             match candidates.found {
                 Some(Resolution::Known { .. }) => looked_up.push(spec.name.clone()),
@@ -283,6 +305,7 @@ impl<'a> Settling<'a> {
 #[cfg(test)]
 mod tests {
     use rswarm_types::service::Service;
+    use rswarm_types::spec::STACK_LABEL;
 
     use super::*;
 
@@ -308,7 +331,7 @@ mod tests {
     fn settled(settling: &Settling<'_>, found: &Images) -> Result<String, Code> {
         let mut stack = Stack { services: vec![service("nginx", "nginx")], ..Stack::default() };
         settling
-            .settle_all(&mut stack, (found, &BTreeSet::new()), &[], &mut Vec::new())
+            .settle_all(&mut stack, (found, &BTreeMap::new()), &[], &mut Vec::new())
             .map_err(|error| error.code())?;
         Ok(stack.services.remove(0).task.container.image)
     }
@@ -341,6 +364,21 @@ mod tests {
     }
 
     #[test]
+    fn a_commit_gives_a_new_service_the_version_that_its_stack_runs() {
+        let mut old = service("app:main@sha256:1", "app:main");
+        old.labels.insert(STACK_LABEL.into(), "app".into());
+        let (present, web) = (views([old]), service("app:main", "app:main"));
+        let worker = ServiceSpec { name: "app_worker".into(), ..web.clone() };
+        let mut stack = Stack { name: "app".into(), services: vec![web, worker.clone()], ..Stack::default() };
+        let commit = settling(&present, Lookup::Changed);
+        assert!(settling(&present, Lookup::Unfollowed).running_beside(&worker, &stack).is_none());
+        assert!(commit.running_beside(&worker, &Stack { name: "other".into(), ..Stack::default() }).is_none());
+        let kept = BTreeMap::from([(worker.name.clone(), commit.running_beside(&worker, &stack).unwrap())]);
+        commit.settle_all(&mut stack, (&Images::new(), &kept), &[], &mut Vec::new()).unwrap();
+        assert_eq!(stack.services[1].task.container.image, "app:main@sha256:1");
+    }
+
+    #[test]
     fn a_deploy_without_a_build_keeps_the_built_image() {
         let mut old = service("app_web@sha256:1", "app_web");
         old.labels.insert(BUILT_LABEL.into(), "true".into());
@@ -349,7 +387,7 @@ mod tests {
             Stack { services: vec![service("app_web", "app_web")], builds: vec![build], ..Stack::default() };
         let present = views([old.clone()]);
         settling(&present, Lookup::Never)
-            .settle_all(&mut stack, (&Images::new(), &BTreeSet::new()), &[], &mut Vec::new())
+            .settle_all(&mut stack, (&Images::new(), &BTreeMap::new()), &[], &mut Vec::new())
             .unwrap();
         assert_eq!(stack.services, [old]);
     }
