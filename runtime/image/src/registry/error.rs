@@ -13,6 +13,9 @@ pub enum RegistryError {
     /// The registry does not have the image.
     #[error("image \"{reference}\" not found at registry {registry} ({status})")]
     NotFound { reference: String, registry: String, status: u16 },
+    /// The registry has the image's manifest, but not one of its layers or its configuration.
+    #[error("registry {registry} lacks layer {} of image \"{reference}\": push the image again", blob.short())]
+    MissingBlob { reference: String, registry: String, blob: Digest },
     /// The registry requires a login.
     #[error("registry {registry} wants authentication for \"{reference}\": run rswarm login {registry}")]
     LoginNeeded { reference: String, registry: String },

@@ -346,6 +346,10 @@ impl Session {
                     let registry = self.endpoint.registry.clone();
                     return Err(RegistryError::TooLong { registry, max: done }.into());
                 }
+                StatusCode::NOT_FOUND => {
+                    let (reference, registry) = (self.asking.reference.clone(), self.asking.registry.clone());
+                    return Err(RegistryError::MissingBlob { reference, registry, blob: digest }.into());
+                }
                 _ => return Err(self.refusal(answer).await.into()),
             }
             arriving.prepare().await?;

@@ -188,6 +188,16 @@ async fn a_missing_image_is_reported() {
 }
 
 #[tokio::test]
+async fn a_missing_layer_is_named() {
+    let (folder, built) = (tempfile::tempdir().unwrap(), simple("incomplete"));
+    let (mut parts, layer) = (Fake::parts(&[&built], &[("v1", &built.manifest)]), Digest::of(&built.blobs[1]));
+    parts.remove(&format!("/v2/app/blobs/{layer}"));
+    let fake = Fake::start(move |request| from_parts(&parts, request));
+    let error = refused(pull(&store(folder.path()), &fake.reference(":v1")).await);
+    assert!(error.contains(&format!("lacks layer {}", &layer.hex()[..12])), "{error}");
+}
+
+#[tokio::test]
 async fn an_unreachable_registry_is_named_with_the_cause() {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let folder = tempfile::tempdir().unwrap();
