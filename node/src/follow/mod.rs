@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_manager::consensus::Consensus;
 use rswarm_manager::follow::awaits_migration;
-use rswarm_types::follow::DEPLOY_TIME_MAX;
+use rswarm_types::follow::{DEPLOY_TIME_MAX, Follow};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
@@ -65,15 +65,8 @@ async fn repositories(daemon: &Daemon, consensus: &Consensus) {
         all.retain(|follow| !consensus.peek(|now| awaits_migration(&now.state, follow, wall)));
         all.sort_by_key(|follow| polled.get(&follow.stack).copied());
         for follow in all {
-            let periods = [
-                (!follow.spec.every.is_zero(), follow.spec.every),
-                (!follow.poll_error.is_empty(), RETRY),
-                (follow.asked > follow.answered || follow.attempt.is_some(), LOOK / 2),
-            ];
-            let is_due = polled
-                .get(&follow.stack)
-                .is_none_or(|at| periods.iter().any(|(applies, period)| *applies && at.elapsed() >= *period));
-            if is_due && polls.len() < AT_ONCE && busy.insert(follow.stack.clone()) {
+            let since = polled.get(&follow.stack).map(Instant::elapsed);
+            if is_due(&follow, since) && polls.len() < AT_ONCE && busy.insert(follow.stack.clone()) {
                 let mut own = retries.remove(&follow.stack).unwrap_or_default();
                 polls.push(async move {
                     git::poll(daemon, consensus, &follow, &mut own).await;
@@ -90,6 +83,16 @@ async fn repositories(daemon: &Daemon, consensus: &Consensus) {
             }
         }
     }
+}
+
+/// Returns whether to poll a repository now. `since` is the time since this leader's last poll, if it has made one.
+fn is_due(follow: &Follow, since: Option<Duration>) -> bool {
+    let periods = [
+        (!follow.spec.every.is_zero(), follow.spec.every),
+        (!follow.poll_error.is_empty(), RETRY),
+        (follow.asked > follow.answered || follow.attempt.is_some(), LOOK / 2),
+    ];
+    periods.into_iter().any(|(applies, period)| applies && since.is_none_or(|since| since >= period))
 }
 
 /// Returns whether two errors have the same cause. Their numbers, such as times, differ in each attempt.
@@ -155,5 +158,19 @@ async fn command_line(
             let said = format!("it took more than {} minutes", DEPLOY_TIME_MAX.as_secs() / 60);
             Ok(Ended { code: 1, said, printed: String::new() })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_fetches_a_stack_without_polls_only_on_request() {
+        let mut follow = Follow::default();
+        assert!(!is_due(&follow, None));
+        assert!(is_due(&Follow { asked: 1, ..follow.clone() }, None));
+        follow.spec.every = Duration::from_secs(10);
+        assert!(is_due(&follow, None) && !is_due(&follow, Some(LOOK)));
     }
 }
