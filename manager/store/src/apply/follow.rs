@@ -122,6 +122,9 @@ impl Draft {
                 Follow { stack, spec, author, owner, host_keys, replaced, reference, variables, ..Follow::default() };
             (follow.version, follow.once) = (self.index, once.clone());
         }
+        if *verb == FollowVerb::Poll && self.state.level() >= COMMITS_LEVEL {
+            follow.replaced.iter_mut().for_each(|old| old.asked = self.index);
+        }
         if *verb != FollowVerb::Stop {
             self.state.put_follow(Follow { asked: self.index, ..follow });
         }
@@ -167,8 +170,7 @@ impl Draft {
             // For a new stack, the record stays only until the client has read the plan.
             let (version, plan) = (follow.version, report.plan.clone());
             let old = follow.replaced.pop().unwrap_or(Follow { pause: "it has only had a dry run".into(), ..follow });
-            // The leader polls once more, because a webhook may have come during the dry run.
-            self.state.put_follow(Follow { rejection: why, plan, version, answered: version, asked: now, ..old });
+            self.state.put_follow(Follow { rejection: why, plan, ..returned(old, version, now) });
             return Ok(Answer::Done);
         }
         // A set-up whose owner has lost the rights must not return, because it could not even sync.
@@ -180,7 +182,8 @@ impl Draft {
             follow.replaced.clear();
         }
         if let Some(old) = follow.replaced.pop_if(|_| !why.is_empty()) {
-            self.state.put_follow(Follow { rejection: why, version: now, asked: now, answered: now, ..old });
+            let version = if self.state.level() >= COMMITS_LEVEL { follow.version } else { now };
+            self.state.put_follow(Follow { rejection: why, ..returned(old, version, now) });
             return Ok(Answer::Done);
         }
         if follow.attempt.is_none() {
@@ -328,6 +331,12 @@ impl Draft {
         self.put_service(service);
         Ok(Answer::Done)
     }
+}
+
+/// Returns a replaced record as the answer to the command with this version. Its open request for a poll stays open.
+fn returned(old: Follow, version: u64, now: u64) -> Follow {
+    let asked = if old.asked > old.answered { now } else { version };
+    Follow { version, asked, answered: version, ..old }
 }
 
 fn unfollowed(stack: &str) -> Refusal {

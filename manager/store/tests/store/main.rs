@@ -7,6 +7,7 @@ mod common;
 mod container_networks;
 mod edge;
 mod edge_network;
+mod follow;
 mod history;
 mod network;
 mod node;
