@@ -233,11 +233,17 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 #[command(after_help = "Example:\n  rswarm stack sync shop\n  rswarm stack sync --show shop")]
 pub struct SyncStack {
     /// Only show the repository, the last commit, its messages and the drift
-    #[arg(long, conflicts_with_all = ["accept_data", "set"])]
+    #[arg(long, conflicts_with_all = ["accept_data", "set", "unset", "yes"])]
     pub show: bool,
     /// Set a variable that the repository lacks, for this and later commits; NAME alone takes it from the environment
     #[arg(long, value_name = "NAME=VALUE",  value_parser = variable)]
     pub set: Vec<(String, String)>,
+    /// Remove a variable that the stack has outside Git
+    #[arg(long, value_name = "NAME")]
+    pub unset: Vec<String>,
+    /// With --set or --unset, deploy although the commit leaves data behind or empties a variable
+    #[arg(long, short)]
+    pub yes: bool,
     #[command(flatten)]
     pub consent: DataConsent,
     #[command(flatten)]

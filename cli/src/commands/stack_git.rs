@@ -55,7 +55,7 @@ pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
     };
     let backup = args.wanted.backup.clone().unwrap_or_default();
     let (accept_data, variables) = (args.wanted.consent.accept_data.clone(), args.git.set.iter().cloned().collect());
-    let once = OneDeploy { accept_data, backup, variables, is_dry_run: args.dry_run };
+    let once = OneDeploy { accept_data, backup, variables, is_dry_run: args.dry_run, ..OneDeploy::default() };
     deploy(client, stack, Some(spec), once, &args.wait).await
 }
 
@@ -74,6 +74,8 @@ pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
         let once = OneDeploy {
             accept_data: args.consent.accept_data,
             variables: args.set.into_iter().collect(),
+            removed: args.unset,
+            has_consent: args.yes,
             ..OneDeploy::default()
         };
         return deploy(client, &args.stack, None, once, &args.wait).await;
@@ -113,7 +115,7 @@ pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
 /// Has the leader deploy the newest commit, and waits for the result. A `spec` starts following.
 async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDeploy, flags: &WaitFlags) -> Result<()> {
     let protects = !["", rswarm_types::stack::NO_BACKUP].contains(&once.backup.as_str());
-    let (is_dry_run, sets_variables) = (once.is_dry_run, !once.variables.is_empty());
+    let (is_dry_run, sets_variables) = (once.is_dry_run, once.changes_variables());
     let once = (once != OneDeploy::default()).then_some(once);
     if once.is_some() {
         check_nodes(client, RECORD_LEVEL).await?;
@@ -152,6 +154,9 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
             why => Err(Error::Failed(format!("cannot deploy this repository\n{why}"))),
         };
     }
+    if !follow.rejection.is_empty() && sets_variables && verb == FollowVerb::Sync {
+        return Err(unchanged_variables(stack, &follow.rejection));
+    }
     if !follow.rejection.is_empty() {
         return Err(Error::Failed(format!(
             "cannot deploy this repository; stack {stack} still follows {} as before\n{}",
@@ -163,9 +168,8 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
             daemon.follow_stack(stack, FollowVerb::Stop).await.map_err(|status| client.explain(status))?;
         }
         let state = if is_new { "does not follow" } else { "goes on following" };
-        let values = if sets_variables && !is_new { ", with the new values of --set" } else { "" };
         let url = &follow.spec.url;
-        return Err(Error::Failed(format!("cannot deploy {url}; stack {stack} {state} it{values}\n{why}")));
+        return Err(Error::Failed(format!("cannot deploy {url}; stack {stack} {state} it\n{why}")));
     }
     if sets_variables && own_version != Some(follow.version) {
         return Err(Error::Failed(format!(
@@ -183,6 +187,15 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
         return Ok(());
     }
     super::stack_data::after_deploy(client, stack, &specs, protects, flags).await
+}
+
+/// Returns the error of a `stack sync` whose new variables the cluster has dropped.
+fn unchanged_variables(stack: &str, why: &str) -> Error {
+    let start = format!("cannot deploy the newest commit; the variables of stack {stack} stay as they were");
+    // The refusal advises a plain sync, which would lack the new values.
+    let advice =
+        if why.contains("anyway") { "\n       or, with the new variables: repeat this command with --yes" } else { "" };
+    Error::Failed(format!("{start}\n{why}{advice}"))
 }
 
 /// Makes a checkout this process's whole file system, so that no path or link in it leads to the host.

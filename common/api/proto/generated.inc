@@ -4388,6 +4388,10 @@ pub struct OneDeploy {
     >,
     #[prost(bool, tag = "4")]
     pub is_dry_run: bool,
+    #[prost(string, repeated, tag = "5")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6")]
+    pub has_consent: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FollowChange {

@@ -123,7 +123,7 @@ pub struct Follow {
     pub version: u64,
     pub asked: u64,
     pub answered: u64,
-    /// The record that this one has replaced, if any. It returns unless the first commit is accepted.
+    /// The record before a set-up or a change of variables, if any. It returns unless the next commit is accepted.
     pub replaced: Vec<Follow>,
     /// The reason why the replacement of this record has failed.
     pub rejection: String,
@@ -147,8 +147,19 @@ pub struct OneDeploy {
     pub backup: String,
     /// The values of `--set`, which join [`Follow::variables`].
     pub variables: BTreeMap<String, String>,
+    /// The names of `--unset`, which leave [`Follow::variables`].
+    pub removed: Vec<String>,
+    /// `--yes`: the user agrees to the commit's warnings, although the command changes variables.
+    pub has_consent: bool,
     /// The leader only makes a plan, and the record that this one has replaced then returns.
     pub is_dry_run: bool,
+}
+
+impl OneDeploy {
+    #[must_use]
+    pub fn changes_variables(&self) -> bool {
+        !self.variables.is_empty() || !self.removed.is_empty()
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -192,6 +203,12 @@ impl Follow {
 #[must_use]
 pub fn short_commit(commit: &str) -> &str {
     commit.get(..7).unwrap_or(commit)
+}
+
+/// Returns the command that sets these variables. It needs all of them, because a refused command stores none.
+#[must_use]
+pub fn set_command(stack: &str, names: &[&str]) -> String {
+    format!("rswarm stack sync --set {}=VALUE {stack}", names.join("=VALUE --set "))
 }
 
 /// Adds a commit or a digest to those that are not tried again.

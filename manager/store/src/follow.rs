@@ -51,8 +51,8 @@ impl State {
     pub fn has_commit_consent(&self, follow: &Follow) -> bool {
         let once = follow.once.clone().unwrap_or_default();
         let is_first = self.deploys_of(&follow.stack).iter().all(|deploy| deploy.commit.is_empty());
-        let has_other_aim = !once.variables.is_empty() || repeated(follow).is_some() && once.backup != NO_BACKUP;
-        follow.is_asked() && (is_first || !has_other_aim || !once.accept_data.is_empty())
+        let has_other_aim = once.changes_variables() || repeated(follow).is_some() && once.backup != NO_BACKUP;
+        follow.is_asked() && (is_first || !has_other_aim || once.has_consent || !once.accept_data.is_empty())
     }
 
     /// Returns whether a stack's commits are deployed with an admin's rights.
@@ -177,6 +177,8 @@ mod tests {
         let set = Follow { once, ..sync.clone() };
         assert!(state.has_commit_consent(&set), "the first commit is like a deploy by hand");
         state.put_deploy(Deploy { stack: "shop".into(), number: 1, commit: "a".into(), ..Deploy::default() });
+        let once = set.once.clone().map(|once| OneDeploy { has_consent: true, ..once });
+        assert!(state.has_commit_consent(&Follow { once, ..set.clone() }));
         let again = Follow { replaced: vec![sync.clone()], ..sync.clone() };
         let poll = Follow { answered: 1, ..sync.clone() };
         assert_eq!(

@@ -144,12 +144,11 @@ fn a_commit_needs_consent_for_other_data(ops: &Ops) {
     ops.sh("rswarm stack sync -q --accept-data /rows mail");
     ops.push("mail", "volumes: ['./three:/rows']");
     ops.fails("rswarm stack sync -q mail", "--accept-data /rows");
-    // No commit has used the variable yet.
-    for wanted in ["its data stays in volume mail_folder.two", "with the new values of --set"] {
+    for wanted in ["its data stays in volume mail_folder.two", "the variables of stack mail stay as they were"] {
         ops.fails("rswarm stack sync -q --set PW=sesame mail", wanted);
     }
     ops.push("mail", "volumes: ['./two:/rows'], environment: ['PW=${PW:-default}']");
-    assert_eq!(ops.sh("rswarm stack sync -q mail >/dev/null 2>&1; rswarm exec mail_web sh -c 'echo $PW'"), "sesame\n");
+    assert_eq!(ops.sh("rswarm stack sync -q mail >/dev/null 2>&1; rswarm exec mail_web sh -c 'echo $PW'"), "default\n");
     ops.sh("rswarm stack rm mail");
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use flate2::read::GzDecoder;
 use ring::digest::{SHA256, digest};
 use rswarm_stack::{Home, Stack, source};
+use rswarm_types::follow::set_command;
 use rswarm_types::service_data::accepted_paths;
 use rswarm_types::source::{HIDDEN, StackSource, TrackedPath};
 use rswarm_types::spec::{Mount, ServiceSpec, file_volume, folder_volume};
@@ -99,11 +100,10 @@ pub(super) fn check_variables(
     let load = |home| source::load(&stack.name, &kept.source, home);
     let old = load(home).or_else(|_| load(None)).map(|(old, _)| old).unwrap_or_default();
     let refuse = |problem: String, advice: String| Err(Status::invalid_argument(format!("{problem}\n       {advice}")));
-    if let Some(name) = stack.unset.difference(&old.unset).next() {
-        let advice = format!(
-            "set it: rswarm stack sync --set {name}=VALUE {}; or allow an empty value with ${{{name}:-}}",
-            stack.name
-        );
+    let unset: Vec<&str> = stack.unset.difference(&old.unset).map(String::as_str).collect();
+    if let Some(name) = unset.first() {
+        let advice =
+            format!("set it: {}; or allow an empty value with ${{{name}:-}}", set_command(&stack.name, &unset));
         return refuse(format!("variable {name} is not set, and would be empty"), advice);
     }
     let of_files = (source::all_variables(&kept.source), source.map(source::all_variables).unwrap_or_default());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rswarm_types::access::{Holder, Token};
 use rswarm_types::command::Answer;
 use rswarm_types::follow::{
-    DEPLOY_TIME_MAX, Follow, FollowChange, FollowReport, FollowVerb, ImageReport, POSTPONEMENTS_MAX,
+    DEPLOY_TIME_MAX, Follow, FollowChange, FollowReport, FollowVerb, ImageReport, OneDeploy, POSTPONEMENTS_MAX,
     VARIABLES_BYTES_MAX, remember, short_commit,
 };
 use rswarm_types::history::{Deploy, DeployState};
@@ -49,6 +49,11 @@ impl Draft {
             return;
         };
         self.end_attempt(&mut follow);
+        // The pause ends a user's open command, whose variables must not stay.
+        let is_open = follow.once.is_some();
+        if let Some(old) = follow.replaced.pop_if(|_| is_open) {
+            follow = Follow { rejection: why.into(), asked: follow.asked, ..old };
+        }
         self.state.put_follow(Follow { pause: why.into(), version: self.index, answered: follow.asked, ..follow });
     }
 
@@ -109,7 +114,18 @@ impl Draft {
         };
         if *verb != FollowVerb::Poll {
             self.stop_following(stack);
+            let changes_variables = once.as_ref().is_some_and(OneDeploy::changes_variables);
+            if *verb == FollowVerb::Sync && changes_variables && follow.replaced.is_empty() {
+                follow.replaced = vec![Follow { attempt: None, once: None, ..follow.clone() }];
+            }
             let Follow { stack, spec, author, owner, host_keys, replaced, reference, mut variables, .. } = follow;
+            let removed = once.as_ref().map(|once| once.removed.as_slice()).unwrap_or_default();
+            if let Some(name) = removed.iter().find(|name| !variables.contains_key(*name)) {
+                return Err(Refusal::Conflict(format!(
+                    "stack {stack} has no variable {name} outside Git; list them: rswarm stack sync --show {stack}"
+                )));
+            }
+            variables.retain(|name, _| !removed.contains(name));
             variables.extend(once.iter().flat_map(|once| once.variables.clone()));
             let size: usize = variables.iter().map(|(name, value)| name.len() + value.len()).sum();
             if size > VARIABLES_BYTES_MAX && once.is_some() {
@@ -178,8 +194,12 @@ impl Draft {
         if !why.is_empty()
             && self.state.level() >= COMMITS_LEVEL
             && crate::follow::repeated(&follow).is_some_and(is_orphan)
+            && !is_orphan(&follow)
         {
-            follow.replaced.clear();
+            let old = follow.replaced.remove(0);
+            if !follow.refusal.is_empty() {
+                follow.variables = old.variables;
+            }
         }
         if let Some(old) = follow.replaced.pop_if(|_| !why.is_empty()) {
             let version = if self.state.level() >= COMMITS_LEVEL { follow.version } else { now };
@@ -240,11 +260,11 @@ impl Draft {
         Ok(commit)
     }
 
-    /// Stores the verdict on a commit. A dry run passes it on to the record that will return.
+    /// Stores the verdict on a commit. A dry run or a change of variables passes it on to the record that may return.
     fn judge_commit(&mut self, stack: &str, commit: &str, judge: impl FnOnce(&mut Follow)) {
         let Some(mut follow) = self.follow_of(stack).ok().filter(|_| !commit.is_empty()) else { return };
-        let is_dry_run = follow.is_dry_run();
-        match follow.replaced.first_mut().filter(|_| is_dry_run) {
+        let is_open = follow.once.is_some();
+        match follow.replaced.first_mut().filter(|_| is_open) {
             Some(replaced) => judge(replaced),
             None => judge(&mut follow),
         }

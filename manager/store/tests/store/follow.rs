@@ -1,9 +1,15 @@
 //! Stacks that follow a repository: requests for polls, and the variables outside Git.
 
-use crate::common::Cell;
-use rswarm_types::TokenId;
-use rswarm_types::command::Body;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::common::{Cell, spec};
+use rswarm_types::command::{Body, Command, NewPayload, StackChange, StackService};
 use rswarm_types::follow::{Attempt, Follow, FollowChange, FollowReport, FollowVerb, OneDeploy};
+use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::source::StackSource;
+use rswarm_types::spec::{FileRef, STACK_LABEL, ServiceSpec};
+use rswarm_types::{PayloadId, ServiceId, TokenId};
 
 const HASH: [u8; 32] = [7; 32];
 
@@ -27,6 +33,74 @@ fn attempt(cell: &mut Cell, commit: &str, deploy: impl FnOnce(&mut Cell) -> Stri
     let end = FollowReport { answered: follow.asked, refusal: refusal.clone(), ..report };
     cell.run(Body::ReportFollow(Box::new(end))).expect("the attempt is current");
     refusal
+}
+
+fn variables(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+fn set(pairs: &[(&str, &str)]) -> Option<OneDeploy> {
+    Some(OneDeploy { variables: variables(pairs), ..OneDeploy::default() })
+}
+
+/// Returns the deploy of a file that passes its variables to a service. `KEY` fills a secret instead.
+fn shop(mut given: BTreeMap<String, String>) -> StackChange {
+    let labels = variables(&[(STACK_LABEL, "shop")]);
+    let mut web = ServiceSpec { labels: labels.clone(), ..spec("shop_web") };
+    let mut payloads = Vec::new();
+    if let Some(key) = given.get_mut("KEY") {
+        let spec = PayloadSpec { kind: PayloadKind::Secret, name: "shop_key".into(), labels };
+        let content = Content { bytes: key.as_bytes().into(), is_template: false };
+        payloads.push(NewPayload { id: PayloadId(70), spec, content });
+        web.task.container.files = vec![FileRef::new(PayloadKind::Secret, "shop_key")];
+        *key = "rswarm-hidden(key)".into();
+    }
+    web.task.container.env = given.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let services = vec![StackService { id: ServiceId(50), spec: Arc::new(web), auth: Default::default() }];
+    let source = Some(Arc::new(StackSource { variables: given, ..StackSource::default() }));
+    StackChange { name: "shop".into(), services, payloads, source, ..StackChange::default() }
+}
+
+/// Deploys a commit with these variables, and returns the refusal.
+fn commit_with(cell: &mut Cell, commit: &str, given: BTreeMap<String, String>) -> String {
+    attempt(cell, commit, |cell| {
+        let token = cell.state.token_by_hash(&HASH).expect("the attempt has a token");
+        let author = Some(Arc::new(token.author(String::new(), String::new())));
+        let change = StackChange { rolls_back_on_failure: true, ..shop(given) };
+        cell.at += 1;
+        let command = Command { author, ..cell.command(Body::DeployStack(Box::new(change))) };
+        cell.run_command(&command, [0; 32]).err().map(|refusal| refusal.to_string()).unwrap_or_default()
+    })
+}
+
+/// Deploys a commit with the variables outside Git, and returns the refusal.
+fn commit(cell: &mut Cell, id: &str) -> String {
+    let given = record(cell).variables;
+    commit_with(cell, id, given)
+}
+
+/// Returns a cluster that runs commit `a` with these variables.
+fn following(pairs: &[(&str, &str)]) -> Cell {
+    let mut cell = Cell::new();
+    ask(&mut cell, FollowVerb::Start, set(pairs));
+    assert_eq!(commit(&mut cell, "a"), "");
+    cell
+}
+
+#[test]
+fn only_an_accepted_sync_changes_variables() {
+    let mut cell = following(&[("HOST", "old"), ("TAG", "1")]);
+    let before = record(&cell);
+    let once = set(&[("HOST", "new")]).map(|once| OneDeploy { removed: vec!["TAG".into()], ..once });
+    ask(&mut cell, FollowVerb::Sync, once.clone());
+    attempt(&mut cell, "a", |_| "refused".into());
+    let after = record(&cell);
+    assert_eq!(after.rejection, "refused");
+    assert_eq!((after.variables, after.commit, after.failed), (before.variables, before.commit, before.failed));
+
+    ask(&mut cell, FollowVerb::Sync, once);
+    assert_eq!(commit(&mut cell, "a"), "");
+    assert_eq!(record(&cell).variables, variables(&[("HOST", "new")]));
 }
 
 #[test]
