@@ -124,6 +124,9 @@ pub struct GitFlags {
     /// Refuse a commit that empties a variable
     #[arg(long, hide = true, requires = "checkout")]
     pub without_consent: bool,
+    /// Give the first commit the variables of the last deploy
+    #[arg(long, hide = true, requires = "checkout")]
+    pub inherit_variables: bool,
     /// Refuse a commit that overrides this variable
     #[arg(long, hide = true, requires = "checkout", value_name = "NAME")]
     pub new_variable: Vec<String>,

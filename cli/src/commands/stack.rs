@@ -193,6 +193,7 @@ pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Re
     let options = Options {
         is_unattended: args.git.unattended,
         lacks_consent: args.git.without_consent,
+        inherits_variables: args.git.inherit_variables,
         new_variables: args.git.new_variable.clone(),
         rolls_back_on_failure: args.rollback_on_failure,
         can_ask: !args.dry_run && can_ask(),

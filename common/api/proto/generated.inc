@@ -4373,6 +4373,8 @@ pub struct Follow {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    #[prost(bool, tag = "6004")]
+    pub inherits_variables: bool,
 }
 /// Since 0.6.0.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -134,9 +134,11 @@ pub struct Follow {
     pub reference: String,
     /// The output of the last `--dry-run`.
     pub plan: String,
-    /// The variables outside Git: those of `--set`, and those that commits have inherited from a deploy by hand. A
-    /// source keeps only the variables that it uses, so a commit and its revert would lose them there.
+    /// The variables outside Git: those of `--set`, and those that the first commit has inherited. Later commits take
+    /// none from the history, which every deployer of the stack can write.
     pub variables: BTreeMap<String, String>,
+    /// No commit has been accepted since the stack began to follow. The first one gets the variables of the last deploy.
+    pub inherits_variables: bool,
 }
 
 /// The flags that a user gives for one deploy from a repository.

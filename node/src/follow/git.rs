@@ -160,6 +160,7 @@ fn arguments(follow: &Follow, checkout: [&Path; 2], has_consent: bool) -> Vec<St
     arguments.extend(spec.flags.iter().map(|option| option.flag().to_owned()));
     arguments.extend((!follow.is_asked()).then(|| "--unattended".to_owned()));
     arguments.extend((!has_consent).then(|| "--without-consent".to_owned()));
+    arguments.extend(follow.inherits_variables.then(|| "--inherit-variables".to_owned()));
     arguments.extend(follow.is_dry_run().then(|| "--dry-run".to_owned()));
     if let Some(once) = &follow.once {
         // After an interrupted attempt, the branch may have a commit that the user has not seen.

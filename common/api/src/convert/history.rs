@@ -26,7 +26,7 @@ wire_struct!(GitSpec => pb::GitSpec { url, every, credentials, webhook, files, e
 wire_struct!(Attempt => pb::FollowAttempt { commit, token });
 wire_struct!(Follow => pb::Follow {
     stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
-    answered, replaced, rejection, once, reference, plan, variables; spec
+    answered, replaced, rejection, once, reference, plan, variables, inherits_variables; spec
 });
 wire_enum!(FollowVerb { Start = 0, Sync = 1, Stop = 2, Poll = 3 });
 wire_struct!(FollowChange => pb::FollowChange { stack, verb, spec, once });

@@ -49,19 +49,20 @@ pub(super) fn refusals_in(path: &Path, archive: &[u8]) -> io::Result<Vec<String>
     Ok(all)
 }
 
-/// Returns the variables for a commit: those that the cluster keeps outside Git, and those of the last deploy. A value in
-/// the repository has priority, unless it is empty, as in a template.
+/// Returns the variables for a commit: those that the cluster keeps outside Git, and for a first commit those of the last
+/// deploy. A value in the repository has priority, unless it is empty, as in a template.
 pub(super) fn variables(
     folder: &Folder,
     kept: Option<&Opened>,
+    options: &Options,
     caller: &impl Caller,
-) -> (BTreeMap<String, String>, Vec<String>) {
+) -> Result<(BTreeMap<String, String>, Vec<String>), Status> {
     let (bare, read) = (Folder { env: BTreeMap::new(), ..folder.clone() }, |path: &Path| caller.read(path));
     let of_files =
         |first: &rswarm_stack::ComposeFile| rswarm_stack::variables(&bare.input("stack", None, &read), &first.dir);
     let mut in_git = folder.files.first().map(of_files).unwrap_or_default();
     in_git.retain(|_, value| !value.is_empty());
-    let mut all = match kept {
+    let mut all = match kept.filter(|_| options.inherits_variables) {
         // A commit may remove a variable from the repository's own files.
         Some(kept) if kept.is_from_commit => kept.source.variables.clone(),
         Some(kept) => source::all_variables(&kept.source),
@@ -72,12 +73,22 @@ pub(super) fn variables(
     all.extend(folder.env.clone());
     all.retain(|name, _| !in_git.contains_key(name));
     let hidden = folder.env.keys().filter(|name| in_git.contains_key(*name));
-    (
-        all,
-        hidden
-            .map(|name| format!("warning: the repository sets {name}, so its value outside Git has no effect"))
-            .collect(),
-    )
+    let mut notes: Vec<String> = hidden
+        .map(|name| format!("warning: the repository sets {name}, so its value outside Git has no effect"))
+        .collect();
+    let inherited: Vec<&str> = all.keys().filter(|name| !folder.env.contains_key(*name)).map(String::as_str).collect();
+    if !inherited.is_empty() {
+        let (names, stack) = (inherited.join(", "), &options.stack);
+        // Somebody with fewer rights may have deployed by hand since the set-up.
+        if options.is_unattended {
+            return Err(Status::invalid_argument(format!(
+                "the first commit would get variables of the last deploy: {names}\n       \
+                 to agree: rswarm stack sync {stack}"
+            )));
+        }
+        notes.push(format!("note: the commit gets these variables from the last deploy: {names}"));
+    }
+    Ok((all, notes))
 }
 
 /// Refuses a `--set` that the repository overrides. `used` has the result of [`variables`].
@@ -213,14 +224,19 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_gets_the_kept_variables_that_its_repository_lacks() {
+    fn only_the_first_commit_gets_the_kept_variables_that_its_repository_lacks() {
         let mut folder =
             Folder { files: vec![ComposeFile { dir: "/ops".into(), ..ComposeFile::default() }], ..Folder::default() };
-        let names = |folder: &Folder, kept| Vec::from_iter(variables(folder, Some(&kept), &Repository).0.into_keys());
-        assert_eq!(names(&folder, kept(false)), ["PASSWORD", "USER"]);
-        assert_eq!(names(&folder, kept(true)), ["USER"]);
+        let (first, later) = (Options { inherits_variables: true, ..Options::default() }, Options::default());
+        let names = |kept: Opened, options: &Options| {
+            variables(&folder, Some(&kept), options, &Repository).ok().map(|(all, _)| Vec::from_iter(all.into_keys()))
+        };
+        assert_eq!(names(kept(false), &first).unwrap(), ["PASSWORD", "USER"]);
+        assert_eq!(names(kept(true), &first).unwrap(), ["USER"]);
+        assert!(names(kept(false), &later).unwrap().is_empty() && names(kept(true), &later).unwrap().is_empty());
+        assert!(names(kept(false), &Options { is_unattended: true, ..first }).is_none());
         folder.env.insert("TAG".into(), "mine".into());
-        let (all, warnings) = variables(&folder, None, &Repository);
+        let (all, warnings) = variables(&folder, None, &later, &Repository).unwrap();
         assert!(all.is_empty() && warnings[0].contains("the repository sets TAG"), "{warnings:?}");
         assert!(check_new_variables(&["TAG".into()], &all).is_err());
         assert!(check_new_variables(&["TAG".into()], &folder.env).is_ok());

@@ -315,7 +315,7 @@ impl<C: Caller> Preparation<'_, C> {
         let kept = self.kept(&present).await?;
         let loaded = match self.project {
             Project::Folder(folder) if folder.is_checkout => {
-                let (env, warnings) = checkout::variables(folder, kept.as_ref(), self.caller);
+                let (env, warnings) = checkout::variables(folder, kept.as_ref(), self.options, self.caller)?;
                 checkout::check_new_variables(&self.options.new_variables, &env)?;
                 self.notes.extend(warnings);
                 self.load_folder(&Folder { env, ..folder.clone() }, home.clone())

@@ -68,6 +68,8 @@ pub struct Options {
     pub is_unattended: bool,
     /// No user has agreed that the commit may empty a variable.
     pub lacks_consent: bool,
+    /// The commit is the first one of a set-up, and gets the variables of the last deploy.
+    pub inherits_variables: bool,
     /// Names of the variables that the user has set for this commit.
     pub new_variables: Vec<String>,
     pub force_recreate: bool,

@@ -88,7 +88,9 @@ impl Draft {
             let proven = proven.filter(|old| !old.is_dry_run());
             let replaced = proven.map(|old| Follow { attempt: None, once: None, ..old.clone() }).into_iter().collect();
             let variables = proven.map(|old| old.variables.clone()).unwrap_or_default();
+            let inherits_variables = proven.map_or(self.state.level() >= COMMITS_LEVEL, |old| old.inherits_variables);
             let new = Follow {
+                inherits_variables,
                 stack: stack.clone(),
                 spec,
                 author,
@@ -118,7 +120,18 @@ impl Draft {
             if *verb == FollowVerb::Sync && changes_variables && follow.replaced.is_empty() {
                 follow.replaced = vec![Follow { attempt: None, once: None, ..follow.clone() }];
             }
-            let Follow { stack, spec, author, owner, host_keys, replaced, reference, mut variables, .. } = follow;
+            let Follow {
+                stack,
+                spec,
+                author,
+                owner,
+                host_keys,
+                replaced,
+                reference,
+                mut variables,
+                inherits_variables,
+                ..
+            } = follow;
             let removed = once.as_ref().map(|once| once.removed.as_slice()).unwrap_or_default();
             if let Some(name) = removed.iter().find(|name| !variables.contains_key(*name)) {
                 return Err(Refusal::Conflict(format!(
@@ -134,8 +147,18 @@ impl Draft {
                     "the variables of stack {stack} would have more than {limit} KiB"
                 )));
             }
-            follow =
-                Follow { stack, spec, author, owner, host_keys, replaced, reference, variables, ..Follow::default() };
+            follow = Follow {
+                stack,
+                spec,
+                author,
+                owner,
+                host_keys,
+                replaced,
+                reference,
+                variables,
+                inherits_variables,
+                ..Follow::default()
+            };
             (follow.version, follow.once) = (self.index, once.clone());
         }
         if *verb == FollowVerb::Poll && self.state.level() >= COMMITS_LEVEL {
@@ -248,10 +271,11 @@ impl Draft {
             )));
         }
         let mut variables =
-            source.filter(|_| self.state.level() >= COMMITS_LEVEL).map(|it| it.variables.clone()).unwrap_or_default();
+            source.filter(|_| follow.inherits_variables).map(|it| it.variables.clone()).unwrap_or_default();
         variables.extend(follow.variables.clone());
         self.state.put_follow(Follow {
             variables,
+            inherits_variables: false,
             commit: commit.clone(),
             refusal: String::new(),
             replaced: Vec::new(),

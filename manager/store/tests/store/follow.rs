@@ -119,3 +119,16 @@ fn a_dry_run_asks_for_a_poll_only_if_a_webhook_has_come() {
         assert_eq!(follow.asked > follow.answered, has_webhook);
     }
 }
+
+#[test]
+fn only_the_first_commit_adds_variables() {
+    let mut cell = Cell::new();
+    ask(&mut cell, FollowVerb::Start, None);
+    ask(&mut cell, FollowVerb::Sync, None);
+    assert_eq!(commit_with(&mut cell, "a", variables(&[("HOST", "db")])), "");
+    // A new token repeats the set-up.
+    ask(&mut cell, FollowVerb::Start, None);
+    assert!(!record(&cell).inherits_variables);
+    assert_eq!(commit_with(&mut cell, "b", variables(&[("PORT", "22")])), "");
+    assert_eq!(record(&cell).variables, variables(&[("HOST", "db")]));
+}
