@@ -3,7 +3,7 @@
 
 use rswarm_store::State;
 use rswarm_types::finding::Code;
-use rswarm_types::follow::{DEPLOY_TIME_MAX, Follow, GitOption, short_commit};
+use rswarm_types::follow::{DEPLOY_TIME_MAX, Follow, GitOption, set_command, short_commit};
 use rswarm_types::history::{Deploy, DeployState, Origin};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, UpdateState};
@@ -104,20 +104,21 @@ pub(crate) fn undone_variables(state: &State, stack: &str) -> Option<String> {
     let mut entries = state.deploys_of(stack);
     let rollback = entries.pop().filter(|latest| latest.origin == Origin::Rollback)?;
     entries.retain(|entry| entry.number > rollback.restores);
+    let changed: Vec<&str> =
+        entries.iter().flat_map(|entry| state.changed_variables(follow, rollback, entry)).collect();
     let mut names = Vec::new();
     for (name, value) in &follow.variables {
         let uses =
             |entry: &Deploy| entry.source.as_ref().is_some_and(|source| source.variables.get(name) == Some(value));
-        if !uses(rollback) && entries.iter().any(|entry| uses(entry)) {
+        if changed.contains(&name.as_str()) || !uses(rollback) && entries.iter().any(|entry| uses(entry)) {
             names.push(name.as_str());
         }
     }
     (!names.is_empty()).then(|| {
         format!(
-            "the next sync brings back the values of {} that the rollback has undone; to deploy others: \
-             rswarm stack sync --set {}=VALUE {stack}",
+            "the next sync brings back the values of {} that the rollback has undone; to deploy others: {}",
             names.join(", "),
-            names.join("=VALUE --set ")
+            set_command(stack, &names)
         )
     })
 }

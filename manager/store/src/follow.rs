@@ -1,6 +1,6 @@
 //! Reads the sources of stacks, the repositories that they follow, and their registry logins.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_types::access::{AccessRole, Holder, Rights, Token};
@@ -10,9 +10,11 @@ use rswarm_types::parse::ImageName;
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::registry_login::{self, RegistryLogin};
 use rswarm_types::service::{RegistryAuth, Service};
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::sort::CollectExt as _;
+use rswarm_types::source::{HIDDEN, StackSource, stands_for};
+use rswarm_types::spec::{FileRef, ServiceSpec};
 use rswarm_types::stack::NO_BACKUP;
-use rswarm_types::{Refusal, TimestampMs};
+use rswarm_types::{PayloadId, Refusal, TimestampMs};
 
 use crate::rules;
 use crate::state::State;
@@ -53,6 +55,42 @@ impl State {
         let is_first = self.deploys_of(&follow.stack).iter().all(|deploy| deploy.commit.is_empty());
         let has_other_aim = once.changes_variables() || repeated(follow).is_some() && once.backup != NO_BACKUP;
         follow.is_asked() && (is_first || !has_other_aim || once.has_consent || !once.accept_data.is_empty())
+    }
+
+    /// Returns the variables outside Git that have their present value in `new`, and another one in `old`.
+    pub fn changed_variables<'a>(&self, follow: &'a Follow, old: &Deploy, new: &Deploy) -> Vec<&'a str> {
+        let mut names = Vec::new();
+        // A placeholder stands for whichever value the cluster has.
+        for (name, value) in follow.variables.iter().filter(|(_, value)| !value.contains(HIDDEN)) {
+            let used = new.source.as_ref().and_then(|source| source.variables.get(name));
+            let Some(used) = used.filter(|used| stands_for(used, value)) else { continue };
+            let former = old.source.as_deref().and_then(|source| value_in(source, name));
+            if former.is_some_and(|former| !stands_for(former, value))
+                || used.contains(HIDDEN) && self.brings_into_secret(value, old, new)
+            {
+                names.push(name.as_str());
+            }
+        }
+        names
+    }
+
+    /// Returns whether a secret has this value in `new`, but not in `old`. Sources hide such values.
+    fn brings_into_secret(&self, value: &str, old: &Deploy, new: &Deploy) -> bool {
+        let before = self.secrets_of(old);
+        self.secrets_of(new).iter().filter(|(_, text)| text.contains(value)).any(|(id, text)| {
+            let is_whole = text.trim() == value.trim();
+            before.get(id).is_some_and(|former| former.trim() != text.trim() && (is_whole || !former.contains(value)))
+        })
+    }
+
+    /// Returns the contents of the secrets that an entry's services use.
+    fn secrets_of(&self, entry: &Deploy) -> BTreeMap<PayloadId, String> {
+        let with_text = |file: &FileRef| {
+            let version = self.payload(file.id)?.version(file.version)?;
+            Some((file.id, String::from_utf8_lossy(&version.content.bytes).into_owned()))
+        };
+        let files = entry.specs().flat_map(|spec| &spec.task.container.files);
+        files.filter(|file| file.kind == PayloadKind::Secret).filter_map(with_text).collect_tree()
     }
 
     /// Returns whether a stack's commits are deployed with an admin's rights.
@@ -159,6 +197,17 @@ pub(crate) fn repeated(follow: &Follow) -> Option<&Follow> {
     follow.replaced.first().filter(|old| old.spec.url == follow.spec.url && old.spec.files == follow.spec.files)
 }
 
+/// Returns the value that a deploy had from its environment, or from a plain line in its file of variables.
+fn value_in<'a>(source: &'a StackSource, name: &str) -> Option<&'a str> {
+    if let Some(value) = source.variables.get(name) {
+        return Some(value.as_str());
+    }
+    let file = source.files.get(source.env_files.last().map_or(".env", String::as_str))?;
+    let written =
+        str::from_utf8(file).ok()?.lines().rev().find_map(|line| line.strip_prefix(name)?.strip_prefix('='))?;
+    Some(written.trim().trim_matches(['"', '\''])).filter(|value| !value.is_empty() && !value.contains(['$', '\\']))
+}
+
 fn content(secret: &Payload) -> Arc<[u8]> {
     secret.versions.last().map(|version| Arc::clone(&version.content.bytes)).unwrap_or_default()
 }
@@ -185,5 +234,12 @@ mod tests {
             [sync, set, again, poll].map(|follow| state.has_commit_consent(&follow)),
             [true, false, false, false]
         );
+    }
+
+    #[test]
+    fn a_value_from_the_env_file_of_a_deploy_counts_too() {
+        let files = [(".env".to_owned(), b"HOSTS=a\nHOST='db'\nKEY=\n".to_vec())].into();
+        let source = StackSource { files, ..StackSource::default() };
+        assert_eq!(["HOST", "KEY", "TAG"].map(|name| value_in(&source, name)), [Some("db"), None, None]);
     }
 }

@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use rswarm_stack::{Home, Stack, source};
 use rswarm_types::follow::set_command;
 use rswarm_types::service_data::accepted_paths;
-use rswarm_types::source::{HIDDEN, StackSource, TrackedPath};
+use rswarm_types::source::{StackSource, TrackedPath};
 use rswarm_types::spec::{Mount, ServiceSpec, file_volume, folder_volume};
 use tonic::Status;
 
@@ -147,20 +147,6 @@ pub(super) fn check_variables(
     Ok(())
 }
 
-/// Refuses a commit that would undo a value from a deploy by hand, such as CI's newer tag, with one from outside Git.
-pub(super) fn check_values_by_hand(stack: &str, source: &StackSource, kept: &Opened) -> Result<(), Status> {
-    for (name, new) in source.variables.iter().filter(|_| !kept.is_from_commit) {
-        let differs = |old: &String| old != new && !old.contains(HIDDEN) && !new.contains(HIDDEN);
-        if kept.source.variables.get(name).is_some_and(differs) {
-            return Err(Status::invalid_argument(format!(
-                "variable {name} would lose its value from the last deploy by hand\n       \
-                 choose the value: rswarm stack sync --set {name}=VALUE {stack}"
-            )));
-        }
-    }
-    Ok(())
-}
-
 fn environment(spec: &ServiceSpec) -> BTreeMap<String, String> {
     let pairs = spec.task.container.env.iter().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -252,13 +238,5 @@ mod tests {
         let all = refusals_in(Path::new("conf"), &crate::project_files::pack_uploads(&files, &[]).unwrap()).unwrap();
         let starts: Vec<&str> = all.iter().filter_map(|text| text.split(':').next()).collect();
         assert_eq!(starts, ["conf/a.bin is a Git LFS pointer", "conf/db.env is encrypted with SOPS"]);
-    }
-
-    #[test]
-    fn a_commit_does_not_undo_a_value_from_a_deploy_by_hand() {
-        for (value, is_from_commit, passes) in [("me", false, true), ("former", false, false), ("new", true, true)] {
-            let source = StackSource { variables: [("USER".into(), value.into())].into(), ..StackSource::default() };
-            assert_eq!(check_values_by_hand("shop", &source, &kept(is_from_commit)).is_ok(), passes, "{value}");
-        }
     }
 }

@@ -222,9 +222,6 @@ impl<C: Caller> Preparation<'_, C> {
 
         if let Project::Folder(folder @ Folder { is_checkout: true, .. }) = self.project {
             if let Some(kept) = &kept {
-                if let Some(source) = source.as_ref().filter(|_| options.is_unattended) {
-                    checkout::check_values_by_hand(&options.stack, source, kept)?;
-                }
                 checkout::check_variables(
                     (&stack, source.as_ref()),
                     kept,

@@ -9,7 +9,7 @@ use rswarm_types::access::{Holder, Token};
 use rswarm_types::command::Answer;
 use rswarm_types::follow::{
     DEPLOY_TIME_MAX, Follow, FollowChange, FollowReport, FollowVerb, ImageReport, OneDeploy, POSTPONEMENTS_MAX,
-    VARIABLES_BYTES_MAX, remember, short_commit,
+    VARIABLES_BYTES_MAX, remember, set_command, short_commit,
 };
 use rswarm_types::history::{Deploy, DeployState};
 use rswarm_types::level::{COMMITS_LEVEL, TAGS_LEVEL};
@@ -258,6 +258,7 @@ impl Draft {
         if self.state.token(attempt.token).is_none_or(|token| token.holder != holder) {
             return Err(Refusal::Denied(format!("the roles of {} have changed during the deploy", follow.author)));
         }
+        self.check_values_by_hand(follow, source)?;
         // In a shared repository, most commits leave this stack as broken as it was.
         let now: Vec<_> = self.state.services_labelled_with_stack(stack).filter(|own| !own.removing).collect();
         let last = self.state.deploys_of(stack).into_iter().rfind(|old| old.brings_files());
@@ -284,6 +285,27 @@ impl Draft {
         Ok(commit)
     }
 
+    /// Refuses a commit that has just undone a value from a deploy by hand, such as CI's newer tag, with one from outside
+    /// Git. A plain sync may do that, and `--set` may for its own variables.
+    fn check_values_by_hand(&self, follow: &Follow, source: Option<&StackSource>) -> Result<(), Refusal> {
+        let is_plain_sync = follow.is_asked() && follow.replaced.is_empty();
+        if is_plain_sync || follow.variables.is_empty() {
+            return Ok(());
+        }
+        let stack = follow.stack.as_str();
+        let Some(by_hand) = self.state.deploys_of(stack).pop().filter(|latest| latest.commit.is_empty()) else {
+            return Ok(());
+        };
+        let new = Deploy { source: source.cloned().map(Arc::new), ..self.present_entry(stack) };
+        let mut names = self.state.changed_variables(follow, by_hand, &new);
+        names.retain(|name| follow.once.as_ref().is_none_or(|once| !once.variables.contains_key(*name)));
+        let Some(name) = names.first() else { return Ok(()) };
+        Err(Refusal::Conflict(format!(
+            "variable {name} would lose its value from the last deploy by hand\n       choose the value: {}",
+            set_command(stack, &names)
+        )))
+    }
+
     /// Stores the verdict on a commit. A dry run or a change of variables passes it on to the record that may return.
     fn judge_commit(&mut self, stack: &str, commit: &str, judge: impl FnOnce(&mut Follow)) {
         let Some(mut follow) = self.follow_of(stack).ok().filter(|_| !commit.is_empty()) else { return };
@@ -305,9 +327,10 @@ impl Draft {
         else {
             return;
         };
-        let is_undone = follow.variables.iter().any(|(name, value)| {
-            new.variables.get(name) == Some(value) && old.variables.get(name).is_some_and(|former| former != value)
-        });
+        // A value may also have replaced a default, or made way for one.
+        let has_same_files = !restored.commit.is_empty() && new.files == old.files;
+        let is_undone = has_same_files && new.variables != old.variables
+            || !self.state.changed_variables(follow, restored, failed).is_empty();
         // A sync that has begun since decides by itself.
         if is_undone
             && follow.version < failed.index

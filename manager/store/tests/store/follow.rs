@@ -132,3 +132,42 @@ fn only_the_first_commit_adds_variables() {
     assert_eq!(commit_with(&mut cell, "b", variables(&[("PORT", "22")])), "");
     assert_eq!(record(&cell).variables, variables(&[("HOST", "db")]));
 }
+
+#[test]
+fn only_a_plain_sync_or_its_own_set_undoes_a_value_from_a_deploy_by_hand() {
+    for name in ["HOST", "KEY"] {
+        let mut cell = following(&[(name, "old"), ("TAG", "1")]);
+        let by_hand = |cell: &mut Cell, value: &str| {
+            cell.run(Body::DeployStack(Box::new(shop(variables(&[(name, value), ("TAG", "1")]))))).unwrap();
+        };
+        by_hand(&mut cell, "new");
+        let advice = format!("rswarm stack sync --set {name}=VALUE shop");
+        assert!(commit(&mut cell, "b").ends_with(&advice));
+        for (verb, once) in [(FollowVerb::Sync, set(&[("TAG", "2")])), (FollowVerb::Start, None)] {
+            ask(&mut cell, verb, once);
+            assert!(commit(&mut cell, "b").ends_with(&advice), "{name}, {verb:?}");
+        }
+        for once in [set(&[(name, "chosen")]), None] {
+            ask(&mut cell, FollowVerb::Sync, once);
+            assert_eq!(commit(&mut cell, "b"), "");
+            by_hand(&mut cell, "newer");
+        }
+    }
+}
+
+#[test]
+fn a_failed_value_pauses_also_in_a_secret_or_in_place_of_a_default() {
+    for name in ["HOST", "KEY", "TAG"] {
+        let mut cell = following(&[("HOST", "good"), ("KEY", "good")]);
+        let end = |cell: &mut Cell, failure: &str| {
+            let latest = cell.state.deploys_of("shop").pop().unwrap();
+            let (number, index) = (latest.number, latest.index);
+            cell.run(Body::EndDeploy { stack: "shop".into(), number, index, failure: failure.into() }).unwrap();
+        };
+        end(&mut cell, "");
+        ask(&mut cell, FollowVerb::Sync, set(&[(name, "goo")]));
+        assert_eq!(commit(&mut cell, "a"), "");
+        end(&mut cell, "a task has failed");
+        assert!(record(&cell).pause.contains("--set"), "{name}");
+    }
+}
