@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rswarm_api::{Wire, WireError, pb};
 use rswarm_stack::source::{self, hiding};
 use rswarm_stack::{Home, Stack};
+use rswarm_types::follow::set_command;
 use rswarm_types::service::Service;
 use rswarm_types::source::{HIDDEN, StackSource};
 use rswarm_types::spec::ServiceSpec;
@@ -126,11 +127,23 @@ pub(super) fn placeholders(name: &str, files: Option<&StackSource>, home: Option
 }
 
 /// Leaves everything with a hidden value as it is in the cluster. No placeholder may become a password.
-pub(super) fn keep(stack: &mut Stack, unedited: &Stack, present: &[ServiceView]) -> Result<(), Status> {
-    let refusal = |what: &str| {
-        Status::invalid_argument(format!(
-            "{what} is new or changed, and needs the value behind {HIDDEN}…); write that value in its place"
-        ))
+///
+/// `outside_git` has the variables of a commit, and is empty for other deploys.
+pub(super) fn keep(
+    stack: &mut Stack,
+    unedited: &Stack,
+    present: &[ServiceView],
+    outside_git: &BTreeMap<String, String>,
+) -> Result<(), Status> {
+    let stack_name = stack.name.clone();
+    let refusal = |what: &str, text: &str| {
+        let lacking = outside_git.iter().filter(|(_, value)| value.contains(HIDDEN) && text.contains(value.as_str()));
+        let names: Vec<&str> = lacking.map(|(name, _)| name.as_str()).collect();
+        let advice = match names.is_empty() {
+            true => "write that value in its place".to_owned(),
+            false => format!("set it: {}", set_command(&stack_name, &names)),
+        };
+        Status::invalid_argument(format!("{what} is new or changed, and needs the value behind {HIDDEN}…); {advice}"))
     };
     let running = || members(&stack.name, present);
     let hidden: Vec<_> =
@@ -138,7 +151,7 @@ pub(super) fn keep(stack: &mut Stack, unedited: &Stack, present: &[ServiceView])
     for new in hidden {
         let (kind, name) = (new.spec.kind, &new.spec.name);
         if !unedited.payloads.contains(&new) {
-            return Err(refusal(&format!("{kind} {name}")));
+            return Err(refusal(&format!("{kind} {name}"), &String::from_utf8_lossy(&new.content.bytes)));
         }
         // After a rollback, the services do not have the latest version.
         let used = running()
@@ -158,12 +171,14 @@ pub(super) fn keep(stack: &mut Stack, unedited: &Stack, present: &[ServiceView])
         {
             source::restore(spec, old);
         }
-        if format!("{:?}", spec.to_pb()).contains(HIDDEN) {
-            return Err(refusal(&format!("a setting of service {}", spec.name)));
+        let text = format!("{:?}", spec.to_pb());
+        if text.contains(HIDDEN) {
+            return Err(refusal(&format!("a setting of service {}", spec.name), &text));
         }
     }
-    match format!("{:?}", (&stack.volumes, &stack.networks)).contains(HIDDEN) {
-        true => Err(refusal("a setting of a volume or network")),
+    let text = format!("{:?}", (&stack.volumes, &stack.networks));
+    match text.contains(HIDDEN) {
+        true => Err(refusal("a setting of a volume or network", &text)),
         false => Ok(()),
     }
 }
@@ -190,5 +205,15 @@ mod tests {
             assert_eq!(shown.task.container.args, ["--password", value]);
             assert_eq!(shown.labels["login"], value);
         }
+    }
+
+    #[test]
+    fn the_advice_for_a_commit_keeps_the_value_out_of_git() {
+        let services = vec![with_password("rswarm-hidden(key)")];
+        let mut stack = Stack { name: "shop".into(), services, ..Stack::default() };
+        let all = [("OTHER", "rswarm-hidden(other)"), ("PW", "rswarm-hidden(key)"), ("SPEED", "fast")];
+        let outside_git = BTreeMap::from(all.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let refusal = keep(&mut stack, &Stack::default(), &[], &outside_git).unwrap_err();
+        assert!(refusal.message().ends_with("rswarm stack sync --set PW=VALUE shop"), "{refusal}");
     }
 }

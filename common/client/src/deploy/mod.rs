@@ -10,6 +10,7 @@ mod project;
 mod selection;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -203,12 +204,14 @@ struct Converted {
     present: Vec<ServiceView>,
     /// The files of the last deploy.
     kept: Option<Opened>,
+    /// The variables that a commit has got from the cluster.
+    outside_git: BTreeMap<String, String>,
 }
 
 impl<C: Caller> Preparation<'_, C> {
     async fn run(&mut self) -> Result<Prepared, Reason<C::Error>> {
         let (daemon, options) = (self.daemon, self.options);
-        let Converted { mut stack, mut source, meaning, home, present, kept } = self.read().await?;
+        let Converted { mut stack, mut source, meaning, home, present, kept, outside_git } = self.read().await?;
         // A selection leaves services out on purpose.
         stack
             .warnings
@@ -234,7 +237,7 @@ impl<C: Caller> Preparation<'_, C> {
         }
 
         let unedited = hidden::placeholders(&options.stack, kept.as_ref().map(|kept| &kept.source), home.clone());
-        hidden::keep(&mut stack, &unedited, &present)?;
+        hidden::keep(&mut stack, &unedited, &present, &outside_git)?;
         let hidden = Hidden::of([unedited, hidden::placeholders(&options.stack, source.as_ref(), home)]);
 
         // A commit changes only what it names, so `pull_policy: always` counts only for a new image.
@@ -310,11 +313,13 @@ impl<C: Caller> Preparation<'_, C> {
             home.mounts_originals &= home.is_here && is_own;
         }
         let kept = self.kept(&present).await?;
+        let mut outside_git = BTreeMap::new();
         let loaded = match self.project {
             Project::Folder(folder) if folder.is_checkout => {
                 let (env, warnings) = checkout::variables(folder, kept.as_ref(), self.options, self.caller)?;
                 checkout::check_new_variables(&self.options.new_variables, &env)?;
                 self.notes.extend(warnings);
+                outside_git.clone_from(&env);
                 self.load_folder(&Folder { env, ..folder.clone() }, home.clone())
             }
             Project::Folder(folder) => self.load_folder(folder, home.clone()),
@@ -322,7 +327,7 @@ impl<C: Caller> Preparation<'_, C> {
             Project::Stored { source, .. } => self.load_source(source, kept.as_ref(), home.clone()).await?,
         };
         let (stack, source) = loaded.map_err(Reason::Files)?;
-        Ok(Converted { stack, source, meaning, home, present, kept })
+        Ok(Converted { stack, source, meaning, home, present, kept, outside_git })
     }
 
     /// Returns the files of the stack's last deploy.
