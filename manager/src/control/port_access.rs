@@ -8,24 +8,16 @@ use rswarm_types::command::StackChange;
 use rswarm_types::edge::{domain, guards};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
-use rswarm_types::site;
 use rswarm_types::spec::port_access::LeftAccess;
-use rswarm_types::spec::{EndpointSpec, NetworkDriver, PortAccess, PortConfig, ServiceSpec, port_access};
+use rswarm_types::spec::{EndpointSpec, NetworkDriver, PortAccess, PortConfig, ServiceSpec};
 use rswarm_types::validate::Violation;
 
 /// Gives each service of a deploy its present lists and sites, unless its file has some. A file that says nothing must
-/// not open a port that a user has closed.
+/// not open a port that a user has closed, even if the sites have lost all their nodes.
 pub(super) fn inherit(state: &State, change: &mut StackChange) {
     let chosen = change.project.as_ref().map(|project| &project.port_sites).filter(|sites| !sites.is_empty());
     let of_stack = chosen.or(state.stack(&change.name).map(|stack| &stack.port_sites)).cloned().unwrap_or_default();
     let drivers: Vec<_> = change.services.iter().map(|new| unfiltered_network(state, change, &new.spec)).collect();
-    // A site that was renamed takes the answer along.
-    let is_gone = |sites: &[String]| state.sites().all(|site| !port_access::is_among(site, sites));
-    let home = state
-        .stack(&change.name)
-        .and_then(|stack| state.node(stack.home?))
-        .map(|home| site::shown(&home.site).to_owned());
-    let of_stack = if is_gone(&of_stack) { home.map_or(of_stack, |site| vec![site]) } else { of_stack };
     let next: Vec<Arc<ServiceSpec>> = change.services.iter().map(|new| Arc::clone(&new.spec)).collect();
     let drops = |service: &str, number: u16| match next.iter().find(|own| own.name == service) {
         Some(own) => !own.endpoint.publishes(number),
@@ -37,7 +29,7 @@ pub(super) fn inherit(state: &State, change: &mut StackChange) {
         if access.allow.is_empty() {
             access.allow = former.allow;
         }
-        if access.sites.is_empty() && (of_stack.is_empty() || !is_gone(&former.sites)) {
+        if access.sites.is_empty() {
             access.sites = former.sites;
         }
         let is_reachable = !new.spec.endpoint.ports.is_empty()
@@ -209,4 +201,37 @@ pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<
         all.push(format!("service {name} publishes no port, so its list of clients has no effect yet"));
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::ServiceId;
+    use rswarm_types::command::{Body, StackService};
+    use rswarm_types::parse::parse_publish;
+    use rswarm_types::spec::STACK_LABEL;
+    use rswarm_types::stack::{ProjectFacts, StackEdit, StackVerb};
+
+    use super::*;
+    use crate::orchestrate::harness::{Lab, MANAGER, replicated};
+
+    #[test]
+    fn a_deploy_keeps_the_ports_of_a_lost_site_closed() {
+        let (mut lab, mut spec) = (Lab::new(1), replicated("shop_web", 1));
+        spec.labels.insert(STACK_LABEL.into(), "shop".into());
+        spec.endpoint.ports = parse_publish("8080:80").unwrap();
+        let services = vec![StackService { id: ServiceId(50), spec: Arc::new(spec), auth: Default::default() }];
+        let project = Some(ProjectFacts { port_sites: vec!["attic".into()], ..ProjectFacts::default() });
+        let mut next = StackChange { name: "shop".into(), services, ..StackChange::default() };
+        let mut first = StackChange { project, ..next.clone() };
+        inherit(&lab.state, &mut first);
+        lab.run(Body::DeployStack(Box::new(first))).unwrap();
+        let edit =
+            StackEdit { stack: "shop".into(), verb: StackVerb::SetHome, node: Some(MANAGER), ..StackEdit::default() };
+        lab.run(Body::EditStack(edit)).unwrap();
+
+        inherit(&lab.state, &mut next);
+        assert_eq!(next.services[0].spec.endpoint.access.sites, ["attic"]);
+        let found = crate::troubles::all(&lab.state, rswarm_types::TimestampMs(lab.now));
+        assert!(found.iter().any(|one| one.problem.contains("only at attic, where no node is")));
+    }
 }

@@ -1,4 +1,4 @@
-//! Finds databases that everyone on the internet reaches, and ports that nobody does.
+//! Finds databases that everyone on the internet reaches.
 
 use rswarm_store::State;
 use rswarm_types::finding::Code;
@@ -14,7 +14,7 @@ const DATABASE_PORTS: [u16; 16] =
 pub(super) fn open_databases(state: &State) -> Vec<Finding> {
     let is_of_database =
         |port: &PortConfig| [port.target, port.published].iter().any(|own| DATABASE_PORTS.contains(own));
-    let mut findings = closed_everywhere(state);
+    let mut findings = Vec::new();
     for service in state.services().filter(|own| !own.removing && own.ports.iter().any(is_of_database)) {
         let name = &service.spec.name;
         for mut reach in state.port_reach(service).into_iter().filter(|reach| reach.is_public_without_list()) {
@@ -38,24 +38,4 @@ pub(super) fn open_databases(state: &State) -> Vec<Finding> {
         }
     }
     findings
-}
-
-/// Reports the services whose ports are limited to sites without a node, for example after a rename.
-fn closed_everywhere(state: &State) -> Vec<Finding> {
-    let is_closed = |own: &&std::sync::Arc<rswarm_types::service::Service>| {
-        !own.removing && !own.ports.is_empty() && state.sites().all(|site| !own.spec.endpoint.access.opens_at(site))
-    };
-    let finding = |spec: &rswarm_types::spec::ServiceSpec| {
-        let (name, sites) = (&spec.name, spec.endpoint.access.sites.join(", "));
-        Finding {
-            code: Code::PortSiteUnknown,
-            check: Check::Ports,
-            object: format!("service {name}"),
-            is_fault: true,
-            nodes: Vec::new(),
-            problem: format!("service {name}: its ports are open only at {sites}, where no node is"),
-            advice: format!("rswarm node ls shows the sites: rswarm service update --port-site SITE {name}"),
-        }
-    };
-    state.services().filter(is_closed).map(|own| finding(&own.spec)).collect()
 }

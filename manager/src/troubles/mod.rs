@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::constraint::Constraint;
+use rswarm_types::edge::domain;
 use rswarm_types::finding::Code;
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::message::{StopReason, bare_error};
@@ -48,7 +49,14 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
         let ended = ended.or_else(|| not_replaced(state, service)).filter(|_| !service.is_stopped());
         let left = left_data(state, service).or_else(|| data::left_folder(state, service));
         let update = update(state, service, now).filter(|_| !service.is_stopped());
-        [left, update, old_secret(state, service), ended, crate::follow::of_service(service)]
+        [
+            left,
+            update,
+            old_secret(state, service),
+            ended,
+            crate::follow::of_service(service),
+            closed_everywhere(state, service),
+        ]
     };
     let stacks: BTreeSet<&String> =
         services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect_tree();
@@ -60,6 +68,19 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Ser
     found.extend(visitors::findings(state, selects));
     found.extend(pressure::kills(state, selects));
     found
+}
+
+/// Reports a service whose ports are limited to sites without a node, for example after a rename or a restore.
+fn closed_everywhere(state: &State, service: &Service) -> Option<Finding> {
+    let (spec, access) = (&service.spec, &service.spec.endpoint.access);
+    if access.sites.is_empty() || state.sites().any(|site| access.opens_at(site)) {
+        return None;
+    }
+    let has_private_name = domain::of_labels(&spec.labels).iter().any(|own| domain::is_private(&own.name));
+    let problem = format!("its ports and private names are open only at {}, where no node is", access.sites.join(", "));
+    let advice = format!("rswarm node ls shows the sites: rswarm service update --port-site SITE {}", spec.name);
+    let found = Finding { check: Check::Ports, ..finding(Code::PortSiteUnknown, true, service, &problem, advice) };
+    (has_private_name || !service.ports.is_empty()).then_some(found)
 }
 
 /// Reports a service that has left its project's site, usually in an outage, and can return.
