@@ -10,6 +10,7 @@ use rswarm_types::cluster::{GossipKeys, JoinTokens, RootCa};
 use rswarm_types::command::{Body, NewPayload, Record};
 use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::spec::port_access::ALL_SITES;
 use rswarm_types::stack::{Meaning, StackEdit, StackVerb};
 use rswarm_types::volume::{BackupTarget, VolumeChange};
 use rswarm_types::{ClusterId, NodeId, PayloadId, Refusal, TimestampMs, validate};
@@ -130,6 +131,16 @@ pub fn notes(state: &State) -> Vec<String> {
     for node in state.nodes().filter(|node| !node.spec.labels.is_empty()) {
         let labels: Vec<String> = node.spec.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         notes.push(format!("the former node {} had the labels {}", node.display_name(), labels.join(", ")));
+    }
+    for service in state.services().filter(|own| !own.removing && !own.spec.is_one_off()) {
+        let (name, access) = (&service.spec.name, &service.spec.endpoint.access);
+        if let Some(first) = access.sites.first().filter(|_| !access.opens_at(ALL_SITES)) {
+            notes.push(format!(
+                "service {name} opens its ports and private names only at site {}; \
+                 for a node that is there: rswarm node update --site {first} NODE",
+                access.sites.join(", ")
+            ));
+        }
     }
     let state = &state.with_records();
     let mut unmanaged = usage::named(state);

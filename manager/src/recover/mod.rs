@@ -18,6 +18,7 @@ use rswarm_types::cluster::UnlockKey;
 use rswarm_types::command::{Body, Caller, Command, Record};
 use rswarm_types::message::MADE_ANEW;
 use rswarm_types::node::{Node, NodeDescription, NodeState};
+use rswarm_types::site::SiteChange;
 use rswarm_types::spec::{Availability, ClusterSpec, NodeSpec, Role};
 use rswarm_types::volume::EntryId;
 use rswarm_types::{ClusterId, MemberId, NodeId, Refusal, RequestId, TimestampMs};
@@ -120,6 +121,10 @@ impl Saved {
         if let Some(key_hash) = heir.newcomer {
             let (role, availability) = (Role::Manager, heir.availability.unwrap_or_default());
             self.apply(Body::Admit { node: heir.node, role, key_hash, address: None, availability }, wall)?;
+            if let Some(site) = crate::sites::of_heir(&self.state, &heir.description) {
+                let change = SiteChange { node: heir.node, site: Some(site), ..SiteChange::default() };
+                self.apply(Body::SetSite(change), wall)?;
+            }
         }
         let mut own = Node::clone(&*self.node(heir.node)?);
         own.spec.availability = heir.availability.unwrap_or(own.spec.availability);
@@ -327,6 +332,24 @@ mod tests {
         assert_eq!(settings(&next), (locked.clone(), Some(first)));
         let next = next.with_settings(locked.clone(), second, WALL).expect("accepted");
         assert_eq!(settings(&next), (locked, Some(first)), "a key that is known stays");
+    }
+
+    #[test]
+    fn a_restore_opens_no_limited_port_on_another_machine() {
+        let (mut lab, new) = (cluster(), NodeId(99));
+        let site_of = |lab: &Lab, hostname: &str| {
+            let mut heir = heir(new, Some([9; 32]));
+            heir.description.hostname = hostname.into();
+            let next = saved(lab.state.clone()).led_by(&heir, WALL).unwrap();
+            next.state.node(new).unwrap().site.clone()
+        };
+        assert_eq!(site_of(&lab, "server"), "");
+        lab.update(rswarm_types::ServiceId(50), |spec| {
+            spec.endpoint.access.sites = vec!["attic".into(), "default".into()];
+        });
+        assert_eq!([site_of(&lab, "server"), site_of(&lab, "attic")], ["server", "attic-2"]);
+        let notes = crate::cluster_backup::notes(&lab.state);
+        assert!(notes.iter().any(|note| note.contains("service web") && note.contains("--site attic NODE")));
     }
 
     #[test]

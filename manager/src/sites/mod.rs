@@ -13,7 +13,7 @@ use rswarm_types::assignment::Peer;
 use rswarm_types::command::Body;
 use rswarm_types::finding::Code;
 use rswarm_types::level::{PROOF_LEVEL, SITES_LEVEL};
-use rswarm_types::node::{Node, NodeState};
+use rswarm_types::node::{Node, NodeDescription, NodeState};
 use rswarm_types::site::{self, PathState, SiteChange, is_translated};
 use rswarm_types::spec::Protocol;
 use rswarm_types::spec::cluster::port_of_tunnels;
@@ -135,12 +135,36 @@ fn check_move(state: &State, node: &Node, name: &str) -> Result<String, Refusal>
 
 /// Returns a name that only former nodes of the same host have.
 fn free_name(state: &State, hostname: &str, former: &[NodeId]) -> String {
+    names_for(hostname).find(|name| state.nodes_at(name).all(|node| former.contains(&node.id))).unwrap_or_default()
+}
+
+/// Returns a site for a machine that restores a cluster, if the default site would open limited ports on it. Nothing
+/// proves that the machine is where they were open, unless it has the name and the address of a node there.
+pub(crate) fn of_heir(state: &State, heir: &NodeDescription) -> Option<String> {
+    let mut lists: Vec<&Vec<String>> = state.services().map(|service| &service.spec.endpoint.access.sites).collect();
+    for stack in state.stacks() {
+        lists.push(&stack.port_sites);
+        lists.extend(stack.left_ports.iter().map(|left| &left.endpoint.access.sites));
+    }
+    let is_listed = |name: &str| lists.iter().any(|sites| sites.iter().any(|own| own == name));
+    let was_there = state.nodes_at("").any(|node| {
+        node.description.hostname == heir.hostname
+            && heir.data_path_address.is_some()
+            && node.description.data_path_address == heir.data_path_address
+    });
+    if was_there || !is_listed(site::DEFAULT) {
+        return None;
+    }
+    names_for(&heir.hostname).find(|name| !is_listed(name.as_str()) && state.nodes_at(name).next().is_none())
+}
+
+/// Returns the names that a host's own site may get, the best one first.
+fn names_for(hostname: &str) -> impl Iterator<Item = String> + use<> {
     const SUFFIX_BYTES: usize = 6;
     let short = hostname.split('.').next().unwrap_or_default().to_ascii_lowercase();
     let is_usable = |name: &String| (1..=site::NAME_BYTES_MAX - SUFFIX_BYTES).contains(&name.len());
     let base = site::parse_name(&short).ok().filter(is_usable).unwrap_or_else(|| "site".into());
-    let mut names = [base.clone()].into_iter().chain((2..=u16::MAX).map(|number| format!("{base}-{number}")));
-    names.find(|name| state.nodes_at(name).all(|node| former.contains(&node.id))).unwrap_or_default()
+    [base.clone()].into_iter().chain((2..=u16::MAX).map(move |number| format!("{base}-{number}")))
 }
 
 /// Returns whether a manager takes the address that a joining node has dialled as its public one. No worker can
