@@ -9,7 +9,7 @@ use rswarm_types::ServiceId;
 use rswarm_types::edge::certificate::{ManagedCertificate, Method};
 use rswarm_types::edge::domain::{self, Tls};
 use rswarm_types::edge::table::{
-    Certificate, Challenge, ChallengeKind, DEFAULT_CERTIFICATE, EdgeTable, Middleware, PortState, Route,
+    Certificate, Challenge, ChallengeKind, DEFAULT_CERTIFICATE, EdgeTable, Matcher, Middleware, PortState, Route,
 };
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Split;
@@ -87,15 +87,25 @@ impl Edge {
     }
 }
 
-/// Returns an entry's route. A private name is served only at the sites of its service's ports.
+/// Returns an entry's route. Unless it is for public names, it is served only at the sites of its service's ports.
 fn with_sites(state: &State, entry: &Entry) -> Option<Route> {
     let mut route = entry.route.clone()?;
     if let Some((backend, service)) = route.backend.as_mut().zip(state.service(entry.service))
-        && entry.hosts.iter().any(|host| domain::is_private(host))
+        && (entry.hosts.iter().any(|host| domain::is_local(host)) || !needs_host(&route.matcher))
     {
         backend.sites.clone_from(&service.spec.endpoint.access.sites);
     }
     Some(route)
+}
+
+/// Returns whether a matcher accepts only requests for the hosts that it names.
+fn needs_host(matcher: &Matcher) -> bool {
+    match matcher {
+        Matcher::Host(_) | Matcher::WildcardHost(_) => true,
+        Matcher::And(all) => all.iter().any(needs_host),
+        Matcher::Or(all) => all.iter().all(needs_host),
+        Matcher::Path(_) | Matcher::PathPrefix(_) | Matcher::PathBelow(_) | Matcher::Not(_) => false,
+    }
 }
 
 /// Returns the ready nodes that run an edge.

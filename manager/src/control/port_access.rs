@@ -148,6 +148,24 @@ fn published_names(before: &State, after: &State, service: &Service) -> Option<S
     ))
 }
 
+/// Warns if a change leaves public names on a public address outside the sites of their service.
+fn names_beyond_sites(before: &State, after: &State, service: &Service) -> Option<String> {
+    let known = before.service(service.id).map(|old| guards::names_beyond_sites(&old.spec)).unwrap_or_default();
+    let mut new = guards::names_beyond_sites(&service.spec);
+    new.retain(|one| !known.contains(one));
+    if new.is_empty() {
+        return None;
+    }
+    let (edge, access) = (&after.cluster()?.spec.edge, &service.spec.endpoint.access);
+    let mut far = after.nodes().filter(|node| edge.selects(node) && !access.opens_at(&node.site));
+    let address = far.find_map(|node| node.public_addresses().next())?;
+    let (name, new) = (&service.spec.name, crate::diagnose::shorten(&new));
+    Some(format!(
+        "service {name}: its sites do not cover public names, so everyone reaches {new} on {address}\n         \
+         to limit that, give the domain the option allow="
+    ))
+}
+
 /// Returns whether a stack runs without any port or domain, so that nobody has chosen their sites yet.
 pub(super) fn is_unpublished(state: &State, stack: &str) -> bool {
     let is_closed =
@@ -162,6 +180,7 @@ pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<
     let (name, endpoint) = (&service.spec.name, &service.spec.endpoint);
     let old = before.service(service.id);
     let mut all = Vec::from_iter(published_names(before, after, service));
+    all.extend(names_beyond_sites(before, after, service));
     if old.is_some_and(|old| old.spec.endpoint == *endpoint) {
         return all;
     }

@@ -76,7 +76,7 @@ fn closed_everywhere(state: &State, service: &Service) -> Option<Finding> {
     if access.sites.is_empty() || state.sites().any(|site| access.opens_at(site)) {
         return None;
     }
-    let has_private_name = domain::of_labels(&spec.labels).iter().any(|own| domain::is_private(&own.name));
+    let has_private_name = domain::of_labels(&spec.labels).iter().any(|own| domain::is_local(&own.name));
     let problem = format!("its ports and private names are open only at {}, where no node is", access.sites.join(", "));
     let advice = format!("rswarm node ls shows the sites: rswarm service update --port-site SITE {}", spec.name);
     let found = Finding { check: Check::Ports, ..finding(Code::PortSiteUnknown, true, service, &problem, advice) };

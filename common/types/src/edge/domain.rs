@@ -256,6 +256,12 @@ pub fn is_private(name: &str) -> bool {
     !name.contains('.') || PRIVATE_ENDINGS.iter().any(has_ending)
 }
 
+/// Returns whether a name is private or an IP address. Edges serve it only at the sites of its service's ports.
+#[must_use]
+pub fn is_local(name: &str) -> bool {
+    is_private(name) || name.parse::<std::net::IpAddr>().is_ok()
+}
+
 /// Returns whether a certificate for `pattern`, which may be a wildcard, is valid for `name`.
 #[must_use]
 pub fn covers(pattern: &str, name: &str) -> bool {

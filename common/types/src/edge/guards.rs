@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::domain::{self, Domain};
 use super::rule::{self, Rule};
 use crate::spec::ServiceSpec;
+use crate::spec::port_access::ALL_SITES;
 
 type Labels = BTreeMap<String, String>;
 
@@ -30,12 +31,18 @@ pub fn guards(rule: &Rule) -> bool {
 /// send such a name to a public address.
 #[must_use]
 pub fn open_private_names(spec: &ServiceSpec) -> Vec<String> {
-    let is_open = |one: &Domain| {
-        spec.endpoint.access.sites.is_empty()
-            && domain::is_private(&one.name)
-            && !guards(&one.own)
-            && one.rules.is_empty()
-    };
+    unguarded(spec, &|name| spec.endpoint.access.sites.is_empty() && domain::is_local(name))
+}
+
+/// Returns the public names without a list, login or named rule, if the service's ports are limited to sites. All edges
+/// serve these names.
+#[must_use]
+pub fn names_beyond_sites(spec: &ServiceSpec) -> Vec<String> {
+    unguarded(spec, &|name| !spec.endpoint.access.opens_at(ALL_SITES) && !domain::is_local(name))
+}
+
+fn unguarded(spec: &ServiceSpec, selects: &dyn Fn(&str) -> bool) -> Vec<String> {
+    let is_open = |one: &Domain| selects(&one.name) && !guards(&one.own) && one.rules.is_empty();
     domain::of_labels(&spec.labels).into_iter().filter(is_open).map(|one| one.to_string()).collect()
 }
 
@@ -94,11 +101,25 @@ mod tests {
     #[test]
     fn a_private_name_is_open_without_a_site_or_a_list() {
         let mut spec = ServiceSpec::default();
-        for (text, count) in [("example.org", 0), ("nas.lan,allow=10.0.0.0/8", 0), ("nas.lan", 1)] {
+        for (text, count) in
+            [("example.org", 0), ("nas.lan,allow=10.0.0.0/8", 0), ("192.168.1.10,tls=off", 1), ("nas.lan", 1)]
+        {
             spec.labels.insert("rswarm.domain".into(), text.into());
             assert_eq!(open_private_names(&spec).len(), count, "{text}");
         }
         spec.endpoint.access.sites.push("attic".into());
         assert!(open_private_names(&spec).is_empty());
+    }
+
+    #[test]
+    fn sites_do_not_cover_a_public_name() {
+        let mut spec = ServiceSpec::default();
+        spec.endpoint.access.sites.push("attic".into());
+        for (text, count) in [("nas.lan", 0), ("example.org,allow=10.0.0.0/8", 0), ("nas.fritz.box", 1)] {
+            spec.labels.insert("rswarm.domain".into(), text.into());
+            assert_eq!(names_beyond_sites(&spec).len(), count, "{text}");
+        }
+        spec.endpoint.access.sites.clear();
+        assert!(names_beyond_sites(&spec).is_empty());
     }
 }

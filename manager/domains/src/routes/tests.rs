@@ -36,6 +36,31 @@ fn route(entry: &Entry) -> &Route {
 }
 
 #[test]
+fn only_routes_for_public_names_are_served_beyond_the_sites_of_their_service() {
+    for (rule, is_limited) in [
+        ("Host(`a.org`)", false),
+        ("Host(`a.org`) && PathPrefix(`/files`)", false),
+        ("Host(`nas.lan`)", true),
+        ("Host(`192.168.1.10`)", true),
+        ("PathPrefix(`/files`)", true),
+        ("Host(`a.org`) || PathPrefix(`/files`)", true),
+    ] {
+        let labels = [
+            ("traefik.enable", "true"),
+            ("traefik.http.routers.r.rule", rule),
+            ("traefik.http.services.r.loadbalancer.server.port", "80"),
+        ];
+        let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let (mut fixture, mut spec) = (traefik(), ServiceSpec { name: "web".into(), labels, ..Default::default() });
+        spec.endpoint.access.sites.push("attic".into());
+        fixture.create(spec).unwrap();
+        let edge = Edge::of(&fixture.state);
+        let backend = edge.table.routes.iter().find_map(|route| route.backend.as_ref()).expect(rule);
+        assert_eq!(backend.sites == ["attic"], is_limited, "{rule}");
+    }
+}
+
+#[test]
 fn canaries_do_not_change_the_default_port_even_after_they_were_replaced() {
     let mut fixture = Fixture::new();
     let labels = [("rswarm.domain".into(), "a.org".into())].into();
