@@ -2,7 +2,7 @@
 
 use rswarm_api::pb;
 use rswarm_types::edge::guards;
-use rswarm_types::spec::{PortConfig, PublishMode, ServiceSpec};
+use rswarm_types::spec::{PortConfig, ServiceSpec};
 
 use super::stack::specs_of;
 use crate::client::{Client, reference};
@@ -32,7 +32,25 @@ pub async fn ask(client: &Client, change: &mut pb::StackChange) -> Result<()> {
 }
 
 fn is_open(spec: &ServiceSpec) -> bool {
-    let is_everywhere = |port: &PortConfig| port.mode == PublishMode::Ingress && port.address.is_none();
+    // A port in host mode follows its task to other sites. On the host's network, sites have no effect.
+    let is_on_host = rswarm_types::parse::network::names_host(&spec.task.networks);
+    let is_everywhere = |port: &PortConfig| !is_on_host && port.address.is_none();
     spec.endpoint.access.is_empty() && spec.endpoint.ports.iter().any(is_everywhere)
         || !guards::open_private_names(spec).is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::spec::PublishMode;
+
+    use super::*;
+
+    #[test]
+    fn a_port_in_host_mode_gets_the_question_unless_it_has_an_address() {
+        let mut spec = ServiceSpec::default();
+        spec.endpoint.ports = vec![PortConfig { target: 80, mode: PublishMode::Host, ..PortConfig::default() }];
+        assert!(is_open(&spec));
+        spec.endpoint.ports[0].address = Some([127, 0, 0, 1].into());
+        assert!(!is_open(&spec));
+    }
 }
