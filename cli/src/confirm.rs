@@ -1,7 +1,5 @@
 //! Asks for confirmation before actions that are hard to undo.
 
-use std::io::BufRead;
-
 use crate::errors::{Error, Result};
 use crate::output::note;
 
@@ -11,9 +9,8 @@ use crate::output::note;
 /// Returns an error if there is no answer. Its message names `flag`, which skips the question.
 pub fn is_confirmed(question: &str, flag: &str) -> Result<bool> {
     note(&format!("{question} [y/N] "));
-    let mut text = String::new();
-    let read = std::io::stdin().lock().read_line(&mut text);
-    read.map_err(|e| Error::Failed(format!("cannot read standard input: {e}")))?;
+    let read = crate::patience::read_answer(std::io::stdin().lock());
+    let text = read.map_err(|e| Error::Failed(format!("cannot read standard input: {e}")))?;
     answer(&text).ok_or_else(|| {
         note("\n");
         Error::Usage(format!(

@@ -24,6 +24,14 @@ pub fn heard() {
     HEARD.set(Some(Instant::now()));
 }
 
+/// Reads a user's answer. The time that the user takes is no silence of the command.
+pub fn read_answer(mut input: impl io::BufRead) -> io::Result<String> {
+    let mut text = String::new();
+    let read = input.read_line(&mut text);
+    heard();
+    read.map(|_| text)
+}
+
 /// Sets the text that tells the user why the command waits. Returns the previous text.
 pub fn waits_for(what: impl Into<String>) -> String {
     WAITS_FOR.replace(what.into())
@@ -130,6 +138,14 @@ mod tests {
         assert_eq!(reader.news(what, SILENCE_MAX).as_deref(), Some("no leader"));
         assert_eq!(words(Duration::from_millis(1_800), ""), "still waiting after 2 s\n");
         assert_eq!(words(Duration::from_secs(12), "no leader"), "still waiting after 12 s: no leader\n");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_silence_starts_again_after_an_answer() {
+        heard();
+        tokio::time::sleep(2 * SILENCE_MAX).await;
+        assert_eq!(read_answer(b"n\nmore".as_slice()).unwrap(), "n\n");
+        assert_eq!(HEARD.get(), Some(Instant::now()));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Asks the user for secrets.
 
-use std::io::{BufRead, IsTerminal};
+use std::io::IsTerminal;
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
@@ -61,8 +61,7 @@ pub fn read_all() -> Result<String> {
 /// # Errors
 /// Returns the operating system's error.
 pub fn read_line() -> Result<String> {
-    let mut text = String::new();
-    let read = std::io::stdin().lock().read_line(&mut text);
-    read.map_err(|e| Error::Failed(format!("cannot read standard input: {e}")))?;
+    let read = crate::patience::read_answer(std::io::stdin().lock());
+    let text = read.map_err(|e| Error::Failed(format!("cannot read standard input: {e}")))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
