@@ -70,6 +70,7 @@ mod logs;
 mod managed;
 mod mounts;
 mod networks;
+mod outdated;
 mod sandbox;
 mod volumes;
 mod writers;
@@ -232,6 +233,7 @@ impl Host for RealHost {
         let expanded = self.expanded(task).map_err(PrepareError::Rejected)?;
         let (ordered, task) = (task, &*expanded);
         self.check_disks(task).await?;
+        outdated::check(task).await?;
         let held = |why| PrepareError::Waiting(format!("{}{why}", rswarm_types::message::HELD));
         self.check_folders(ordered).await.map_err(held)?;
         let image = self.newest_image(task).await?;
@@ -274,6 +276,7 @@ impl Host for RealHost {
         let expanded = self.expanded(task).map_err(failed)?;
         let (ordered, task) = (task, &*expanded);
         self.remember_disks(task).await.map_err(failed)?;
+        outdated::check(task).await.map_err(|error| failed(error.to_string()))?;
         self.admit_folders(ordered).await.map_err(failed)?;
         let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
         let names = self.make_volumes(task, &image).await.map_err(|error| failed(error.to_string()))?;

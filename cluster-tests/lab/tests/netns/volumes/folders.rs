@@ -110,6 +110,7 @@ impl<'a> Shop<'a> {
         self.cluster.run(&self.up(""));
         self.expect("fourth");
         has(&self.on_host("cat data/note data/.rswarm-moved"), &["third", DATA]);
+        self.fails_harmlessly(&format!("run --rm -v {}/data:/old {BUSYBOX} true", self.project), "is outdated");
     }
 
     fn a_restore_drops_a_later_journal_of_the_same_file(&self) {

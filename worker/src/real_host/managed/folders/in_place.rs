@@ -15,9 +15,8 @@ use rswarm_types::GroupId;
 use rswarm_types::volume::{FolderInPlace, KeptCopy, Mark};
 
 use super::{Folders, decoded, found, make_folder, read, rename, write};
+use crate::real_host::outdated::{MOVED, NOW_USE};
 
-/// Name of the file that marks a folder whose data has moved to a volume.
-const MOVED: &str = ".rswarm-moved";
 /// Name of the folder in a kept copy that lists its folders in place.
 const PLACES: &str = ".places";
 
@@ -223,7 +222,7 @@ impl Folders {
             let copy = self.list_as_kept(former.group, &folder.volume, &data, &kept)?;
             write(&copy.join(PLACES).join(&folder.volume), &folder.to_pb().encode_to_vec())?;
             let text = format!(
-                "The services now use the volume {}. This folder may have writes that it lacks; see: rswarm status",
+                "The services {NOW_USE}{}. This folder may have writes that it lacks; see: rswarm status",
                 folder.volume
             );
             self.leave_hint(folder, &text);
@@ -245,10 +244,10 @@ impl Folders {
         found(fs::remove_file(self.restored_data(group, name).join(MOVED))).map(drop)
     }
 
-    /// Marks the folders that a change leaves behind. The managers' record protects the data, so an error stops nothing.
+    /// Marks the folders that a change leaves behind. The managers' record redirects their stack, so an error stops nothing.
     pub(super) fn leave_hints(&self, former: &Mark, next: &Mark) {
         for folder in former.in_place.iter().filter(|folder| next.folder(&folder.volume).is_none()) {
-            let text = format!("This folder is outdated. Its services now use the volume {}.", folder.volume);
+            let text = format!("This folder is outdated. Its services {NOW_USE}{}.", folder.volume);
             self.leave_hint(folder, &text);
         }
     }

@@ -318,6 +318,8 @@ fn a_converted_folder_stays_with_a_hint() {
     folders.change(&mark(MarkRole::Owner, 2), Kind::FromRestore(pb::Plain {}), &kept(1)).unwrap();
     assert_eq!((text(&folders.volume("va").data()), holding(&folders).kept.len()), ("ours".into(), 0));
     assert_eq!(names(project.path()).unwrap(), [".rswarm-moved", "file"]);
+    let refusal = crate::real_host::outdated::problem(project.path()).unwrap();
+    assert!(refusal.contains("has moved to volume va;"), "{refusal}");
 }
 
 #[test]

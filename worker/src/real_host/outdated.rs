@@ -1,0 +1,80 @@
+//! Keeps writers off a folder whose data has moved to a volume.
+//!
+//! The managers redirect only the folder's own stack. Other projects, standalone containers and a new cluster on the
+//! same host learn about the move from a file in the folder.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use rswarm_runtime::{HostPath, blocking};
+use rswarm_types::assignment::AssignedTask;
+use rswarm_types::message::HELD;
+use rswarm_types::shell::quoted;
+use rswarm_types::validate::volume_name;
+
+use crate::host::PrepareError;
+
+/// Name of the file that marks a folder whose data has moved to a volume.
+pub(super) const MOVED: &str = ".rswarm-moved";
+/// The words before the volume's name in that file.
+pub(super) const NOW_USE: &str = "now use the volume ";
+/// Maximum number of bytes to read from that file. A container may have replaced it.
+const MOVED_BYTES_MAX: u64 = 1_024;
+
+/// Fails if a task would write an outdated folder. The task waits, unless its client needs an answer.
+pub(super) async fn check(task: &AssignedTask) -> Result<(), PrepareError> {
+    let written: Vec<PathBuf> = task.spec.written_folders().map(PathBuf::from).collect();
+    if written.is_empty() {
+        return Ok(());
+    }
+    let found = blocking(move || written.iter().find_map(|path| problem(path))).await;
+    match found.map_err(|error| PrepareError::Failed(error.to_string()))? {
+        None => Ok(()),
+        Some(why) if task.is_standalone() || task.spec.is_one_off() => Err(PrepareError::Failed(why)),
+        Some(why) => Err(PrepareError::Waiting(format!("{HELD}{why}"))),
+    }
+}
+
+/// Returns why nothing may write a path, if it is an outdated folder or lies inside one. Blocks the thread.
+pub(super) fn problem(path: &Path) -> Option<String> {
+    // The start creates a missing path.
+    let real = path.ancestors().filter(|outer| outer.is_absolute()).find_map(|outer| fs::canonicalize(outer).ok())?;
+    let mark = real.ancestors().map(|folder| folder.join(MOVED)).find(|mark| mark.is_file())?;
+    let volume = volume_in(&mark).map_or_else(|| "a volume".to_owned(), |name| format!("volume {name}"));
+    Some(format!(
+        "{} is outdated, because its data has moved to {volume}; mount that volume, or to go on with the old data, \
+         run on that node: rm {}",
+        path.display(),
+        quoted(&mark.display().to_string())
+    ))
+}
+
+/// Returns the volume that a mark names. The marks of 0.5.0 are empty.
+fn volume_in(mark: &Path) -> Option<String> {
+    let (opened, mut text) = (HostPath::of_regular_file(mark).ok()?, String::new());
+    File::open(&opened.path).ok()?.take(MOVED_BYTES_MAX).read_to_string(&mut text).ok()?;
+    let name = text.split_once(NOW_USE)?.1.split_whitespace().next()?.strip_suffix('.')?;
+    volume_name(name).is_none().then(|| name.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_marked_folder_and_all_paths_into_it_are_outdated_until_the_mark_is_removed() {
+        let project = tempfile::tempdir().unwrap();
+        let at = |path: &str| project.path().join(path);
+        fs::create_dir_all(at("data/inner")).unwrap();
+        std::os::unix::fs::symlink(at("data/inner"), at("link")).unwrap();
+        fs::write(at("data").join(MOVED), "").unwrap();
+        for path in ["data", "data/inner", "data/new/folder", "link"] {
+            let why = problem(&at(path)).unwrap();
+            assert!(why.contains("moved to a volume") && why.contains("/data/.rswarm-moved"), "{why}");
+        }
+        assert_eq!([problem(project.path()), problem(&at("other"))], [None, None]);
+        fs::remove_file(at("data").join(MOVED)).unwrap();
+        assert_eq!(problem(&at("data")), None);
+    }
+}
