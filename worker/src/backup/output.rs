@@ -40,6 +40,14 @@ pub enum ResticError {
     Failed(String),
 }
 
+impl ResticError {
+    /// Returns whether a disk or a quota is full. restic has no exit code for that.
+    pub(super) fn is_lack_of_space(&self) -> bool {
+        let Self::Failed(text) = self else { return false };
+        text.contains("no space left on device") || text.contains("quota exceeded")
+    }
+}
+
 /// The output of one restic process so far.
 #[derive(Default)]
 pub struct Output {

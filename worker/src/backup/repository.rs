@@ -141,6 +141,23 @@ impl Repository {
         self.quietly(words(&["prune", RETRY_LOCK])).await.map(drop)
     }
 
+    /// Deletes unused data if `error` of [`Self::store`] says that the target is full, and returns the error to report.
+    /// The failed backup's data would otherwise leave no room for any later one. Do not call this if damage is known.
+    pub async fn reclaim_after(&self, error: ResticError) -> ResticError {
+        if !error.is_lack_of_space() {
+            return error;
+        }
+        let pruning = async {
+            self.quietly(words(&["check", RETRY_LOCK])).await?;
+            // Repacking would need free space.
+            self.quietly(words(&["prune", "--max-repack-size=0", RETRY_LOCK])).await
+        };
+        ResticError::Failed(match pruning.await {
+            Ok(_) => format!("the backup does not fit; make room on its target, or back up less: {error}"),
+            Err(more) => format!("{error}; the data of this attempt remains on the target: {more}"),
+        })
+    }
+
     /// Reads and checks all data. With `is_read_only`, it takes no lock.
     ///
     /// # Errors
@@ -308,5 +325,27 @@ mod tests {
         assert_eq!(forget_arguments(Retention::default()), None);
         let arguments = forget_arguments(Retention { last: 2, monthly: 6, ..Retention::default() }).unwrap();
         assert!(arguments.ends_with(&words(&["--keep-last=2", "--keep-monthly=6"])), "{arguments:?}");
+    }
+
+    #[tokio::test]
+    async fn a_backup_that_fills_its_target_is_pruned_unless_the_check_fails() {
+        for (cause, check_code, expected) in [
+            ("no space left on device", 0, "unlock backup check prune "),
+            ("disk quota exceeded", 1, "unlock backup check "),
+            ("permission denied", 0, "unlock backup "),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            // The runner's first argument is `tied`, so the shell runs this file. restic's command is its third argument.
+            let script = format!(
+                "printf '%s ' $3 >> calls; case $3 in backup) echo {cause} >&2; exit 1;; check) exit {check_code};; esac"
+            );
+            std::fs::write(dir.path().join("tied"), script).unwrap();
+            let runner = Runner::Host { exe: "/bin/sh".into(), restic: "restic".into() };
+            let repository = Repository::new(runner, Vec::new(), dir.path().to_owned());
+            let error = repository.store(&[], &[], TimestampMs(0), &|_, _| {}).await.unwrap_err();
+            let error = repository.reclaim_after(error).await.to_string();
+            assert!(error.contains(cause), "{error}");
+            assert_eq!(std::fs::read_to_string(dir.path().join("calls")).unwrap(), expected);
+        }
     }
 }

@@ -38,7 +38,11 @@ pub async fn back_up(
     }
     result.has_repository = true;
     let stored = repository.store(&paths, &job.group.volumes, result.wall, progress).await;
-    let stored = stored.map_err(|error| error.to_string())?;
+    let stored = match stored {
+        Ok(stored) => stored,
+        Err(error) if job.group.backup.damage_on(&job.run.target).is_some() => return Err(error.to_string()),
+        Err(error) => return Err(repository.reclaim_after(error).await.to_string()),
+    };
     (result.snapshot, result.size) = (stored.id, stored.size);
     let forgotten = repository.forget(job.settings.keep, job.pinned).await;
     forgotten.map_err(|error| format!("the backup is stored, but old ones were not removed: {error}"))?;

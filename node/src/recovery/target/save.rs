@@ -142,7 +142,11 @@ async fn save(
         let paths = [CONTENTS, STATE, IMAGES].map(str::to_owned);
         // The snapshot has the cluster's id where that of a group has the names of its volumes.
         let stored = repository.store(&paths, std::slice::from_ref(&cluster), result.wall, &|_, _| {}).await;
-        let stored = stored.map_err(|error| error.to_string())?;
+        let stored = match stored {
+            Ok(stored) => stored,
+            Err(error) if target.cluster.damage_on(&target.name).is_some() => return Err(error.to_string()),
+            Err(error) => return Err(repository.reclaim_after(error).await.to_string()),
+        };
         (result.snapshot, result.size) = (stored.id, stored.size);
         // Older backups stay, because they may have the missing images.
         if !problems.is_empty() {
