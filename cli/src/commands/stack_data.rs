@@ -266,9 +266,13 @@ pub async fn back_up_all(client: &Client, stack: &str, wait: &Waiting) -> Result
 pub async fn move_to(client: &Client, args: &Move) -> Result<()> {
     let (stack, node) = (&args.stack, super::node::node_named(client, &args.node).await?.node);
     let (data, name) = (StackData::read(client, stack).await?, node.display_name());
+    // A folder that is only read stays with its services, and keeps no other data from moving.
+    let is_only_read = |row: &pb::StackDataRow| {
+        row.volume.is_empty() && data.record.folders.iter().any(|folder| folder.path == row.name && !folder.is_written)
+    };
     // Data that no node has needs a restore instead.
     let away: Vec<&pb::StackDataRow> =
-        data.rows.iter().filter(|row| !row.node.is_empty() && row.node != name).collect();
+        data.rows.iter().filter(|row| !row.node.is_empty() && row.node != name && !is_only_read(row)).collect();
     let refusal = |row: &&pb::StackDataRow| {
         Error::Conflict(format!("cannot move {} of stack {stack}: {}", row.name, row.no_move))
     };

@@ -7,12 +7,13 @@ use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::command::Body;
 use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
-use rswarm_types::stack::{StackEdit, StackRecord, StackVerb};
+use rswarm_types::stack::{FolderState, ProjectFolder, StackEdit, StackRecord, StackVerb};
 
 use super::usage::Survey;
 use super::{backups, requests, target, usage};
 
-/// Returns a row for each volume, folder and host path that the stack's services have written.
+/// Returns a row for each volume, folder and host path that the stack's services have written, and for each path
+/// of the project that they only read and that the cluster's state lacks.
 pub(crate) fn rows(state: &State, stack: &StackRecord) -> Vec<pb::StackDataRow> {
     // Folders get the names of their volumes as in `stack move`. This cannot fail for a stack that exists.
     let (mut state, verb) = (state.clone().without_logs(), StackVerb::ManageFolders);
@@ -30,6 +31,7 @@ pub(crate) fn rows(state: &State, stack: &StackRecord) -> Vec<pb::StackDataRow> 
             }
         }
     }
+    rows.extend(list.only_read());
     rows
 }
 
@@ -40,6 +42,31 @@ struct List<'a> {
 }
 
 impl List<'_> {
+    /// Returns the rows for the paths that services read on the home, because they cannot travel with the stack.
+    fn only_read(&self) -> Vec<pb::StackDataRow> {
+        let (state, stack) = (self.state, self.state.stack(&self.stack.name).unwrap_or(self.stack));
+        let members = state.members(&stack.name);
+        let is_data = |folder: &ProjectFolder| {
+            let mut mounts = members.iter().flat_map(|own| &own.spec.task.container.mounts);
+            folder.is_written
+                || folder.state != FolderState::Plain
+                || mounts.any(|mount| !mount.read_only && mount.bind.project_path == folder.path)
+        };
+        let is_in_data = |folder: &ProjectFolder| {
+            stack.folders.iter().any(|outer| Path::new(&folder.path).starts_with(&outer.path) && is_data(outer))
+        };
+        let home = stack.home.and_then(|home| state.host_of(home)).map(|id| state.node_name(id)).unwrap_or_default();
+        let why = "it is read-only, and cannot travel with the stack";
+        let row = |folder: &ProjectFolder| pb::StackDataRow {
+            name: folder.path.clone(),
+            node: home.clone(),
+            no_backup: why.to_owned(),
+            no_move: why.to_owned(),
+            ..pb::StackDataRow::default()
+        };
+        stack.folders.iter().filter(|folder| !is_in_data(folder)).map(row).collect()
+    }
+
     fn of_path(&self, data: &ServiceData, path: &DataPath) -> Vec<pb::StackDataRow> {
         let mount = &path.mount;
         let why = match path.kind {
@@ -125,5 +152,22 @@ impl List<'_> {
     fn node_of(&self, data: &ServiceData, source: &str) -> String {
         let uses = self.state.locations_of(source).max_by_key(|one| (one.service == data.service, one.has_run));
         uses.and_then(|one| self.state.host_of(one.node)).map(|id| self.state.node_name(id)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_that_is_only_read_is_listed_without_a_backup_unless_it_lies_in_data() {
+        let folder =
+            |path: &str, is_written| ProjectFolder { path: path.into(), is_written, ..ProjectFolder::default() };
+        let folders = vec![folder("./db", true), folder("./db/dumps", false), folder("./photos", false)];
+        let stack = StackRecord { name: "gallery".into(), folders, ..StackRecord::default() };
+        let state = State::default();
+        let listed = List { state: &state, survey: Survey::of(&state), stack: &stack }.only_read();
+        let listed: Vec<_> = listed.iter().map(|row| (row.name.as_str(), row.no_backup.is_empty())).collect();
+        assert_eq!(listed, [("./photos", false)]);
     }
 }
