@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use rswarm_metrics::Room;
 use rswarm_types::pressure::Resource;
 
+use crate::real_host::copies_in;
+
 /// Maximum time for counting files. After it, the largest consumer is unknown.
 const COUNTING_MAX: Duration = Duration::from_secs(20);
 
@@ -77,7 +79,7 @@ pub fn largest(data: &Path, resource: Resource, name_of: &dyn Fn(&str) -> Option
         match entry.file_name().to_str() {
             Some("images") => parts.push(("the image store".into(), entry.path())),
             Some("build") => parts.push(("the build cache".into(), entry.path())),
-            Some("volumes") => parts.extend(inner().map(|(name, path)| (format!("volume {name}"), path))),
+            Some("volumes") => parts.extend(volume_parts(&entry.path())),
             Some("containers") => parts.extend(inner().map(|(id, path)| match name_of(&id) {
                 Some(name) => (format!("{name}, with its files and logs,"), path),
                 None => (path.display().to_string(), path),
@@ -91,6 +93,19 @@ pub fn largest(data: &Path, resource: Resource, name_of: &dyn Fn(&str) -> Option
     let rest = room.total.saturating_sub(room.free).saturating_sub(counted.iter().map(|(_, amount)| amount).sum());
     counted.push((format!("data outside {}", data.display()), rest));
     counted.into_iter().max_by_key(|(_, amount)| *amount)
+}
+
+/// Names the volumes in their folder, and the copies of managed ones.
+fn volume_parts(volumes: &Path) -> Vec<(String, PathBuf)> {
+    let entries = fs::read_dir(volumes).into_iter().flatten().flatten();
+    let named = entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()));
+    // Only the node's own entries start with an underscore.
+    let real = named.filter(|(name, _)| !name.starts_with('_')).map(|(name, path)| (format!("volume {name}"), path));
+    let copies = copies_in(volumes).into_iter().map(|(names, path)| match names.first() {
+        Some(name) => (format!("the copied data of volume {name}"), path),
+        None => ("the copied data of a managed volume".to_owned(), path),
+    });
+    real.chain(copies).collect()
 }
 
 /// Counts the bytes or inodes at a path, without other file systems.
@@ -123,5 +138,16 @@ mod tests {
             "/dev/a / ext4 rw 0 0\n/dev/b /my\\040usb ext4 rw 0 0\nnas:/ /nas nfs rw 0 0\n/dev/c /cd udf ro 0 0";
         let folders = ["/my usb/db", "/my usb", "/nas/photos", "/cd"].map(String::from);
         assert_eq!(mount_points(mounts, &folders), ["/my usb"]);
+    }
+
+    #[test]
+    fn the_copies_of_a_group_are_named_after_its_volume() {
+        let volumes = tempfile::tempdir().unwrap();
+        let copy = format!("_groups/{}/copy/current/volumes/photos", rswarm_types::GroupId(7));
+        for folder in ["db", copy.as_str()] {
+            fs::create_dir_all(volumes.path().join(folder)).unwrap();
+        }
+        let names: Vec<String> = volume_parts(volumes.path()).into_iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["volume db", "the copied data of volume photos"]);
     }
 }

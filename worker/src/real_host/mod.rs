@@ -76,6 +76,7 @@ mod volumes;
 mod writers;
 
 pub use managed::Managed;
+pub(crate) use managed::copies_in;
 use sandbox::no_sandbox;
 
 const NS_PER_MS: u64 = 1_000_000;

@@ -37,6 +37,8 @@ use hooks::Hooks;
 use room::Spare;
 use transfer::Incoming;
 
+pub(crate) use folders::copies_in;
+
 /// Maximum number of transfers that wait for an answer.
 const OFFERS_QUEUE: usize = 64;
 

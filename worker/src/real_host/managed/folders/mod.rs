@@ -471,6 +471,18 @@ impl Folders {
     }
 }
 
+/// Returns the folder with each group's copies, and the names of its volumes as far as they can be read.
+pub fn copies_in(volumes: &Path) -> Vec<(Vec<String>, PathBuf)> {
+    // No folder in place is opened.
+    let folders = Folders(volumes.to_owned(), HostPaths(PathBuf::new()));
+    let of_group = |group: GroupId| {
+        let marked = folders.marked(group).ok().flatten().map(|marked| marked.mark.volumes);
+        let copied = || names(&folders.copy(group).volumes_folder()).unwrap_or_default();
+        (marked.unwrap_or_else(copied), folders.of(group))
+    };
+    folders.groups().unwrap_or_default().into_iter().map(of_group).collect()
+}
+
 fn remove_empty_folder(folder: &Path) -> io::Result<()> {
     match fs::remove_dir(folder) {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => Err(error),
