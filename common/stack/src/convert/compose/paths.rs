@@ -263,8 +263,12 @@ impl Paths<'_> {
             }
             None => {}
         }
+        // The secret's name does not tell a lost file from a folder that has never existed.
         if used.found == Found::Nothing && used.is_writable && home.secrets.contains(&secret) {
-            return Err("does not exist any more; restore it, or create a folder with this name".into());
+            return Err(format!(
+                "does not exist; restore it if it had files, or start with an empty folder: mkdir -p {}",
+                rswarm_types::shell::quoted(&text(&full))
+            ));
         }
         if let Some(outer) = outer {
             return self.new_data(path, &outer, warn);
