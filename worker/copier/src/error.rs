@@ -27,7 +27,10 @@ pub enum Error {
     /// A method of [`Pause`](crate::Pause) failed.
     #[error("{0}")]
     Pause(String),
-    #[error("{0} is a mount point or a subvolume inside a volume, and cannot be copied")]
+    #[error(
+        "{0} is a mount point or a subvolume inside a volume, and cannot be copied; \
+         move it out of the volume's folder, and give the service a separate mount for it"
+    )]
     MountPoint(String),
     #[error("{0} changed during the last pass; stop the programs that write to it from outside the containers")]
     Changed(String),
