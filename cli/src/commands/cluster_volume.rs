@@ -86,14 +86,18 @@ pub(super) async fn try_out(client: &Client, name: &str, action: Action) -> Resu
     Ok(client.read(question, async |mut c, r| c.change_volume(r).await).await?.notes)
 }
 
+/// Returns whether a restore has begun.
 pub(super) async fn begin_restore(
     client: &Client,
     name: &str,
     wanted: request::Restore,
     is_dry_run: bool,
-) -> Result<()> {
+) -> Result<bool> {
     let (client, action) = (client.waiting_for("looking for the data to restore".into()), Action::Restore(wanted));
-    if is_dry_run { preview(&client, name, action).await } else { begin(&client, name, action).await.map(drop) }
+    if is_dry_run {
+        return preview(&client, name, action).await.map(|()| false);
+    }
+    Ok(!begin(&client, name, action).await?.is_unchanged)
 }
 
 fn continues(what: &str, name: &str) -> String {
@@ -251,6 +255,8 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
         kept: args.kept.unwrap_or_default(),
         new_name: args.new_name.clone().unwrap_or_default(),
         node: args.node.unwrap_or_default(),
+        // The cluster may find a volume's data while the other restores begin.
+        only_if_missing: args.volume.is_none(),
     };
     let name = match args.volume {
         Some(name) => name,
@@ -295,11 +301,12 @@ async fn restore_all(client: &Client, wanted: &request::Restore, flags: &Waiting
     for group in groups.filter(|group| !matches!(group.phase, Phase::Releasing { .. })) {
         let name = group.volumes.first().cloned().unwrap_or_default();
         let result = match group.phase {
-            Phase::Restoring(_) => Ok(()),
+            Phase::Restoring(_) => Ok(true),
             _ => begin_restore(client, &name, wanted.clone(), is_dry_run).await,
         };
         match result {
-            Ok(()) => begun.push((name, group)),
+            Ok(false) if !is_dry_run => {}
+            Ok(_) => begun.push((name, group)),
             Err(error) => failed.push(error),
         }
     }

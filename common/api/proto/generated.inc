@@ -10630,6 +10630,7 @@ pub mod change_volume_request {
     /// kept: restore this kept copy instead of a backup.
     /// new_name: restore into a new volume.
     /// Since level 5: snapshot is the start of a backup's id; paths are the only files for the new volume.
+    /// Since 0.6.0: only_if_missing changes nothing if a node has the volume's data.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Restore {
         #[prost(uint64, optional, tag = "1")]
@@ -10646,6 +10647,8 @@ pub mod change_volume_request {
         pub snapshot: ::prost::alloc::string::String,
         #[prost(string, repeated, tag = "51")]
         pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(bool, tag = "60")]
+        pub only_if_missing: bool,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Failover {

@@ -58,6 +58,11 @@ pub(crate) fn plan(state: &State, wish: Wish<'_>) -> Result<Plan, Refusal> {
         Some(Action::Cancel(_)) => planner.cancel()?,
         Some(Action::Update(wanted)) => Some(planner.update(wanted)?),
         Some(Action::Backup(_)) => Some(planner.backup()?),
+        Some(Action::Restore(wanted)) if wanted.only_if_missing && !planner.is_missing() => {
+            planner.note(format!("volume {} is no longer missing, and stays as it is", planner.name));
+            planner.plan.answer.is_unchanged = true;
+            None
+        }
         Some(Action::Restore(wanted)) => Some(planner.restore(wanted)?),
         Some(Action::Failover(wanted)) => planner.failover(wanted)?,
         Some(Action::Confirm(wanted)) => {

@@ -41,6 +41,11 @@ impl Planner<'_> {
         Ok(step(group, Step::StartBackup { node, maintains: false }))
     }
 
+    /// Returns whether the volume is managed, and no task can use its data.
+    pub(super) fn is_missing(&self) -> bool {
+        self.state.group_of_volume(self.name).is_some_and(|group| !snapshots::has_data(group))
+    }
+
     pub(super) fn restore(&mut self, wanted: &asked::Restore) -> Result<VolumeChange, Refusal> {
         let is_new = !wanted.new_name.is_empty();
         let (mut source, source_node) = self.source(wanted, is_new.then(|| self.name.to_owned()))?;

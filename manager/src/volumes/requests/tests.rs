@@ -238,3 +238,20 @@ fn a_backup_is_restored_on_a_node_that_cannot_run_its_tasks_only_if_the_caller_n
     assert!(restore(String::new()).unwrap_err().contains("--node"));
     restore(other.to_string()).unwrap();
 }
+
+#[test]
+fn a_restore_of_missing_data_leaves_a_volume_that_a_node_has() {
+    for has_data in [true, false] {
+        let (mut lab, home, _) = with_database();
+        let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+        let owner = has_data.then_some(home);
+        let adoption = VolumeChange::Adopt { id: GroupId(1), volumes: vec!["pgdata".into()], owner };
+        for change in [VolumeChange::SetTarget(Box::new(target)), adoption] {
+            lab.run(Body::Volume(Box::new(change))).unwrap();
+        }
+        let node = home.to_string();
+        let wanted = asked::Restore { target: "far".into(), node, only_if_missing: true, ..Default::default() };
+        let plan = planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen::default()).unwrap();
+        assert_eq!((plan.change.is_none(), plan.answer.is_unchanged), (has_data, has_data));
+    }
+}
