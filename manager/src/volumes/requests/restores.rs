@@ -121,6 +121,14 @@ impl Planner<'_> {
         if owner != Some(to) {
             self.note(format!("volume {name} will be on {}", self.state.node_name(to)));
         }
+        if let Some(owner) = owner.filter(|owner| *owner != to) {
+            for folder in self.state.folders_in_place(&group) {
+                let (path, volume, node) = (&folder.path, &folder.volume, self.state.node_name(owner));
+                self.note(format!(
+                    "warning: {path} becomes volume {volume}; the original stays on {node} as it is now, and is no longer used"
+                ));
+            }
+        }
         let has_data = snapshots::has_data(&group);
         if let Some((node, copy)) = group.newest_copy().filter(|_| !has_data) {
             let fate = if self.state.level() >= DATA_LEVEL { "stay as a kept copy" } else { "be overwritten" };

@@ -255,3 +255,42 @@ fn a_restore_of_missing_data_leaves_a_volume_that_a_node_has() {
         assert_eq!((plan.change.is_none(), plan.answer.is_unchanged), (has_data, has_data));
     }
 }
+
+/// Returns a project whose home, node 2, has the folder `./data` in place. The backups are in a folder on node 3.
+fn with_project(host_paths: &[&str]) -> Lab {
+    use rswarm_types::parse::parse_mount;
+    use rswarm_types::spec::{COMPOSE_LABEL, FOREVER};
+    use rswarm_types::stack::StackEdit;
+    let (mut lab, mut spec, home) = (Lab::new(2), crate::orchestrate::harness::replicated("shop_web", 1), NodeId(2));
+    spec.labels.extend([(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), home.to_string())]);
+    spec.task.placement.constraints.push(format!("node.id=={home}"));
+    spec.task.placement.volume_wait = Some(FOREVER);
+    let mut folder = parse_mount("type=bind,src=/srv/shop/data,dst=/data").unwrap();
+    folder.bind.project_path = "./data".into();
+    spec.task.container.mounts.push(folder);
+    for path in host_paths {
+        spec.task.container.mounts.push(parse_mount(&format!("type=bind,src={path},dst={path}")).unwrap());
+    }
+    let services = vec![StackService { id: ServiceId(50), spec: spec.into(), auth: Default::default() }];
+    lab.run(Body::DeployStack(Box::new(StackChange { name: "shop".into(), services, ..Default::default() }))).unwrap();
+    lab.settle();
+    lab.run(Body::EditStack(StackEdit { stack: "shop".into(), ..Default::default() })).unwrap();
+    let target =
+        BackupTarget { name: "far".into(), url: "/backups".into(), node: Some(NodeId(3)), ..BackupTarget::default() };
+    let adoption = VolumeChange::Adopt { id: GroupId(1), volumes: vec!["shop_folder.data".into()], owner: Some(home) };
+    for change in [VolumeChange::SetTarget(Box::new(target)), adoption] {
+        lab.run(Body::Volume(Box::new(change))).unwrap();
+    }
+    lab
+}
+
+fn restore_on_target(lab: &Lab) -> Result<Plan, String> {
+    let wanted = asked::Restore { target: "far".into(), node: NodeId(3).to_string(), ..Default::default() };
+    planned(&lab.state, "shop_folder.data", Action::Restore(wanted), &Seen::default())
+}
+
+#[test]
+fn a_restore_on_another_node_says_that_folders_become_volumes() {
+    let notes = restore_on_target(&with_project(&[])).unwrap().answer.notes;
+    assert!(notes.iter().any(|note| note.contains("/srv/shop/data becomes volume shop_folder.data")), "{notes:?}");
+}
