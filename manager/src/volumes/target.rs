@@ -138,18 +138,22 @@ pub(super) fn destination(group: &VolumeGroup) -> Option<NodeId> {
 /// Returns why the tasks of these volumes would lose other data if they moved. The volume of a plugin does not count,
 /// because the plugin may offer it on every node.
 pub(super) fn anchor(state: &State, volumes: &[String]) -> Option<String> {
-    usage::services(state, volumes).into_iter().find_map(|service| {
-        let why = service.spec.data().filter(|mount| mount.volume.driver.is_empty()).find_map(usage::foreign)?;
-        Some(format!("service {} also has data that cannot move: {why}", service.spec.name))
-    })
+    usage::services(state, volumes).into_iter().find_map(|service| fixed_data(service))
 }
 
-/// Checks that a move of these volumes leaves no data of their tasks behind.
+fn fixed_data(service: &Service) -> Option<String> {
+    let why = service.spec.data().filter(|mount| mount.volume.driver.is_empty()).find_map(usage::foreign)?;
+    Some(format!("service {} also has data that cannot move: {why}", service.spec.name))
+}
+
+/// Checks that a move of these volumes to a node that suits their tasks leaves no data of these tasks behind.
 pub(super) fn is_whole(state: &State, volumes: &[String]) -> Result<(), String> {
     // Volumes without an owner are restored, so they leave no node.
     let has_node = |name: &&String| state.group_of_volume(name).is_none_or(|group| group.owner.is_some());
     let Some(first) = volumes.first().filter(has_node) else { return Ok(()) };
-    if let Some(why) = anchor(state, volumes) {
+    // Only its home suits a service that is tied to it, and its other data is already there.
+    let services = usage::services(state, volumes).into_iter();
+    if let Some(why) = services.filter(|service| !service.spec.is_at_home()).find_map(|service| fixed_data(service)) {
         return Err(why);
     }
     let (all, _) = Survey::of(state).group(first)?;

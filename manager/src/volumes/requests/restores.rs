@@ -102,6 +102,13 @@ impl Planner<'_> {
                     )
                 }),
             },
+            Some(node) if Some(node) == source_node && self.is_up(node) && !is_new => fits(node).map_err(|why| {
+                let node = self.state.node_name(node);
+                format!(
+                    "only node {node} can read that data, but {why}\n       \
+                     restore it into a new volume, and copy the files: rswarm volume restore --as NAME {name}"
+                )
+            }),
             Some(node) => fits(node),
             // A container that examines the new volume most likely runs where the user is.
             None if is_new && fits(self.wish.call.node).is_ok() => Ok(self.wish.call.node),

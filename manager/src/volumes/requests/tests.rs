@@ -294,3 +294,11 @@ fn a_restore_on_another_node_says_that_folders_become_volumes() {
     let notes = restore_on_target(&with_project(&[])).unwrap().answer.notes;
     assert!(notes.iter().any(|note| note.contains("/srv/shop/data becomes volume shop_folder.data")), "{notes:?}");
 }
+
+#[test]
+fn a_service_with_a_host_path_is_restored_on_another_node_because_its_data_can_return() {
+    let lab = with_project(&["/srv/media"]);
+    restore_on_target(&lab).unwrap();
+    let away = planned(&lab.state, "shop_folder.data", move_to(NodeId(3)), &Seen::default());
+    assert!(away.unwrap_err().contains("cannot run service shop_web"));
+}
