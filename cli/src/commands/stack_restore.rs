@@ -11,6 +11,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::NodeId;
 use rswarm_types::history::Deploy;
 use rswarm_types::parse::ImageName;
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
 use rswarm_types::volume::{Phase, VolumeGroup};
 
@@ -43,11 +44,6 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
         Some(_) => Restores::of_deploy(client, &args.stack, args.deploy).await?,
         None => Restores::at(client, &args.stack, at.map(|at| at / NS_PER_MS)).await?,
     };
-    if restores.data.has_lost_home && !args.dry_run {
-        let node = super::node::node_named(client, "self").await?.node;
-        stack_data::set_home(client, &args.stack, node.id).await?;
-        note(&format!("{} is the new home of stack {}\n", node.display_name(), args.stack));
-    }
     restores.check(client, args.dry_run, args.wait.detach).await?;
     if args.dry_run {
         return Ok(());
@@ -158,8 +154,9 @@ impl Restores {
         Ok(Self { data, deploy: point.deploy, wanted })
     }
 
-    /// Fails unless all restores can begin, and names the data that they leave out.
+    /// Fails unless all restores can begin, and names the data that they leave out. Only a dry run prints the plan.
     pub async fn check(&mut self, client: &Client, prints_plan: bool, is_detached: bool) -> Result<()> {
+        self.secure_home(client, prints_plan).await?;
         let client = &client.waiting_for("looking for the data to restore".into());
         for (volume, wanted) in &mut self.wanted {
             let mut tried = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await;
@@ -184,6 +181,35 @@ impl Restores {
             .filter(|row| restored.iter().all(|own| own != row && (own.group.is_empty() || own.group != row.group)))
         {
             note(&format!("warning: {} is not in these backups, and stays as it is\n", row.name));
+        }
+        Ok(())
+    }
+
+    /// Replaces a home that was removed. Fails if the home is down, and the restored data is of no use without it.
+    async fn secure_home(&self, client: &Client, is_dry_run: bool) -> Result<()> {
+        let StackData { record, rows, has_lost_home } = &self.data;
+        let Some(home) = record.home.filter(|_| record.uses_home) else { return Ok(()) };
+        let (stack, services) = (&record.name, super::services_of_stack(client, &record.name).await?);
+        let tied = services.iter().find_map(|view| tied_to_home(&view.service.spec, rows));
+        if *has_lost_home {
+            // A restore leaves data on the node that has it, so its service needs the home there.
+            let place = tied.map(|row| row.node.as_str()).filter(|node| !node.is_empty()).unwrap_or("self");
+            let node = super::node::node_named(client, place).await?.node;
+            if !is_dry_run {
+                stack_data::set_home(client, stack, node.id).await?;
+            }
+            let verb = if is_dry_run { "would be" } else { "is" };
+            note(&format!("{} {verb} the new home of stack {stack}\n", node.display_name()));
+        } else if let Some(row) = tied {
+            let node = super::node::node_named(client, &home.to_string()).await?.node;
+            if node.is_lost() {
+                let name = node.display_name();
+                return Err(Error::Conflict(format!(
+                    "the service with {} runs only on the home of stack {stack}, and node {name} is down\n       \
+                     start that node; or if it is lost for good, repeat this command after: rswarm node rm --force {name}",
+                    row.name
+                )));
+            }
         }
         Ok(())
     }
@@ -258,6 +284,12 @@ impl Restores {
         };
         try_join(try_join_all(staying), returned).await.map(drop)
     }
+}
+
+/// Returns data with backups that a service mounts, if that service runs only on its stack's home.
+fn tied_to_home<'a>(spec: &ServiceSpec, rows: &'a [pb::StackDataRow]) -> Option<&'a pb::StackDataRow> {
+    let is_mounted = |volume: &String| spec.volume_mounts().any(|mount| mount.volume_source() == volume);
+    rows.iter().find(|row| spec.is_at_home() && row.no_backup.is_empty() && is_mounted(&row.volume))
 }
 
 /// Returns the node with a target's folder, unless it has the volume too. An empty `target` means the volume's own.
@@ -409,7 +441,7 @@ mod tests {
         use rswarm_types::history::DeployedService;
         for (last, expected) in [("app:1", true), ("app:3", false)] {
             let deploys = [(1, "app:1"), (2, "app:2"), (3, last)].map(|(number, image)| {
-                let mut spec = rswarm_types::spec::ServiceSpec::default();
+                let mut spec = ServiceSpec::default();
                 spec.task.container.image = image.into();
                 let services = vec![DeployedService { spec: spec.into(), ..DeployedService::default() }];
                 Deploy { number, services, ..Deploy::default() }
@@ -423,5 +455,16 @@ mod tests {
         let all =
             [(3, 3), (7, 7), (7, 9)].map(|(holds_from, asked)| SavePoint { holds_from, asked, ..SavePoint::default() });
         assert_eq!(first_of_upgrade(&all, &all[2]).asked, 7);
+    }
+
+    #[test]
+    fn only_a_service_that_cannot_leave_the_home_needs_it_for_its_data() {
+        let rows = [pb::StackDataRow { volume: "shop_db".into(), ..Default::default() }];
+        let mut spec = ServiceSpec::default();
+        spec.labels.insert(rswarm_types::spec::COMPOSE_LABEL.into(), "home".into());
+        spec.task.container.mounts.push(rswarm_types::parse::parse_mount("type=volume,src=shop_db,dst=/db").unwrap());
+        assert_eq!(tied_to_home(&spec, &rows), None);
+        spec.task.placement.constraints.push("node.id==home".into());
+        assert_eq!(tied_to_home(&spec, &rows), rows.first());
     }
 }
