@@ -21,10 +21,14 @@ use crate::args::cluster_volume::Waiting;
 use crate::args::stack_data::Restore;
 use crate::client::Client;
 use crate::errors::{Error, Result};
+use crate::human::size;
 use crate::logs;
 use crate::output::{line, note};
 use crate::progress::volume::Goal;
 use crate::volume_wait::volume_named;
+
+/// Share of a disk that a move leaves free, as in `worker/copier/src/limits.rs`.
+const RESERVE_PERCENT: u64 = 5;
 
 /// The restores that bring a stack's data back.
 pub struct Restores {
@@ -158,20 +162,29 @@ impl Restores {
     pub async fn check(&mut self, client: &Client, prints_plan: bool, is_detached: bool) -> Result<()> {
         self.secure_home(client, prints_plan).await?;
         let client = &client.waiting_for("looking for the data to restore".into());
+        let mut returning = BTreeMap::new();
         for (volume, wanted) in &mut self.wanted {
+            let holder = if is_detached { None } else { other_holder(client, volume, &wanted.target).await };
             let mut tried = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await;
             // The node with the backups need not suit the tasks, because this command moves the data back.
-            if !is_detached
-                && matches!(tried, Err(Error::Conflict(_)))
-                && let Some(node) = other_holder(client, volume, &wanted.target).await
+            if matches!(tried, Err(Error::Conflict(_)))
+                && let Some(node) = &holder
             {
-                wanted.node = node;
+                wanted.node.clone_from(node);
                 tried = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await;
             }
             let notes = tried?;
             if prints_plan {
                 notes.iter().try_for_each(|text| line(text))?;
             }
+            if holder.is_some()
+                && let Some(owner) = cluster_volume::record(client, volume).await?.owner
+            {
+                *returning.entry(owner).or_insert(0) += size_of_backup(client, volume, wanted).await?;
+            }
+        }
+        for (owner, bytes) in returning {
+            check_room(client, owner, bytes).await?;
         }
         let rows = &self.data.rows;
         let restored: Vec<_> =
@@ -300,6 +313,40 @@ async fn other_holder(client: &Client, volume: &str, target: &str) -> Option<Str
     Some(found.node).filter(|node| !node.is_empty() && *node != known.view.node)
 }
 
+async fn backups_of(client: &Client, volume: &str, target: &str) -> Result<Vec<pb::StoredBackup>> {
+    let client = client.waiting_for("restic is listing the backups".into());
+    let request = pb::ListBackupsRequest { volume: volume.to_owned(), target: target.to_owned(), verifies: false };
+    Ok(client.read(request, async |mut c, r| c.list_backups(r).await).await?.backups)
+}
+
+/// Returns the bytes that a restore writes; 0 = unknown.
+async fn size_of_backup(client: &Client, volume: &str, wanted: &request::Restore) -> Result<u64> {
+    let all = backups_of(client, volume, &wanted.target).await?;
+    let is_meant = |backup: &&pb::StoredBackup| {
+        backup.id.starts_with(&wanted.snapshot) && wanted.at.is_none_or(|at| backup.at <= at)
+    };
+    Ok(all.iter().rfind(is_meant).map_or(0, |backup| backup.size))
+}
+
+/// Fails if restored data could not move back to its node, which also keeps the present data.
+async fn check_room(client: &Client, owner: NodeId, bytes: u64) -> Result<()> {
+    let request = pb::LoadRequest { node: owner.to_string(), ..Default::default() };
+    let load = client.read(request, async |mut c, r| c.get_load(r).await).await?;
+    let Some(room) = load.nodes.first().and_then(room_for_copies).filter(|room| *room < bytes) else { return Ok(()) };
+    let name = super::node::node_named(client, &owner.to_string()).await?.node.display_name();
+    Err(Error::Conflict(format!(
+        "the restored data could not move back to node {name}: it needs {} beside the present data, and the node has room for {}\n       \
+         free space there; or to leave the data on the node with the backups, add: --detach",
+        size(bytes),
+        size(room)
+    )))
+}
+
+/// Returns the bytes that a move may write on a node; `None` = unknown.
+fn room_for_copies(load: &pb::NodeLoad) -> Option<u64> {
+    (load.disk_size > 0).then(|| load.disk_free.saturating_sub(load.disk_size / 100 * RESERVE_PERCENT))
+}
+
 /// Says whether a restore has taken a volume to the node with the backups. Returns the node to which this command must move
 /// it back.
 async fn announce_return(
@@ -335,12 +382,10 @@ async fn move_back(client: &Client, volume: &str, owner: NodeId, wait: &Waiting)
 /// Returns a volume by which a restore finds the backup of a row's group at a time; `None` = all its volumes are younger.
 /// Fails if these volumes had separate backups then, because a group restores one backup at a time.
 async fn volume_saved_at(client: &Client, data: &StackData, row: &pb::StackDataRow, at: u64) -> Result<Option<String>> {
-    let client = client.waiting_for("restic is listing the backups".into());
     let is_mate = |other: &&pb::StackDataRow| *other == row || !row.group.is_empty() && other.group == row.group;
     let mut chosen = BTreeMap::new();
     for pb::StackDataRow { volume, .. } in data.rows.iter().filter(is_mate).filter(|mate| mate.no_backup.is_empty()) {
-        let request = pb::ListBackupsRequest { volume: volume.clone(), ..Default::default() };
-        let mut backups = client.read(request, async |mut c, r| c.list_backups(r).await).await?.backups;
+        let mut backups = backups_of(client, volume, "").await?;
         backups.retain(|backup| backup.at <= at && backup.volumes.contains(volume));
         if let Some(latest) = backups.into_iter().max_by_key(|backup| (!backup.is_foreign, backup.at)) {
             chosen.entry((latest.at, latest.id)).or_insert_with(|| volume.clone());
@@ -466,5 +511,11 @@ mod tests {
         assert_eq!(tied_to_home(&spec, &rows), None);
         spec.task.placement.constraints.push("node.id==home".into());
         assert_eq!(tied_to_home(&spec, &rows), rows.first());
+    }
+
+    #[test]
+    fn data_returns_only_into_the_space_beyond_the_reserve() {
+        let room = |disk_size, disk_free| room_for_copies(&pb::NodeLoad { disk_size, disk_free, ..Default::default() });
+        assert_eq!([room(300, 117), room(300, 10), room(0, 0)], [Some(102), Some(0), None]);
     }
 }
