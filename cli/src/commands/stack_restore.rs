@@ -8,12 +8,12 @@ use futures::future::{try_join, try_join_all};
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
-use rswarm_types::NodeId;
 use rswarm_types::history::Deploy;
 use rswarm_types::parse::ImageName;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
-use rswarm_types::volume::{Phase, VolumeGroup};
+use rswarm_types::volume::{Origin, Phase, VolumeGroup};
+use rswarm_types::{NodeId, TimestampMs};
 
 use super::cluster_volume::{self, NS_PER_MS};
 use super::stack_data::{self, StackData};
@@ -29,6 +29,8 @@ use crate::volume_wait::volume_named;
 
 /// Share of a disk that a move leaves free, as in `worker/copier/src/limits.rs`.
 const RESERVE_PERCENT: u64 = 5;
+/// Time after its first backup in which a volume may still be an empty replacement. It includes the first daily backup.
+const NEW_VOLUME_MS: u64 = 24 * 3_600_000;
 
 /// The restores that bring a stack's data back.
 pub struct Restores {
@@ -76,7 +78,17 @@ impl Restores {
     /// Chooses the latest backups that are not newer than a wall time.
     async fn at(client: &Client, stack: &str, at: Option<u64>) -> Result<Self> {
         let data = StackData::read(client, stack).await?;
+        if data.protected().is_empty() && !data.record.backup.is_empty() {
+            return Err(Error::Conflict(format!(
+                "stack {stack} has no data that is backed up; look at: rswarm stack data {stack}\n       \
+                 a removed volume keeps its backups; restore it before the next deploy: rswarm volume restore --target {} {stack}_VOLUME",
+                data.record.backup
+            )));
+        }
         data.check_protected()?;
+        if at.is_none() {
+            check_not_replaced(client, &data).await?;
+        }
         if at.is_none() && data.predates_its_images() {
             note(
                 "warning: the latest backups are from before the last change of an image, so its migrations must run again\n",
@@ -319,6 +331,42 @@ async fn backups_of(client: &Client, volume: &str, target: &str) -> Result<Vec<p
     Ok(client.read(request, async |mut c, r| c.list_backups(r).await).await?.backups)
 }
 
+/// Fails if the latest backups are the first ones of a volume that was created again. They usually lack the wanted data.
+async fn check_not_replaced(client: &Client, data: &StackData) -> Result<()> {
+    let mut errors = Vec::new();
+    for pb::StackDataRow { name, volume, .. } in data.protected() {
+        let group = cluster_volume::record(client, volume).await?;
+        let saved = group.backup.last_success.as_ref().map(|last| last.entry);
+        // The data of such a group continues that of the earlier backups.
+        if group.former.is_some() || matches!(group.origin, Origin::Restored { entry } if saved > Some(entry)) {
+            continue;
+        }
+        // The restore itself explains why it cannot list the backups.
+        let all = backups_of(client, volume, "").await.unwrap_or_default();
+        let Some((earlier, latest)) = before_replacement(&all) else { continue };
+        let [old, new] = [earlier, latest]
+            .map(|backup| format!("{} from {}", size(backup.size), crate::human::rfc3339(TimestampMs(backup.at))));
+        let whose = if earlier.is_foreign { "another cluster" } else { "an earlier volume of that name" };
+        errors.push(Error::Conflict(format!(
+            "the backups of {name} have only just begun, and the target also has those of {whose}\n       \
+             for the earlier data, {old}: rswarm volume restore --snapshot {} {volume}\n       \
+             for the new data, {new}, add: --at 0s",
+            earlier.id
+        )));
+    }
+    Error::gather(errors)
+}
+
+/// Returns the last backup of a volume's predecessor and the latest backup, if the volume is new. `all` ends with the
+/// latest backup.
+fn before_replacement(all: &[pb::StoredBackup]) -> Option<(&pb::StoredBackup, &pb::StoredBackup)> {
+    let latest = all.last().filter(|latest| !latest.is_foreign)?;
+    let first = all.iter().find(|backup| backup.group == latest.group)?;
+    let earlier = all.iter().rfind(|backup| backup.group != latest.group)?;
+    let is_predecessor = !earlier.group.is_empty() && earlier.repository == latest.repository && earlier.at <= first.at;
+    (is_predecessor && latest.at.saturating_sub(first.at) < NEW_VOLUME_MS).then_some((earlier, latest))
+}
+
 /// Returns the bytes that a restore writes; 0 = unknown.
 async fn size_of_backup(client: &Client, volume: &str, wanted: &request::Restore) -> Result<u64> {
     let all = backups_of(client, volume, &wanted.target).await?;
@@ -517,5 +565,18 @@ mod tests {
     fn data_returns_only_into_the_space_beyond_the_reserve() {
         let room = |disk_size, disk_free| room_for_copies(&pb::NodeLoad { disk_size, disk_free, ..Default::default() });
         assert_eq!([room(300, 117), room(300, 10), room(0, 0)], [Some(102), Some(0), None]);
+    }
+
+    #[test]
+    fn the_first_backups_of_a_new_volume_do_not_hide_those_of_its_predecessor() {
+        let earlier = |all: &[(&str, u64)]| {
+            let backup =
+                |&(group, at): &(&str, u64)| pb::StoredBackup { group: group.into(), at, ..Default::default() };
+            let all: Vec<_> = all.iter().map(backup).collect();
+            before_replacement(&all).map(|(earlier, _)| earlier.at)
+        };
+        assert_eq!(earlier(&[("old", 1), ("old", 2), ("new", 3), ("new", 4)]), Some(2));
+        assert_eq!(earlier(&[("old", 1), ("new", 3), ("new", 3 + NEW_VOLUME_MS)]), None);
+        assert_eq!([earlier(&[("new", 3), ("new", 4)]), earlier(&[("", 1), ("new", 3)])], [None, None]);
     }
 }
