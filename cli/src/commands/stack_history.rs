@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rswarm_api::Wire;
 use rswarm_types::history::{Deploy, DeployState, StackRollback};
-use rswarm_types::service::Service;
+use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::spec::ServiceSpec;
 use tokio::time::Instant;
 
@@ -69,18 +69,32 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     let WaitFlags { detach, quiet, timeout, only_ready: _ } = args.wait;
     let wait = crate::args::cluster_volume::Waiting { detach, quiet, timeout };
     if let Some(restores) = &restores {
+        let before = updates(client, &args.stack).await?.0;
         restores.run(client, &wait).await?;
+        // A task that failed on the rejected data may have paused its update since. The same rollback resumes it.
+        let (versions, is_paused) = updates(client, &args.stack).await?;
+        if is_paused && versions == before {
+            client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await?;
+        }
     }
     if args.wait.detach {
         return Ok(());
     }
-    edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &args.wait).await?;
-    // The latest backups may have the rejected data.
+    let specs = present(client, &args.stack).await?.1;
+    let mut errors = Vec::from_iter(edge::converge(client, &awaited, &specs, &args.wait).await.err());
+    // The latest backups may have the rejected data, also if a service has failed.
     if restores.is_some_and(|restores| restores.has_target()) {
-        super::stack_data::back_up_all(client, &args.stack, &wait).await
-    } else {
-        Ok(())
+        errors.extend(super::stack_data::back_up_all(client, &args.stack, &wait).await.err());
     }
+    Error::gather(errors)
+}
+
+/// Returns the versions of a stack's specs, and whether the update of a service is paused.
+async fn updates(client: &Client, stack: &str) -> Result<(Vec<u64>, bool)> {
+    let all = services_of_stack(client, stack).await?;
+    let mut states = all.iter().filter_map(|view| view.service.update.as_ref()).map(|update| update.state);
+    let is_paused = states.any(|state| matches!(state, UpdateState::Paused | UpdateState::RollbackPaused));
+    Ok((all.iter().map(|view| view.service.spec_version).collect(), is_paused))
 }
 
 async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
