@@ -193,9 +193,24 @@ impl State {
     pub fn has_run_image(&self, spec: &ServiceSpec) -> bool {
         let Some(stack) = self.stack_of(spec) else { return true };
         let Some(point) = stack.open_save_point() else { return true };
+        let saved = self.deploy(&stack.name, point.deploy).and_then(|deploy| deploy.spec(&spec.name));
+        // An upgrade that was undone migrates the data again.
+        if saved.is_some_and(|old| self.has_later_image(spec, old)) {
+            return false;
+        }
         let earlier = self.deploys_of(&stack.name).into_iter().filter(|deploy| deploy.number <= point.deploy);
         let images = earlier.filter_map(|deploy| deploy.spec(&spec.name)).map(|old| &old.task.container.image);
         images.chain(self.data_of(spec).map(|data| &data.image)).any(|image| *image == spec.task.container.image)
+    }
+
+    /// Returns whether the image of `spec` entered the stack's history after that of `other`, a spec of the same service.
+    pub(crate) fn has_later_image(&self, spec: &ServiceSpec, other: &ServiceSpec) -> bool {
+        let history = self.deploys_of(spec.stack().unwrap_or_default());
+        let first_use = |image: &str| {
+            let mut specs = history.iter().filter_map(|deploy| deploy.spec(&spec.name));
+            specs.position(|old| old.task.container.image == image).unwrap_or(usize::MAX)
+        };
+        first_use(&spec.task.container.image) > first_use(&other.task.container.image)
     }
 
     /// Returns the groups of a save point. No new image touches the data of a removed service.

@@ -15,7 +15,8 @@ use crate::State;
 const WITHOUT_DEPLOY_MAX: usize = 5;
 
 impl Draft {
-    /// Opens a save point in each stack in which a command has changed an image. Rollbacks never wait for one.
+    /// Opens a save point in each stack in which a command has changed an image. A rollback needs one only if it
+    /// repeats an upgrade.
     pub(super) fn open_save_points(&mut self, before: &State, body: &Body) {
         let moves_on = matches!(
             body,
@@ -24,12 +25,21 @@ impl Draft {
                 | Body::UpdateService { rollback: false, .. }
                 | Body::ReportImage(_)
         );
-        if !moves_on || self.state.stacks.is_empty() {
+        let rolls_back = matches!(body, Body::RollBackStack(_) | Body::UpdateService { rollback: true, .. });
+        if !(moves_on || rolls_back) || self.state.stacks.is_empty() {
             return;
         }
         for id in self.changed.services.clone() {
             let Some(spec) = self.state.service(id).map(|service| &service.spec) else { continue };
             let Some(stack) = self.state.stack_of(spec).filter(|stack| !stack.backup.is_empty()) else { continue };
+            // A restore keeps the present data as a copy.
+            let repeats_upgrade = || {
+                stack.restoring.is_empty()
+                    && before.service(id).is_some_and(|old| before.has_later_image(spec, &old.spec))
+            };
+            if rolls_back && !repeats_upgrade() {
+                continue;
+            }
             // A one-off job with a new image is often that image's migration.
             let name = if before.service(id).is_some() { &spec.name } else { spec.name_in_files() };
             let image = last_image(before, &stack.name, name);

@@ -11,6 +11,7 @@ use super::*;
 use crate::orchestrate::harness::Lab;
 
 mod folders;
+mod stack_data;
 
 const GROUP: GroupId = GroupId(1);
 const A: NodeId = NodeId(2);

@@ -1,0 +1,75 @@
+//! Tests of the data that a stack's backups and save points cover.
+
+use rswarm_types::ServiceId;
+use rswarm_types::command::{StackChange, StackService};
+use rswarm_types::history::StackRollback;
+use rswarm_types::spec::{COMPOSE_LABEL, Mount, MountKind, STACK_LABEL, ServiceSpec};
+use rswarm_types::stack::{StackEdit, StackVerb};
+use rswarm_types::volume::BackupTarget;
+
+use super::*;
+use crate::orchestrate::gate::awaited_backup;
+use crate::orchestrate::harness::replicated;
+
+const DB: ServiceId = ServiceId(50);
+const ROWS: &str = "shop_rows";
+
+/// Returns a service of the project `shop` that writes a volume on `A`.
+fn service(name: &str, image: &str, volume: &str) -> ServiceSpec {
+    let mut spec = replicated(name, 1);
+    spec.labels.extend([(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), A.to_string())]);
+    spec.task.placement.constraints.push(format!("node.id=={A}"));
+    spec.task.container.image = image.into();
+    let mut mount =
+        Mount { kind: MountKind::Volume, source: volume.into(), target: "/data".into(), ..Mount::default() };
+    mount.volume.labels.insert(STACK_LABEL.into(), "shop".into());
+    spec.task.container.mounts.push(mount);
+    spec
+}
+
+fn up(image: &str, backup: &str) -> StackChange {
+    let spec = service("shop_db", image, ROWS).into();
+    let services = vec![StackService { id: DB, spec, auth: Default::default() }];
+    StackChange { name: "shop".into(), services, backup: backup.into(), ..StackChange::default() }
+}
+
+fn deploy(lab: &mut Lab, change: StackChange) {
+    lab.run(Body::DeployStack(Box::new(change))).unwrap();
+}
+
+fn lab_with_target() -> Lab {
+    let mut lab = Lab::new(2);
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
+    lab.run(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target))))).unwrap();
+    lab
+}
+
+/// Returns a cluster in which `db:1` has written a managed volume, and its stack has a target.
+fn protected_shop() -> World {
+    let mut lab = lab_with_target();
+    deploy(&mut lab, up("db:1", ""));
+    lab.settle();
+    let mut world = World { lab, memory: Memory::default() };
+    world.change(VolumeChange::Adopt { id: GROUP, volumes: vec![ROWS.into()], owner: Some(A) }).unwrap();
+    world.report(A, world.marked(1));
+    deploy(&mut world.lab, up("db:1", "far"));
+    world
+}
+
+fn waits_for_backup(lab: &Lab) -> bool {
+    awaited_backup(&lab.state, lab.service(DB)).is_some()
+}
+
+#[test]
+fn only_a_rollback_to_a_later_image_waits_for_a_backup() {
+    let mut lab = protected_shop().lab;
+    deploy(&mut lab, up("db:2", ""));
+    let skip = StackEdit { stack: "shop".into(), verb: StackVerb::SkipSavePoint, ..StackEdit::default() };
+    lab.run(Body::EditStack(skip)).unwrap();
+    let numbers: Vec<u64> = lab.state.deploys_of("shop").iter().map(|entry| entry.number).collect();
+    let (old, new) = (numbers[0], numbers[numbers.len() - 1]);
+    for (to, waits) in [(old, false), (new, true), (old, false)] {
+        lab.run(Body::RollBackStack(StackRollback { name: "shop".into(), to, ..StackRollback::default() })).unwrap();
+        assert_eq!(waits_for_backup(&lab), waits, "deploy {to}");
+    }
+}
