@@ -243,6 +243,23 @@ impl Draft {
         self.put_service_data(data);
     }
 
+    /// Forgets these deleted volumes in the records of removed services. Otherwise, a save point would wait for a new,
+    /// empty volume with the same name, and take its backup for the old image's data.
+    pub(super) fn forget_released(&mut self, volumes: &[String], are_deleted: bool) {
+        let state = self.state.clone();
+        let is_released = |path: &DataPath| {
+            volumes.iter().any(|name| crate::volumes::is_instance_of(path.mount.volume_source(), name))
+                && state.volumes_behind(path).iter().all(|name| volumes.contains(name))
+        };
+        for old in state.all_service_data().filter(|data| state.service_named(&data.service).is_none()) {
+            let is_saved = state.stack(&old.stack).is_some_and(|stack| !stack.backup.is_empty());
+            let ends = |path: &DataPath| are_deleted && is_saved && path.mount.is_named_volume();
+            let mut data = old.clone();
+            data.paths.retain(|path| !(ends(path) && is_released(path)));
+            self.put_service_data(data);
+        }
+    }
+
     pub(super) fn own_data(&self, spec: &ServiceSpec) -> ServiceData {
         self.state.data_of(spec).cloned().unwrap_or_else(|| ServiceData {
             service: spec.name.clone(),

@@ -73,3 +73,15 @@ fn only_a_rollback_to_a_later_image_waits_for_a_backup() {
         assert_eq!(waits_for_backup(&lab), waits, "deploy {to}");
     }
 }
+
+#[test]
+fn a_new_volume_is_no_save_point_for_the_deleted_one_with_its_name() {
+    let mut world = protected_shop();
+    world.lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
+    world.lab.run_for(Duration::from_secs(30));
+    world.step(Step::Release { removes_data: true }).unwrap();
+    world.report(A, world.plain());
+    assert!(world.lab.state.volume_group(GROUP).is_none());
+    deploy(&mut world.lab, up("db:2", ""));
+    assert!(!waits_for_backup(&world.lab));
+}

@@ -127,7 +127,10 @@ impl Draft {
 
     /// Stores a group, after it has updated the fields that follow from the others.
     fn put_group(&mut self, mut group: VolumeGroup) {
-        if matches!(group.phase, Phase::Releasing { .. }) {
+        if let Phase::Releasing { removes_data } = group.phase {
+            if group.holders.is_empty() {
+                self.forget_released(&group.volumes, removes_data);
+            }
             if group.holders.is_empty() && group.kept.is_empty() {
                 self.changed.groups.insert(group.id);
                 self.follow_group(&VolumeGroup { id: group.id, ..VolumeGroup::default() });
