@@ -46,7 +46,10 @@ impl Draft {
             if spec.is_one_off() && (image.is_none() || before.service(id).is_some()) {
                 continue;
             }
-            if image != Some(&spec.task.container.image) && !before.data_of_stack(&stack.name).is_empty() {
+            // This command may have recorded the data of a stopped service.
+            let has_data = !before.data_of_stack(&stack.name).is_empty()
+                || before.service(id).is_some() && self.state.data_of(spec).is_some_and(|data| !data.paths.is_empty());
+            if image != Some(&spec.task.container.image) && has_data {
                 self.open_save_point(before, stack.clone());
             }
         }

@@ -33,6 +33,35 @@ impl Draft {
         }
     }
 
+    /// Records the existing volumes of stopped services that have never started here, as after a takeover. A new image
+    /// may come before their first start, so the stack's backups must already cover them.
+    pub(super) fn record_stopped_services(&mut self, stack: &str) {
+        if self.state.stack(stack).is_none_or(|own| own.backup.is_empty()) {
+            return;
+        }
+        let state = self.state.clone();
+        for service in state.members(stack).into_iter().filter(|own| own.is_stopped() && !own.spec.mode.is_global()) {
+            if state.data_of(&service.spec).is_some_and(|data| !data.paths.is_empty()) {
+                continue;
+            }
+            let all = &service.spec.task.container.mounts;
+            let is_inside = |inner: &Mount, outer: &Mount| {
+                !inner.is_at(&outer.target) && std::path::Path::new(&inner.target).starts_with(&outer.target)
+            };
+            let mut spec = ServiceSpec::clone(&service.spec);
+            spec.task.container.mounts.retain(|mount| {
+                mount.is_plain_volume()
+                    && state.reports_of(&mount.source).count() == 1
+                    && state.locations_of(&mount.source).all(|one| !one.has_run)
+                    // The gate would take data inside a recorded path for a new mount.
+                    && !all.iter().any(|other| !other.read_only && is_inside(other, mount))
+            });
+            if !spec.task.container.mounts.is_empty() {
+                self.record_start(&Task { spec: Arc::new(spec), ..Task::default() });
+            }
+        }
+    }
+
     /// Returns whether a task that is about to be stored may have accepted writes.
     fn has_served(&self, task: &Task) -> bool {
         task.has_run() || self.was_stopped_at_start(task)

@@ -73,6 +73,7 @@ impl Draft {
             target => return Err(Refusal::not_found("backup target", target)),
         }
         self.put_stack(stack);
+        self.record_stopped_services(&change.name);
         self.settle_data(&change.name);
         Ok(())
     }
@@ -291,6 +292,7 @@ impl Draft {
             if is_down && !self.state.keeps_history(&name) {
                 self.forget_history(&name);
             }
+            self.record_stopped_services(&name);
             let mut stack = self.own_stack(&name);
             self.derive_folders(&mut stack);
             let members = self.state.members(&name);

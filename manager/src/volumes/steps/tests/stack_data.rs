@@ -4,8 +4,8 @@ use rswarm_types::ServiceId;
 use rswarm_types::command::{StackChange, StackService};
 use rswarm_types::history::StackRollback;
 use rswarm_types::spec::{COMPOSE_LABEL, Mount, MountKind, STACK_LABEL, ServiceSpec};
-use rswarm_types::stack::{StackEdit, StackVerb};
-use rswarm_types::volume::BackupTarget;
+use rswarm_types::stack::{StackEdit, StackVerb, Starting};
+use rswarm_types::volume::{BackupTarget, HeldVolume};
 
 use super::*;
 use crate::orchestrate::gate::awaited_backup;
@@ -84,4 +84,20 @@ fn a_new_volume_is_no_save_point_for_the_deleted_one_with_its_name() {
     assert!(world.lab.state.volume_group(GROUP).is_none());
     deploy(&mut world.lab, up("db:2", ""));
     assert!(!waits_for_backup(&world.lab));
+}
+
+#[test]
+fn the_existing_volume_of_a_service_that_never_started_is_saved_before_an_upgrade() {
+    for exists in [true, false] {
+        let mut lab = lab_with_target();
+        let mut description = Box::new(lab.node(A).description.clone());
+        let held = HeldVolume { name: ROWS.into(), ..HeldVolume::default() };
+        description.volumes = Some(exists.then_some(held).into_iter().collect());
+        let (boot_id, sandboxes) = ("boot".into(), Default::default());
+        let body = Body::OpenSession { node: A, boot_id, description, address: None, raft_lost: false, sandboxes };
+        lab.run(body).unwrap();
+        deploy(&mut lab, StackChange { starting: Starting::None, ..up("db:1", "") });
+        deploy(&mut lab, StackChange { starting: Starting::All, ..up("db:2", "far") });
+        assert_eq!(waits_for_backup(&lab), exists);
+    }
 }
