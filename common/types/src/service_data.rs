@@ -94,6 +94,18 @@ impl Consent {
 }
 
 impl ServiceData {
+    /// Returns the key of the record with the data that a stack's one-off jobs have written. No service can have this
+    /// name, so the gate never compares a spec with that record.
+    #[must_use]
+    pub fn name_for_jobs(stack: &str) -> String {
+        format!("{stack}_/jobs")
+    }
+
+    #[must_use]
+    pub fn is_of_jobs(&self) -> bool {
+        self.service == Self::name_for_jobs(&self.stack)
+    }
+
     #[must_use]
     pub fn at(&self, path: &str) -> Option<&DataPath> {
         self.paths.iter().find(|known| known.mount.is_at(path))

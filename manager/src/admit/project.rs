@@ -131,7 +131,8 @@ fn has_same_paths(before: &State, after: &State, old: &StackRecord, new: &StackR
         Some(mount) => DataKind::of(spec, mount) == Some(path.kind),
         None => path.kind == DataKind::Unnamed || path.mount.is_at(rswarm_store::UNKNOWN_PATH),
     };
-    let mut paths = before.data_of_stack(&old.name).into_iter().flat_map(|data| &data.paths);
+    let mut paths =
+        before.data_of_stack(&old.name).into_iter().filter(|data| !data.is_of_jobs()).flat_map(|data| &data.paths);
     paths.all(|path| members.iter().any(|own| has_path(&own.spec, path)))
         && old.folders.iter().all(|folder| new.folders.iter().any(|own| own.path == folder.path))
 }

@@ -1,10 +1,11 @@
 //! Makes volumes managed when their settings or a drain ask for it, and keeps the volumes of a task in one group. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_store::State;
 use rswarm_types::command::{Body, Caller, Change, Command};
 use rswarm_types::spec::{Availability, Role};
+use rswarm_types::stack::StackRecord;
 use rswarm_types::volume::{DrainPolicy, Phase, Step, VolumeChange, VolumeSettings};
 use rswarm_types::{GroupId, NodeId, RequestId, TimestampMs};
 
@@ -60,12 +61,39 @@ pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoption
             adoptions.add(state, VolumeChange::Adopt { id: GroupId(ids()), volumes, owner: Some(owner) });
         }
     }
+    for stack in state.stacks().filter(|stack| !stack.backup.is_empty()) {
+        for (owner, volumes) in left_by_jobs(state, &survey, stack) {
+            adoptions.add(state, VolumeChange::Adopt { id: GroupId(ids()), volumes, owner: Some(owner) });
+        }
+    }
     // The state refuses the step for a group that was just extended.
     for (group, volumes) in split::due(state, &survey) {
         let step = Step::Split { id: GroupId(ids()), volumes };
         adoptions.add(state, VolumeChange::Step { group: group.id, after: group.entry, step });
     }
     adoptions
+}
+
+/// Returns the unmanaged data of a stack's one-off jobs that needs backups and that no service mounts, by node.
+fn left_by_jobs(state: &State, survey: &Survey<'_>, stack: &StackRecord) -> BTreeMap<NodeId, Vec<String>> {
+    let mut found: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+    for path in state.data_of_jobs(&stack.name).into_iter().flat_map(|data| &data.paths) {
+        for name in state.volumes_behind(path) {
+            let is_due = state.group_of_volume(&name).is_none() && state.protector_of(&name).is_some();
+            if !is_due || survey.places().any(|(used, _)| *used == name) {
+                continue;
+            }
+            let nodes: Vec<NodeId> = match path.mount.is_named_volume() {
+                true => state.locations_of(&name).filter(|one| one.has_run).map(|one| one.node).collect(),
+                false => stack.home.into_iter().collect(),
+            };
+            let only = nodes.first().filter(|first| nodes.iter().all(|node| node == *first));
+            if let Some(owner) = only.and_then(|node| state.host_of(*node)) {
+                found.entry(owner).or_default().push(name);
+            }
+        }
+    }
+    found
 }
 
 /// Returns the changes for volumes with settings whose first tasks get these nodes. Commit them before the tasks are

@@ -72,6 +72,11 @@ impl State {
         near.map(|(_, row)| &*row.record).filter(|data| data.stack == stack).collect()
     }
 
+    /// Returns the data that only one-off jobs have recorded for a stack.
+    pub fn data_of_jobs(&self, stack: &str) -> Option<&ServiceData> {
+        self.service_data.get(&ServiceData::name_for_jobs(stack)).map(|row| &*row.record)
+    }
+
     /// Returns the names of the volumes behind a path that the cluster knows, for all slots.
     pub fn volumes_behind(&self, path: &DataPath) -> Vec<String> {
         let source = path.mount.volume_source();

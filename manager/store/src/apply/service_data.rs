@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData, accepted_paths};
-use rswarm_types::spec::{Healthcheck, Mount, ServiceSpec};
+use rswarm_types::spec::{Healthcheck, Mount, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::VolumeLocation;
@@ -24,13 +24,37 @@ impl Draft {
             return;
         }
         if task.spec.is_one_off() {
-            return self.note_written_folders(&task.spec);
+            self.note_written_folders(&task.spec);
+            if self.state.task(task.id).is_none_or(|old| !has_started(old)) {
+                self.record_job(task);
+            }
+            return;
         }
         let is_news = self.state.task(task.id).is_none_or(|old| !has_started(old) || old.has_run() != task.has_run());
         let is_news = is_news || self.was_stopped_at_start(task);
         if is_news && (self.is_current(task) || self.state.data_of(&task.spec).is_none() || self.is_latest_run(task)) {
             self.record_start(task);
         }
+    }
+
+    /// Records the project's folders and volumes that a one-off job writes, unless the stack already has them on record.
+    fn record_job(&mut self, task: &Task) {
+        let Some(stack) = self.state.stack_of(&task.spec).map(|own| own.name.clone()) else { return };
+        let (service, known) = (ServiceData::name_for_jobs(&stack), self.state.data_of_jobs(&stack).cloned());
+        let mut data = known.unwrap_or_else(|| ServiceData { service, stack: stack.clone(), ..ServiceData::default() });
+        for new in paths_of(task, &data) {
+            // External volumes and those of `run --volume` lack the stack's label.
+            let label = task.spec.mount_at(&new.mount.target).and_then(|mount| mount.volume.labels.get(STACK_LABEL));
+            let is_own = new.kind == DataKind::Project || new.kind == DataKind::Named && label == Some(&stack);
+            let is_same = |old: &DataPath| {
+                old.mount.source == new.mount.source
+                    || crate::volumes::is_instance_of(&old.mount.source, &new.mount.source)
+            };
+            if is_own && !self.state.data_of_stack(&stack).iter().any(|other| other.paths.iter().any(is_same)) {
+                data.paths.push(new);
+            }
+        }
+        self.put_service_data(data);
     }
 
     /// Records the existing volumes of stopped services that have never started here, as after a takeover. A new image
@@ -282,7 +306,8 @@ impl Draft {
         };
         for old in state.all_service_data().filter(|data| state.service_named(&data.service).is_none()) {
             let is_saved = state.stack(&old.stack).is_some_and(|stack| !stack.backup.is_empty());
-            let ends = |path: &DataPath| are_deleted && is_saved && path.mount.is_named_volume();
+            // The leader would manage the data of one-off jobs again at once.
+            let ends = |path: &DataPath| old.is_of_jobs() || are_deleted && is_saved && path.mount.is_named_volume();
             let mut data = old.clone();
             data.paths.retain(|path| !(ends(path) && is_released(path)));
             self.put_service_data(data);

@@ -7,6 +7,7 @@ use rswarm_types::command::{Answer, StackChange};
 use rswarm_types::history::Deploy;
 use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::service::Service;
+use rswarm_types::service_data::ServiceData;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::port_access::LeftAccess;
 use rswarm_types::spec::{COMPOSE_LABEL, Mount, ServiceSpec};
@@ -288,6 +289,7 @@ impl Draft {
     /// Brings the touched stacks up to date. A change of a record touches its stack again, until nothing changes.
     pub(super) fn refresh_stacks(&mut self) {
         while let Some(name) = self.touched_stacks.pop_first() {
+            self.forget_missing_data(&ServiceData::name_for_jobs(&name));
             let is_down = self.latest_entry(&name).is_some() && self.state.members(&name).is_empty();
             if is_down && !self.state.keeps_history(&name) {
                 self.forget_history(&name);
@@ -354,7 +356,7 @@ impl Draft {
         }
     }
 
-    /// Marks the folders that a one-off job writes. It has no record of data from which they could follow.
+    /// Marks the folders that a one-off job writes, which ties the stack to its home.
     pub(super) fn note_written_folders(&mut self, spec: &ServiceSpec) {
         let Some(mut stack) = self.state.stack_of(spec).cloned() else { return };
         let written = || spec.task.container.mounts.iter().filter(|mount| !mount.read_only);

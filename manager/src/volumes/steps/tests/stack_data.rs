@@ -10,6 +10,7 @@ use rswarm_types::volume::{BackupTarget, HeldVolume};
 use super::*;
 use crate::orchestrate::gate::awaited_backup;
 use crate::orchestrate::harness::replicated;
+use crate::volumes::{adopt, stack_list};
 
 const DB: ServiceId = ServiceId(50);
 const ROWS: &str = "shop_rows";
@@ -100,4 +101,20 @@ fn the_existing_volume_of_a_service_that_never_started_is_saved_before_an_upgrad
         deploy(&mut lab, StackChange { starting: Starting::All, ..up("db:2", "far") });
         assert_eq!(waits_for_backup(&lab), exists);
     }
+}
+
+#[test]
+fn a_volume_that_only_a_one_off_job_has_written_is_listed_and_managed() {
+    let mut lab = lab_with_target();
+    deploy(&mut lab, up("db:1", ""));
+    let job = lab.create(60, service("shop_certbot", "certbot:1", "shop_keys").one_off_job("a"));
+    lab.settle();
+    lab.run(Body::RemoveService { id: job }).unwrap();
+    lab.run_for(Duration::from_secs(30));
+    deploy(&mut lab, up("db:1", "far"));
+    let mut ids = 100_u128..;
+    let state = adopt::existing(&lab.state, &mut || ids.next().unwrap()).state.unwrap();
+    let rows = stack_list::rows(&state, state.stack("shop").unwrap());
+    let row = rows.iter().find(|row| row.name == "keys").unwrap();
+    assert_eq!((row.group.as_str(), row.no_backup.as_str()), ("shop_keys", ""));
 }
