@@ -303,13 +303,18 @@ impl ServiceSpec {
     /// update brings them the new image too, because it may need their migrations.
     pub fn migrations<'a>(&self, all: &[&'a Self]) -> Vec<&'a Self> {
         let tag = |spec: &Self| ImageName::of(&spec.task.container.image).name;
+        self.awaited_jobs(all).into_iter().filter(|job| tag(job) == tag(self)).collect()
+    }
+
+    /// Returns the services among `all` that must end before this one starts, also through other dependencies.
+    pub fn awaited_jobs<'a>(&self, all: &[&'a Self]) -> Vec<&'a Self> {
         let (mut open, mut seen, mut found) = (Vec::from_iter(&self.depends_on), Vec::new(), Vec::new());
         while let Some(dependency) = open.pop() {
             let other = all.iter().find(|other| other.name == dependency.service && other.name != self.name);
             let Some(other) = other.filter(|_| !seen.contains(&dependency)) else { continue };
             seen.push(dependency);
             open.extend(&other.depends_on);
-            if dependency.condition == DependencyCondition::Completed && tag(other) == tag(self) {
+            if dependency.condition == DependencyCondition::Completed {
                 found.push(*other);
             }
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_stack::{Build, IMAGE_LABEL, Pull, Stack};
 use rswarm_types::parse::{ImageName, with_tag};
-use rswarm_types::spec::{DependencyCondition, ServiceSpec};
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::ACCEPTED_FOLDER_LABEL;
 use rswarm_types::tag::{TagRecord, TagSource};
 use tonic::{Code, Status};
@@ -317,9 +317,9 @@ impl<'a> Settling<'a> {
             spec_named(self.present, &spec.name)
                 .is_some_and(|old| old.task.container.image == spec.task.container.image)
         };
-        let awaits = |spec: &ServiceSpec, job: &ServiceSpec| {
-            spec.depends_on.iter().any(|on| on.service == job.name && on.condition == DependencyCondition::Completed)
-        };
+        let all: Vec<&ServiceSpec> = stack.services.iter().collect();
+        let awaits =
+            |spec: &ServiceSpec, job: &ServiceSpec| spec.awaited_jobs(&all).iter().any(|own| own.name == job.name);
         for kept in &stack.services {
             let Some(problem) = unresolved.get(&kept.name).filter(|_| stays(kept)) else { continue };
             for new in stack.services.iter().filter(|new| looked_up.contains(&new.name)) {
@@ -338,7 +338,7 @@ impl<'a> Settling<'a> {
 #[cfg(test)]
 mod tests {
     use rswarm_types::service::Service;
-    use rswarm_types::spec::{Dependency, STACK_LABEL};
+    use rswarm_types::spec::{Dependency, DependencyCondition, STACK_LABEL};
 
     use super::*;
 
