@@ -331,12 +331,9 @@ impl Draft {
         let has_same_files = !restored.commit.is_empty() && new.files == old.files;
         let is_undone = has_same_files && new.variables != old.variables
             || !self.state.changed_variables(follow, restored, failed).is_empty();
-        // A sync that has begun since decides by itself.
-        if is_undone
-            && follow.version < failed.index
-            && !failed.commit.is_empty()
-            && self.state.level() >= COMMITS_LEVEL
-        {
+        // A sync that has begun since decides by itself, unless it was refused or only a dry run.
+        let is_superseded = follow.version >= failed.index && follow.rejection.is_empty() && follow.plan.is_empty();
+        if is_undone && !is_superseded && !failed.commit.is_empty() && self.state.level() >= COMMITS_LEVEL {
             self.pause_following(Some(&failed.stack), "a deploy with new values from --set was rolled back");
         }
     }
