@@ -103,6 +103,7 @@ pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
         ("Variables", Vec::from_iter(follow.variables.into_keys()).join(", ")),
         ("Paused", follow.pause),
         ("Drift", drift.join(", ")),
+        ("Refused", follow.rejection),
         ("Last poll", follow.poll_error),
         ("Messages", follow.notes + &follow.refusal),
     ];
@@ -192,10 +193,10 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
 /// Returns the error of a `stack sync` whose new variables the cluster has dropped.
 fn unchanged_variables(stack: &str, why: &str) -> Error {
     let start = format!("cannot deploy the newest commit; the variables of stack {stack} stay as they were");
-    // The refusal advises a plain sync, which would lack the new values.
+    // An advised sync would lack the new values.
     let advice =
-        if why.contains("anyway") { "\n       or, with the new variables: repeat this command with --yes" } else { "" };
-    Error::Failed(format!("{start}\n{why}{advice}"))
+        "to try again with the new variables, add the advised flags to this command, or --yes for a plain sync";
+    Error::Failed(format!("{start}\n{why}\n       {advice}"))
 }
 
 /// Makes a checkout this process's whole file system, so that no path or link in it leads to the host.
