@@ -215,7 +215,13 @@ impl State {
             let mut specs = history.iter().filter_map(|deploy| deploy.spec(&spec.name));
             specs.position(|old| old.task.container.image == image).unwrap_or(usize::MAX)
         };
-        first_use(&spec.task.container.image) > first_use(&other.task.container.image)
+        let image = &spec.task.container.image;
+        // A service's revisions can reach further back than its stack's history.
+        let predates_history = history.first().zip(self.service_named(&spec.name)).is_some_and(|(first, own)| {
+            own.revisions.iter().any(|old| old.spec.task.container.image == *image && old.replaced_at < first.at)
+        });
+        let is_forgotten = first_use(image) == usize::MAX && predates_history;
+        !is_forgotten && first_use(image) > first_use(&other.task.container.image)
     }
 
     /// Returns the groups of a save point. No new image touches the data of a removed service.

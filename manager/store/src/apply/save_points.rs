@@ -35,6 +35,7 @@ impl Draft {
             // A restore keeps the present data as a copy.
             let repeats_upgrade = || {
                 stack.restoring.is_empty()
+                    && self.state.data_of(spec).is_none_or(|data| data.image != spec.task.container.image)
                     && before.service(id).is_some_and(|old| before.has_later_image(spec, &old.spec))
             };
             if rolls_back && !repeats_upgrade() {
