@@ -68,25 +68,32 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     let awaited = tell(&answer)?;
     let WaitFlags { detach, quiet, timeout, only_ready: _ } = args.wait;
     let wait = crate::args::cluster_volume::Waiting { detach, quiet, timeout };
+    let mut errors = Vec::new();
     if let Some(restores) = &restores {
-        let before = updates(client, &args.stack).await?.0;
+        let before = restores.with_advice(client, updates(client, &args.stack).await).await?.0;
         restores.run(client, &wait).await?;
-        // A task that failed on the rejected data may have paused its update since. The same rollback resumes it.
-        let (versions, is_paused) = updates(client, &args.stack).await?;
-        if is_paused && versions == before {
-            client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await?;
-        }
+        errors.extend(resume_updates(client, &request, &before).await.err());
     }
     if args.wait.detach {
-        return Ok(());
+        return Error::gather(errors);
     }
-    let specs = present(client, &args.stack).await?.1;
-    let mut errors = Vec::from_iter(edge::converge(client, &awaited, &specs, &args.wait).await.err());
+    let running = async { edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &args.wait).await };
+    errors.extend(running.await.err());
     // The latest backups may have the rejected data, also if a service has failed.
     if restores.is_some_and(|restores| restores.has_target()) {
         errors.extend(super::stack_data::back_up_all(client, &args.stack, &wait).await.err());
     }
     Error::gather(errors)
+}
+
+/// Repeats a rollback if a task that failed on the rejected data has paused its update. `versions` are those of the
+/// rollback's specs; a later change stays.
+async fn resume_updates(client: &Client, request: &StackRollback, versions: &[u64]) -> Result<()> {
+    let (now, is_paused) = updates(client, &request.name).await?;
+    if is_paused && now == versions {
+        client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await?;
+    }
+    Ok(())
 }
 
 /// Returns the versions of a stack's specs, and whether the update of a service is paused.

@@ -213,7 +213,7 @@ impl Restores {
     /// Replaces a home that was removed. Fails if the home is down, and the restored data is of no use without it.
     async fn secure_home(&self, client: &Client, is_dry_run: bool) -> Result<()> {
         let StackData { record, rows, has_lost_home } = &self.data;
-        let Some(home) = record.home.filter(|_| record.uses_home) else { return Ok(()) };
+        let Some(home) = record.home.filter(|_| record.uses_home || *has_lost_home) else { return Ok(()) };
         let (stack, services) = (&record.name, super::services_of_stack(client, &record.name).await?);
         let tied = services.iter().find_map(|view| tied_to_home(&view.service.spec, rows));
         if *has_lost_home {
@@ -341,8 +341,7 @@ async fn check_not_replaced(client: &Client, data: &StackData) -> Result<()> {
         if group.former.is_some() || matches!(group.origin, Origin::Restored { entry } if saved > Some(entry)) {
             continue;
         }
-        // The restore itself explains why it cannot list the backups.
-        let all = backups_of(client, volume, "").await.unwrap_or_default();
+        let all = backups_of(client, volume, "").await?;
         let Some((earlier, latest)) = before_replacement(&all) else { continue };
         let [old, new] = [earlier, latest]
             .map(|backup| format!("{} from {}", size(backup.size), crate::human::rfc3339(TimestampMs(backup.at))));
