@@ -118,6 +118,8 @@ impl List<'_> {
         };
         let node = match group {
             Some(group) => group.owner.map(|owner| state.node_name(owner)).unwrap_or_default(),
+            // A folder that only jobs write stays behind, and keeps no other data from moving.
+            None if data.is_of_jobs() && !is_used && !path.mount.is_named_volume() => String::new(),
             None => self.node_of(data, if path.mount.is_named_volume() { &volume } else { &path.mount.source }),
         };
         pb::StackDataRow {
