@@ -45,7 +45,7 @@ pub(super) fn add(view: &View<'_>, table: &mut Table) {
         let subnets: BTreeSet<_> = list.iter().flat_map(|clients| clients.subnets()).collect();
         // The name follows from the entries, so another list's change does not touch these ports.
         let content = subnets.iter().flat_map(|subnet| rule().source_in(*subnet).rule().bytes.clone());
-        let name = format!("allow{:016x}", Rule::new(content.collect()).fingerprint());
+        let name = format!("{}{:016x}", names::CLIENTS_PREFIX, Rule::new(content.collect()).fingerprint());
         let chain = chain(admit(&subnets, &name, table));
         for (port, version) in ports.into_iter().flat_map(versions) {
             let map = table.sets.get_mut(&of(version, MAPS[usize::from(port.address.is_none())].1));

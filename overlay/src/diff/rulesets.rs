@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::model::ruleset::{Elements, RulesetChange, Table, TableName};
 use crate::model::sharing::entries_beyond;
-use crate::model::{Change, Namespace, NamespaceKey, Op};
+use crate::model::{Change, Namespace, NamespaceKey, Op, names};
 
 /// Steps that were already computed, by the memory addresses of the current and the desired table. Hundreds of
 /// sandboxes share these tables, and therefore need the same steps.
@@ -96,9 +96,14 @@ fn table_changes(name: &TableName, want: Option<&Arc<Table>>, is: Option<&Arc<Ta
 }
 
 /// Returns whether both tables have the same sets and base chains, so that the differences can be applied in place.
+///
+/// The sets of lists of clients may differ. A packet that meets the replacement of a table can pass the old filter and
+/// then the new translation, so a change of a list must keep the table.
 pub fn has_same_frame(want: &Table, is: &Table) -> bool {
     let shapes = |table: &Table| -> BTreeMap<String, _> {
-        table.sets.iter().map(|(name, set)| (name.clone(), set.shape)).collect()
+        let stays = |name: &String| want.sets.contains_key(name) && is.sets.contains_key(name);
+        let fixed = table.sets.iter().filter(|(name, _)| !name.starts_with(names::CLIENTS_PREFIX) || stays(name));
+        fixed.map(|(name, set)| (name.clone(), set.shape)).collect()
     };
     let hooks = |table: &Table| -> BTreeMap<String, _> {
         let based = table.chains.iter().filter(|(_, c)| c.hook.is_some());
@@ -107,9 +112,12 @@ pub fn has_same_frame(want: &Table, is: &Table) -> bool {
     shapes(want) == shapes(is) && hooks(want) == hooks(is)
 }
 
-/// Changes the chains first, then the elements that refer to them, and removes unused chains last.
+/// Adds sets and changes the chains first, then the elements that refer to them, and removes unused chains and sets last.
 fn inner_changes(name: &TableName, want: &Table, is: &Table) -> Vec<RulesetChange> {
     let mut changes = Vec::new();
+    for (set_name, set) in want.sets.iter().filter(|(set, _)| !is.sets.contains_key(*set)) {
+        changes.push(RulesetChange::AddSet { table: name.clone(), name: set_name.clone(), set: set.clone() });
+    }
     for (chain_name, chain) in &want.chains {
         let (table, name, chain) = (name.clone(), chain_name.clone(), chain.clone());
         match is.chains.get(chain_name) {
@@ -137,6 +145,9 @@ fn inner_changes(name: &TableName, want: &Table, is: &Table) -> Vec<RulesetChang
     for chain_name in is.chains.keys().filter(|c| !want.chains.contains_key(*c)) {
         let (table, name) = (name.clone(), chain_name.clone());
         changes.push(RulesetChange::DeleteChain { table, name });
+    }
+    for set_name in is.sets.keys().filter(|set| !want.sets.contains_key(*set)) {
+        changes.push(RulesetChange::DeleteSet { table: name.clone(), name: set_name.clone() });
     }
     changes
 }

@@ -482,6 +482,14 @@ impl Namespace {
                 let chains = &mut self.table_mut(table)?.chains;
                 chains.remove(name).ok_or_else(|| format!("no chain {name}"))?;
             }
+            RulesetChange::AddSet { table, name, set } => {
+                if self.table_mut(table)?.sets.insert(name.clone(), set.clone()).is_some() {
+                    return Err(format!("set {name} exists"));
+                }
+            }
+            RulesetChange::DeleteSet { table, name } => {
+                self.table_mut(table)?.sets.remove(name).ok_or_else(|| format!("no set {name}"))?;
+            }
             RulesetChange::AddElements { table, set, elements } => {
                 let sets = &mut self.table_mut(table)?.sets;
                 let is = sets.get_mut(set).ok_or_else(|| format!("no set {set}"))?;

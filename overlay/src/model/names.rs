@@ -13,6 +13,8 @@ use super::ruleset::{Family, TableName};
 pub const HOST_PREFIX: &str = "rsw";
 /// Prefix of the interfaces that forward packets between the host and containers.
 pub const FORWARD_PREFIX: &str = "rswarm_";
+/// Start of the names of the chains and sets that hold the lists of a port's clients.
+pub const CLIENTS_PREFIX: &str = "allow";
 /// Interface between this host and its containers: the host's end of a pair.
 pub const GATEWAY: &str = "rswarm_gw";
 /// The other end of this pair, on which the containers' interfaces are created.

@@ -208,6 +208,16 @@ pub enum RulesetChange {
         table: TableName,
         name: String,
     },
+    /// Adds a set with its elements, which must not refer to chains.
+    AddSet {
+        table: TableName,
+        name: String,
+        set: Set,
+    },
+    DeleteSet {
+        table: TableName,
+        name: String,
+    },
     AddElements {
         table: TableName,
         set: String,

@@ -15,6 +15,7 @@ pub(super) const GET_RULE: u16 = 7;
 const DELETE_RULE: u16 = 8;
 const NEW_SET: u16 = 9;
 pub(super) const GET_SET: u16 = 10;
+const DELETE_SET: u16 = 11;
 const NEW_ELEMENTS: u16 = 12;
 pub(super) const GET_ELEMENTS: u16 = 13;
 const DELETE_ELEMENTS: u16 = 14;
@@ -55,14 +56,15 @@ pub fn generation_of(body: &[u8]) -> Option<u32> {
 
 /// Encoded changes, which can be applied in any namespace.
 ///
-/// New chains are created in a separate transaction before anything refers to them. Otherwise, a packet that is being
+/// New chains and sets are created in a separate transaction before anything refers to them. Otherwise, a packet that is being
 /// processed could find a new element before the rules of its new chain, and would pass an empty chain.
 pub struct Transaction(Vec<Vec<Message>>);
 
 impl Transaction {
     pub fn new(changes: &[RulesetChange]) -> Self {
-        let (chains, rest): (Vec<_>, Vec<_>) =
-            changes.iter().partition(|change| matches!(change, RulesetChange::AddChain { .. }));
+        let is_new =
+            |change: &&RulesetChange| matches!(change, RulesetChange::AddChain { .. } | RulesetChange::AddSet { .. });
+        let (new, rest): (Vec<_>, Vec<_>) = changes.iter().partition(is_new);
         let encoded = |changes: Vec<&RulesetChange>| {
             // The generation is filled in later.
             let mut messages = vec![begin(0)];
@@ -70,7 +72,7 @@ impl Transaction {
             messages.push(batch_marker(BATCH_END, &[]));
             messages
         };
-        Self([chains, rest].into_iter().filter(|step| !step.is_empty()).map(encoded).collect())
+        Self([new, rest].into_iter().filter(|step| !step.is_empty()).map(encoded).collect())
     }
 
     /// Applies the changes if the ruleset still has this generation, and returns the new one.
@@ -117,7 +119,7 @@ fn name_message(error: NetlinkError, messages: &[Message]) -> NetlinkError {
         NEW_TABLE | DELETE_TABLE => ("table", None),
         NEW_CHAIN | DELETE_CHAIN => ("chain", text_of(3)),
         NEW_RULE | DELETE_RULE => ("rule in chain", text_of(2)),
-        NEW_SET => ("set", text_of(2)),
+        NEW_SET | DELETE_SET => ("set", text_of(2)),
         NEW_ELEMENTS | DELETE_ELEMENTS => ("elements of set", text_of(2)),
         _ => return NetlinkError::Refused { position, text, source },
     };
@@ -161,6 +163,16 @@ fn encode(change: &RulesetChange, to: &mut Vec<Message>) {
             delete_rules(table, name, to);
             to.push(message(DELETE_CHAIN, 0, table, |w| {
                 w.text(1, &table.name).text(3, name);
+            }));
+        }
+        RulesetChange::AddSet { table, name, set } => {
+            // The number only has to be unique in the transaction.
+            add_set(table, name, set, u32::try_from(to.len()).unwrap_or(u32::MAX), to);
+            put_elements(NEW_ELEMENTS, table, name, &set.elements, to);
+        }
+        RulesetChange::DeleteSet { table, name } => {
+            to.push(message(DELETE_SET, 0, table, |w| {
+                w.text(1, &table.name).text(2, name);
             }));
         }
         RulesetChange::AddElements { table, set, elements } => {

@@ -95,12 +95,16 @@ fn check(test: &str, load_firewall: fn(&Host)) {
         };
         assert_eq!(connected(), 0);
 
+        // Strangers seldom hit the instant in which a table is replaced, so check that none is.
+        let tables = || sh_in(&hosts[0].namespace, "nft --handle list ruleset | grep ^table");
+        let before = tables();
         let of_changes = answered_during(&fronts, || {
             for round in 1..=20 {
                 allow(&mut cluster, &format!(",192.0.2.{round}"));
                 hosts[0].converge(&cluster);
             }
         });
+        assert_eq!(tables(), before);
         let of_flush = answered_during(&fronts, || drop(sh_in(&hosts[0].namespace, "nft flush ruleset; sleep 0.2")));
         let of_repair = answered_during(&fronts, || assert!(hosts[0].repair()));
         assert_eq!([of_changes, of_flush, of_repair], [[]; 3]);
