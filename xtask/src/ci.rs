@@ -1,14 +1,28 @@
 //! `cargo xtask ci`: runs all checks that a change must pass, starting with the fast ones.
 
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::rights::Rights;
 use crate::{Result, client, cross, deps, docs, fuzz, lab, npm, sh, stacks, test, tidy};
 
-/// Runs all checks, even if one fails. The tests come last, so that their result is the last line.
-pub fn run() -> Result<ExitCode> {
-    let mut failed = Vec::new();
+type Check = fn() -> Result<ExitCode>;
+
+/// The checks that a time limit can exclude, the most useful one first. Each has the minutes that it needs on two slow
+/// cores, including the compiler's first run.
+const SLOW: [(&str, u64, Check); 4] = [
+    ("heavy tests", 25, || test::run(test::Suite::Heavy)),
+    ("doc", 8, document),
+    ("arm64", 12, cross::check_arm64),
+    ("macos", 8, client::check_macos),
+];
+
+/// Runs all checks, even if one fails. With a limit in minutes, it starts no slow check that may exceed the limit.
+pub fn run(limit: Option<&str>) -> Result<ExitCode> {
+    let minutes =
+        |text: &str| text.parse::<u64>().map_err(|_| format!("invalid --minutes {text:?}: use a whole number"));
+    let (limit, began) = (limit.map(minutes).transpose()?, Instant::now());
+    let (mut failed, mut skipped) = (Vec::new(), Vec::new());
     let mut check = |name: &'static str, result: &mut dyn FnMut() -> Result<ExitCode>| {
         eprintln!("\n== {name}");
         let began = Instant::now();
@@ -34,22 +48,33 @@ pub fn run() -> Result<ExitCode> {
     check("bytecode", &mut crate::bytecode::run);
     check("web", &mut npm::check);
     check("clippy", &mut || cargo(&clippy));
-    check("doc", &mut document);
-    check("arm64", &mut cross::check_arm64);
-    check("macos", &mut client::check_macos);
     check("size", &mut report_size);
     match Rights::Hosts.require("accept-stacks") {
         Ok(()) => check("stacks", &mut || stacks::run(None, stacks::Client::Rswarm)),
         // If `CI` is set, the tests fail for the same reason.
         Err(reason) => eprintln!("\n== stacks: skipped: {reason}"),
     }
-    eprintln!("\n== test");
-    if failed.is_empty() {
-        return test::run(test::Suite::Ci);
+    check("test", &mut || test::run(test::Suite::Ci));
+    for (name, needed, mut slow) in SLOW {
+        if fits(needed, began.elapsed(), limit) {
+            check(name, &mut slow);
+        } else {
+            skipped.push(name);
+        }
     }
-    eprintln!("checks that failed before the tests: {}", failed.join(", "));
-    test::run(test::Suite::Ci)?;
-    Ok(ExitCode::FAILURE)
+    if !skipped.is_empty() {
+        eprintln!("\nwarning: the time limit left no room for these checks: {}", skipped.join(", "));
+    }
+    if failed.is_empty() {
+        Ok(ExitCode::SUCCESS)
+    } else {
+        Err(format!("these checks failed: {}", failed.join(", ")).into())
+    }
+}
+
+/// Returns whether a check that needs these minutes ends within the limit.
+fn fits(needed: u64, elapsed: Duration, limit: Option<u64>) -> bool {
+    limit.is_none_or(|limit| elapsed.as_secs().div_ceil(60) + needed <= limit)
 }
 
 /// Builds the documentation of the libraries, and fails on warnings such as broken links.
@@ -84,6 +109,13 @@ fn add_components() -> Result<ExitCode> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_time_limit_excludes_a_slow_check() {
+        let hour = Duration::from_secs(3_600);
+        assert!(fits(25, hour, Some(85)) && fits(25, 9 * hour, None));
+        assert!(!fits(25, hour + Duration::from_secs(1), Some(85)));
+    }
 
     #[test]
     fn the_workflows_run_only_xtask_in_the_image_of_the_dev_container() {

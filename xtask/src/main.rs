@@ -61,6 +61,7 @@ cargo xtask COMMAND
   test --long         run the slow tests: the browser, canaries, sites, 100 simulated
                       clusters, PostgreSQL under faults, `node add`, the tutorial, `prove`
                       and the hollow workers; needs root
+  test --heavy        run the part of --long that ci includes
   tools               install or unpack the programs and images that the tests use
   bench scale [--nodes=N] [--phases=NAME,…] [--workload=full|published]
                       measure three managers with N hollow workers [default: 5000] and 30
@@ -79,9 +80,9 @@ cargo xtask COMMAND
   fuzz [TARGET [FILE]]
                       search for inputs that break a parser until you stop it, or repeat the
                       input in FILE; without TARGET, list the targets
-  ci                  run fmt, tidy, deps, docs, check-web, clippy, doc, check-arm64, check-macos
-                      and accept-stacks, report the program's size, then run the tests,
-                      including the shorter ones of --long
+  ci [--minutes N]    run fmt, tidy, deps, docs, check-web, clippy, accept-stacks and the tests;
+                      then test --heavy, doc, check-arm64 and check-macos, as far as they fit
+                      into N minutes [default: no limit]
   check-web           check the types, lints and formatting of the dashboard's JavaScript;
                       unpacks Node.js if the machine has no recent one
   check-arm64         type-check rswarm for arm64; installs the cross compiler
@@ -149,7 +150,10 @@ fn run(args: &[String]) -> Result<ExitCode> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     if matches!(
         args[..],
-        ["demo" | "test" | "tools" | "ci" | "release-check"] | ["demo", "--keep"] | ["test", "--quick" | "--long"]
+        ["demo" | "test" | "tools" | "ci" | "release-check"]
+            | ["ci", "--minutes", _]
+            | ["demo", "--keep"]
+            | ["test", "--quick" | "--heavy" | "--long"]
     ) {
         host::require_supported()?;
     }
@@ -160,11 +164,13 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["demo", "--down"] => demo::down(),
         ["test"] => test::run(test::Suite::Usual),
         ["test", "--quick"] => test::run(test::Suite::Quick),
+        ["test", "--heavy"] => test::run(test::Suite::Heavy),
         ["test", "--long"] => test::run(test::Suite::Long),
         ["tools"] => test::tools::prepare(rights::Rights::of_this_process().0, false).map(|_| ExitCode::SUCCESS),
         ["bench", rest @ ..] => bench::run(rest),
         ["prove", rest @ ..] => prove::run(rest),
-        ["ci"] => ci::run(),
+        ["ci"] => ci::run(None),
+        ["ci", "--minutes", limit] => ci::run(Some(limit)),
         ["fuzz", rest @ ..] => fuzz::run(rest),
         ["check-arm64"] => cross::check_arm64(),
         ["check-macos"] => client::check_macos(),

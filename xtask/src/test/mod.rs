@@ -43,8 +43,10 @@ pub enum Suite {
     /// No whole clusters.
     Quick,
     Usual,
-    /// The usual tests, [`HEAVY`], and a few with a static program.
+    /// The usual tests, and a few with a static program.
     Ci,
+    /// [`HEAVY`], as far as the rights allow.
+    Heavy,
     /// [`LONG`] and [`HEAVY`].
     Long,
 }
@@ -58,7 +60,8 @@ pub fn run(suite: Suite) -> Result<ExitCode> {
         Suite::Quick => 6,
         Suite::Usual => 20,
         Suite::Long => 30,
-        Suite::Ci => 35,
+        Suite::Ci => 25,
+        Suite::Heavy => 15,
     };
     println!(
         "On two cores, the tests take about {minutes} minutes. The first run needs 20 more to install and compile."
@@ -200,6 +203,10 @@ fn phases(rights: Rights, suite: Suite) -> Result<Vec<(&'static str, Command)>> 
         let options = ["--run-ignored=only", "--test-threads=2", "--profile=long"];
         return Ok(vec![("long tests", run(&[], LONG, &options)), heavy]);
     }
+    if suite == Suite::Heavy {
+        let simulations = || (heavy.0, run(&[], &format!("({HEAVY}) & not binary({LABS})"), &["--test-threads=1"]));
+        return Ok(vec![if rights == Rights::Hosts { heavy } else { simulations() }]);
+    }
     let others = format!("not ({} | {HEAVY})", Selection::by_rights(|_| true).filter());
     let can_drop = sh::output(&mut sh::command(WITHOUT_RIGHTS[0], &[&WITHOUT_RIGHTS[1..], &["true"]].concat())).is_ok();
     let mut runs = vec![("tests without rights", run(if can_drop { WITHOUT_RIGHTS } else { &[] }, &others, &[]))];
@@ -218,10 +225,6 @@ fn phases(rights: Rights, suite: Suite) -> Result<Vec<(&'static str, Command)>> 
         let mut command = run(&[], shipped::OF_STATIC_LINKING, &["--test-threads", LABS_AT_ONCE]);
         command.env("RSWARM_BIN", shipped::static_program());
         runs.push(("tests of static linking", command));
-    }
-    if suite == Suite::Ci {
-        let simulations = || (heavy.0, run(&[], &format!("({HEAVY}) & not binary({LABS})"), &["--test-threads=1"]));
-        runs.push(if rights == Rights::Hosts { heavy } else { simulations() });
     }
     Ok(runs)
 }
