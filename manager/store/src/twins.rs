@@ -19,7 +19,7 @@ pub struct Twin<'a> {
     pub is_on_server: bool,
     /// Both ran before the cluster had the gate, so it lets them start.
     pub is_tolerated: bool,
-    /// Both are database servers with their own files in one folder. Other twins may share their data on purpose.
+    /// The two services are database servers with their files in one folder. Other twins may share data on purpose.
     pub has_same_database: bool,
 }
 

@@ -47,7 +47,7 @@ impl Draft {
             if spec.is_one_off() && (image.is_none() || before.service(id).is_some()) {
                 continue;
             }
-            // This command may have recorded the data of a stopped service.
+            // A deploy can record a stopped service's volumes and change its image at once, so the new state counts too.
             let has_data = !before.data_of_stack(&stack.name).is_empty()
                 || before.service(id).is_some() && self.state.data_of(spec).is_some_and(|data| !data.paths.is_empty());
             if image != Some(&spec.task.container.image) && has_data {
