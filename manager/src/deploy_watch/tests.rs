@@ -190,6 +190,27 @@ fn undoing_a_failed_migration_starts_no_version_that_waits_for_it() {
 }
 
 #[test]
+fn only_a_forced_update_starts_an_image_whose_migration_was_undone() {
+    for removes in [false, true] {
+        let mut lab = unmigrated();
+        let [id, web] = ["shop_migrate", "shop_web"].map(|name| lab.state.find_service(name).unwrap().id);
+        if removes {
+            lab.run(Body::RemoveService { id }).unwrap();
+        } else {
+            lab.rollback(id);
+        }
+        for variable in ["A=1", "B=2"] {
+            lab.update(web, |spec| spec.task.container.env.push(variable.into()));
+            lab.run_for(Duration::from_secs(30));
+            assert_eq!(images(&lab), ["app:1"; 2]);
+        }
+        lab.update(web, |spec| spec.task.force_update += 1);
+        lab.run_for(Duration::from_secs(30));
+        assert_eq!(images(&lab), ["app:2"; 2]);
+    }
+}
+
+#[test]
 fn a_rollback_waits_for_a_running_migration_but_not_for_ever() {
     for (tag, expected, is_stopped) in [("takes-a-minute", 60..70, false), ("never-ends", 3_600..3_610, true)] {
         let (mut lab, mut broken) = (running(), service("docs", "crashes"));

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::history::Origin;
+use rswarm_types::level::MIGRATIONS_LEVEL;
 use rswarm_types::message::WAITS_FOR_SERVICES;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::{Dependency, DependencyCondition, ServiceMode};
+use rswarm_types::spec::{Dependency, DependencyCondition, ServiceMode, ServiceSpec};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 
@@ -51,20 +52,39 @@ fn was_started(task: &Task) -> bool {
 }
 
 /// Returns whether a job was rolled back or removed while the service's version waited for it. That version must not
-/// start without its migration. A later version of the service does not wait.
+/// start without its migration. A later version waits only if it keeps an image that has never started.
 fn has_lost_job(state: &State, service: &Service, dependency: &Dependency) -> bool {
     let Some(stack) = service.spec.stack().filter(|_| dependency.condition == DependencyCondition::Completed) else {
         return false;
     };
+    let since = || untried_since(state, service, stack).unwrap_or(service.spec_version);
     let is_undone = match state.service_named(&dependency.service) {
-        Some(job) => (job.skips_run || job.is_rollback()) && job.spec_version > service.spec_version,
+        Some(job) => (job.skips_run || job.is_rollback()) && job.spec_version > since(),
         None => state.deploys_of(stack).iter().any(|entry| {
-            entry.origin != Origin::Other
-                && entry.index >= service.spec_version
-                && entry.spec(&dependency.service).is_some()
+            entry.origin != Origin::Other && entry.spec(&dependency.service).is_some() && entry.index >= since()
         }),
     };
     is_undone && (service.has_open_update() || has_first_tasks(state, service))
+}
+
+/// Returns the log index of the deploy that brought the service's image, if updates have kept that image and no task has
+/// tried it. `None` after a forced update, which is the user's way to go on without a migration.
+fn untried_since(state: &State, service: &Service, stack: &str) -> Option<u64> {
+    let wanted = &service.spec.task;
+    let has_image = |spec: &ServiceSpec| spec.task.container.image == wanted.container.image;
+    let earlier = || service.revisions.iter().rev().take_while(|old| has_image(&old.spec));
+    let has_tried = |task: &Task| has_image(&task.spec) && (task.has_started() || task.ended_by_itself());
+    let is_untried = state.level() >= MIGRATIONS_LEVEL
+        && service.spec.schedule.is_none()
+        && earlier().next().is_some()
+        && earlier().all(|old| !old.was_up && old.spec.task.force_update == wanted.force_update)
+        && !state.tasks_of_service(service.id).any(|task| has_tried(task));
+    if !is_untried {
+        return None;
+    }
+    let entries = state.deploys_of(stack).into_iter().rev();
+    let with_image = entries.take_while(|entry| entry.spec(&service.spec.name).is_some_and(|spec| has_image(spec)));
+    with_image.map(|entry| entry.index.min(service.spec_version)).min()
 }
 
 /// Returns whether a service without an update still has its first tasks, and not those of a restart or a scaling.
