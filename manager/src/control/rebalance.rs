@@ -152,20 +152,45 @@ mod tests {
         assert!(super::plan(&lab.state, &["none".into()], TimestampMs(lab.now)).is_err());
     }
 
+    /// Returns a cluster with several sites, the home of its project, and the project's service.
+    fn project_at_home(replicas: u64, port_sites: Vec<String>) -> (Lab, NodeId, ServiceId) {
+        let mut lab = Lab::new(1);
+        let (home, server, web) = (lab.join(30), lab.join(31), ServiceId(50));
+        for (node, site) in [(home, "attic"), (server, "rented")] {
+            lab.run(Body::SetSite(SiteChange { node, site: Some(site.into()), ..SiteChange::default() })).unwrap();
+        }
+        let mut spec = replicated("shop_web", replicas);
+        spec.labels.extend([(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), home.to_string())]);
+        spec.endpoint.access.sites = port_sites;
+        let services = vec![StackService { id: web, spec: spec.into(), auth: Default::default() }];
+        let stack = StackChange { name: "shop".into(), services, ..Default::default() };
+        lab.run(Body::DeployStack(Box::new(stack))).unwrap();
+        lab.settle();
+        (lab, home, web)
+    }
+
+    #[test]
+    fn a_service_whose_ports_are_open_only_at_home_returns_by_itself() {
+        for port_sites in [Vec::new(), vec!["attic".to_owned()]] {
+            let returns = !port_sites.is_empty();
+            let (mut lab, home, web) = project_at_home(1, port_sites);
+            lab.lose(home);
+            lab.run_for(Duration::from_secs(60));
+            lab.connect(home);
+            for (seconds, is_due) in [(10, false), (60, returns), (60, false)] {
+                lab.run_for(Duration::from_secs(seconds));
+                let changes = rebalance::due(&lab.state, TimestampMs(lab.now));
+                assert_eq!(changes.len(), usize::from(is_due));
+                lab.run(Body::Reconcile(changes)).unwrap();
+            }
+            assert_eq!(lab.running_nodes(web) == [30], returns);
+        }
+    }
+
     #[test]
     fn a_service_that_an_outage_took_from_its_site_is_reported_and_moves_back() {
         for replicas in [1, 2] {
-            let mut lab = Lab::new(1);
-            let (home, server, web) = (lab.join(30), lab.join(31), ServiceId(50));
-            for (node, site) in [(home, "attic"), (server, "rented")] {
-                lab.run(Body::SetSite(SiteChange { node, site: Some(site.into()), ..SiteChange::default() })).unwrap();
-            }
-            let mut spec = replicated("shop_web", replicas);
-            spec.labels.extend([(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), home.to_string())]);
-            let services = vec![StackService { id: web, spec: spec.into(), auth: Default::default() }];
-            let stack = StackChange { name: "shop".into(), services, ..Default::default() };
-            lab.run(Body::DeployStack(Box::new(stack))).unwrap();
-            lab.settle();
+            let (mut lab, home, web) = project_at_home(replicas, Vec::new());
             let is_reported = |lab: &Lab| {
                 let found = crate::troubles::all(&lab.state, TimestampMs(lab.now));
                 found.iter().any(|one| one.advice.ends_with("rswarm service rebalance shop_web"))

@@ -310,7 +310,7 @@ async fn change_root(consensus: &Consensus) {
     }
 }
 
-/// Moves tasks to nodes that joined or came back, if the cluster is configured to do so.
+/// Moves tasks to nodes that joined or came back, if the cluster's settings or the sites of their ports ask for it.
 async fn even_out(consensus: &Consensus, term: u64) {
     while reigns(consensus, term) {
         let periods = 1 + consensus.peek(|at| at.state.task_count()) / BALANCE_TASKS;

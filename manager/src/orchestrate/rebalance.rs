@@ -10,6 +10,7 @@ use std::time::Duration;
 use rswarm_scheduler::{Cluster, Group};
 use rswarm_store::State;
 use rswarm_types::command::Change;
+use rswarm_types::level::PORTS_LEVEL;
 use rswarm_types::limits::FAULT_THRESHOLD;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::{Rebalance, Service, UpdateState};
@@ -280,9 +281,36 @@ fn set(p: &mut Proposal<'_>, service: &Service, rebalance: Rebalance) {
     p.push(Change::SetRebalance { service: service.id, version: service.meta.version, rebalance });
 }
 
+/// Starts the return of services whose ports are open at their project's site, but not where they run. Their clients
+/// would lose them whenever the link between the sites fails. Each arrival of a node causes at most one attempt.
+fn due_returns(state: &State, now: TimestampMs) -> Vec<Change> {
+    let can_begin = |service: &&Arc<Service>| {
+        !service.removing
+            && !service.spec.endpoint.access.sites.is_empty()
+            && service.spec.written_folders().next().is_none()
+            && service.rebalance.as_ref().is_none_or(|last| last.is_over)
+    };
+    let services: Vec<&Arc<Service>> = state.services().filter(can_begin).collect();
+    let begin = |back: &Move| -> Option<Change> {
+        let (service, from, to) = (state.service(back.task.service)?, state.node(back.from)?, state.node(back.to)?);
+        let (access, since) = (&service.spec.endpoint.access, to.status.since);
+        let is_due = access.opens_at(&to.site)
+            && !access.opens_at(&from.site)
+            && since.after(SETTLED_AFTER) <= now
+            && service.rebalance.as_ref().is_none_or(|last| last.started < since);
+        let rebalance = Rebalance { started: now, ..Rebalance::default() };
+        is_due.then_some(Change::SetRebalance { service: service.id, version: service.meta.version, rebalance })
+    };
+    returns(state, &services, now).iter().filter_map(begin).collect()
+}
+
 /// Returns the services whose tasks should now be moved automatically. This happens after a node has arrived, up to the
-/// hourly limit.
+/// hourly limit. That limit does not apply to [`due_returns`].
 pub(crate) fn due(state: &State, now: TimestampMs) -> Vec<Change> {
+    let returning = if state.level() >= PORTS_LEVEL { due_returns(state, now) } else { Vec::new() };
+    if !returning.is_empty() {
+        return returning;
+    }
     let limit = state.cluster().map_or(0, |cluster| cluster.spec.moves_per_hour);
     let is_new = |node: &&Arc<Node>| {
         let since = node.status.since;
