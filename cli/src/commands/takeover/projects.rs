@@ -9,6 +9,7 @@ use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::spec::{
     DOCKER_SOCKETS, Ipam, MountKind, NetworkSpec, ServiceMode, ServiceSpec, SubnetSpec, path_name,
 };
+use rswarm_types::stack::StackVerb;
 use rswarm_types::task::Slot;
 
 use super::differences::differences;
@@ -23,7 +24,7 @@ use crate::commands::docker_call::{find, get};
 use crate::commands::docker_project::{FOLDER_LABEL, ONE_OFF_LABEL, SERVICE_LABEL, is_same_file, may_have_data};
 use crate::commands::docker_state::{Mounted, items, text};
 use crate::commands::stack_home::PROJECT_LABEL;
-use crate::commands::{compose, networks};
+use crate::commands::{compose, networks, stack_data};
 use crate::errors::{Error, Result};
 
 const FILES_LABEL: &str = "com.docker.compose.project.config_files";
@@ -43,6 +44,8 @@ pub struct Project {
     scales: Vec<(String, u64)>,
     /// The folders that its services write, as pairs of source and target.
     written: Vec<(PathBuf, PathBuf)>,
+    /// The paths at which its stopped services have data, as `SERVICE:/PATH`.
+    stopped_data: Vec<String>,
     pub external_networks: Vec<NetworkSpec>,
 }
 
@@ -82,6 +85,9 @@ impl Project {
             wanted.scope.is_only_created = is_only_created;
             let wait = WaitFlags { detach: true, quiet: true, ..WaitFlags::default() };
             compose::deploy(client, &project, &flags, (wanted, wait), false).await?;
+            if is_only_created && !self.stopped_data.is_empty() {
+                stack_data::edit(client, &self.name, StackVerb::ManageFolders, self.stopped_data.clone()).await?;
+            }
         }
         Ok(())
     }
@@ -251,6 +257,9 @@ async fn add_service(
         plan.add_image(Image { name: own.image.clone(), docker_id: text(&found["Id"]).into(), may_lose_digest: false });
         return Ok(());
     }
+    if !is_started {
+        project.stopped_data.extend(containers.iter().flat_map(|it| data_paths(spec, &it.facts.mounts)));
+    }
     let count = if running == 0 { containers.len() } else { running } as u64;
     if matches!(spec.mode, ServiceMode::Replicated { replicas } if replicas != count) {
         project.scales.push((key, count));
@@ -261,6 +270,21 @@ async fn add_service(
         add_container(plan, docker, (stack, spec), container, Slot::Number(number)).await?;
     }
     Ok(())
+}
+
+/// Returns a container's writable volumes and project folders as `SERVICE:/PATH`, unless all of them are empty. Leaves
+/// out missing folders, because a save point would wait for their backup forever.
+fn data_paths(spec: &ServiceSpec, mounts: &[Mounted]) -> Vec<String> {
+    let is_data = |mount: &&Mounted| {
+        let own = spec.mount_at(&mount.target.to_string_lossy());
+        let is_of_project = own.is_some_and(|own| !own.bind.project_path.is_empty());
+        mount.is_writable && (!mount.volume.is_empty() || is_of_project && mount.source.exists())
+    };
+    let found: Vec<&Mounted> = mounts.iter().filter(is_data).collect();
+    if !found.iter().any(|mount| may_have_data(&mount.source)) {
+        return Vec::new();
+    }
+    found.iter().map(|mount| format!("{}:{}", spec.name, mount.target.display())).collect()
 }
 
 async fn add_container(
@@ -321,4 +345,26 @@ fn depth(stack: &Stack, spec: &ServiceSpec, limit: usize) -> usize {
         !level.is_empty()
     };
     (0..limit).take_while(deeper).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopped_container_brings_no_data_while_its_folder_is_missing_or_empty() {
+        let project = tempfile::tempdir().unwrap();
+        let source = project.path().join("data");
+        let mut spec = ServiceSpec { name: "shop_db".into(), ..ServiceSpec::default() };
+        let mut mount = rswarm_types::parse::parse_mount("type=bind,src=/shop/data,dst=/data").unwrap();
+        mount.bind.project_path = "./data".into();
+        spec.task.container.mounts.push(mount);
+        let mounts =
+            [Mounted { volume: String::new(), source: source.clone(), target: "/data".into(), is_writable: true }];
+        assert!(data_paths(&spec, &mounts).is_empty());
+        std::fs::create_dir(&source).unwrap();
+        assert!(data_paths(&spec, &mounts).is_empty());
+        std::fs::write(source.join("rows"), "1").unwrap();
+        assert_eq!(data_paths(&spec, &mounts), ["shop_db:/data"]);
+    }
 }

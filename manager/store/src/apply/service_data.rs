@@ -6,7 +6,7 @@ use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData, accepted_paths};
 use rswarm_types::spec::{Healthcheck, Mount, STACK_LABEL, ServiceSpec};
-use rswarm_types::task::Task;
+use rswarm_types::task::{Task, TaskStatus};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::VolumeLocation;
 
@@ -83,6 +83,27 @@ impl Draft {
             if !spec.task.container.mounts.is_empty() {
                 self.record_start(&Task { spec: Arc::new(spec), ..Task::default() });
             }
+        }
+    }
+
+    /// Records the paths at which stopped services bring data from Docker, given as `SERVICE:/PATH`. No node reports
+    /// a folder, or the `VOLUME`s of an image without a task, so only the takeover knows them.
+    pub(super) fn record_taken_over(&mut self, stack: &str, names: &[String]) {
+        let state = self.state.clone();
+        for service in state.members(stack).into_iter().filter(|own| own.is_stopped() && !own.spec.mode.is_global()) {
+            let mut paths = accepted_paths(names, &service.spec);
+            let is_missing = |mount: &&Mount| {
+                matches!(DataKind::of(&service.spec, mount), Some(DataKind::Named | DataKind::Project))
+                    && !paths.iter().any(|path| mount.is_at(path))
+            };
+            let missing: Vec<&Mount> = service.spec.task.container.mounts.iter().filter(is_missing).collect();
+            // The gate would take data inside a recorded path for a new mount.
+            paths.retain(|path| !missing.iter().any(|inner| std::path::Path::new(&inner.target).starts_with(path)));
+            let mut spec = ServiceSpec::clone(&service.spec);
+            spec.task.container.mounts.retain(|mount| paths.iter().any(|path| mount.is_at(path)));
+            let of_image = paths.into_iter().filter(|path| service.spec.mount_at(path).is_none());
+            let status = TaskStatus { image_volumes: of_image.map(str::to_owned).collect(), ..TaskStatus::default() };
+            self.record_start(&Task { spec: Arc::new(spec), status, ..Task::default() });
         }
     }
 

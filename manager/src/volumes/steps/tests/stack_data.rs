@@ -118,3 +118,37 @@ fn a_volume_that_only_a_one_off_job_has_written_is_listed_and_managed() {
     let row = rows.iter().find(|row| row.name == "keys").unwrap();
     assert_eq!((row.group.as_str(), row.no_backup.as_str()), ("shop_keys", ""));
 }
+
+#[test]
+fn the_folder_and_unnamed_volume_of_a_stopped_service_are_saved_only_after_a_takeover() {
+    let (folder, unnamed) = ("shop_folder.data", "shop_db.1.rows");
+    let with_folder = |image: &str, backup: &str, starting: Starting| {
+        let mut spec = service("shop_db", image, ROWS);
+        let mut mount = rswarm_types::parse::parse_mount("type=bind,src=/srv/shop/data,dst=/data").unwrap();
+        mount.bind.project_path = "./data".into();
+        spec.task.container.mounts = vec![mount];
+        let services = vec![StackService { id: DB, spec: spec.into(), auth: Default::default() }];
+        StackChange { services, starting, ..up(image, backup) }
+    };
+    for is_taken_over in [true, false] {
+        let mut lab = lab_with_target();
+        deploy(&mut lab, with_folder("db:1", "", Starting::None));
+        if is_taken_over {
+            let mut description = Box::new(lab.node(A).description.clone());
+            description.volumes = Some([HeldVolume { name: unnamed.into(), ..HeldVolume::default() }].into());
+            let (boot_id, sandboxes) = ("boot".into(), Default::default());
+            let body = Body::OpenSession { node: A, boot_id, description, address: None, raft_lost: false, sandboxes };
+            lab.run(body).unwrap();
+            let (verb, names) = (StackVerb::ManageFolders, vec!["shop_db:/data".into(), "shop_db:/rows".into()]);
+            lab.run(Body::EditStack(StackEdit { stack: "shop".into(), verb, names, ..StackEdit::default() })).unwrap();
+        }
+        deploy(&mut lab, with_folder("db:2", "far", Starting::All));
+        assert_eq!(waits_for_backup(&lab), is_taken_over);
+        assert!(lab.state.obstacles(lab.service(DB)).is_empty());
+        let mut ids = 100_u128..;
+        let state = adopt::existing(&lab.state, &mut || ids.next().unwrap()).state;
+        for name in [folder, unnamed] {
+            assert_eq!(state.as_ref().and_then(|state| state.group_of_volume(name)).is_some(), is_taken_over, "{name}");
+        }
+    }
+}
