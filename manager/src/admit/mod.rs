@@ -49,6 +49,7 @@ pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Re
             }
             if let Body::DeployStack(change) = &body {
                 project::check_new_folders(&before, &after, change)?;
+                project::check_outer_folders(&before, &after, change)?;
             }
         }
     }

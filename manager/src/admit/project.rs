@@ -5,7 +5,7 @@ use std::path::Path;
 use rswarm_store::State;
 use rswarm_types::command::StackChange;
 use rswarm_types::service_data::{DataKind, DataPath, accepted_paths};
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{Mount, MountKind, ServiceSpec};
 use rswarm_types::stack::{FolderState, StackRecord};
 use rswarm_types::{Refusal, shell};
 
@@ -173,4 +173,57 @@ pub(super) fn check_new_folders(before: &State, after: &State, change: &StackCha
         }
     }
     Ok(())
+}
+
+/// Refuses a new writable mount around a folder that has become a volume. Nodes see only the marks of the mounted folder
+/// and of its parents.
+pub(super) fn check_outer_folders(before: &State, after: &State, change: &StackChange) -> Result<(), Refusal> {
+    let deployed = change.services.iter().filter_map(|listed| after.service_named(&listed.spec.name));
+    for spec in deployed.map(|service| &*service.spec).filter(|spec| spec.is_compose() && !spec.is_one_off()) {
+        let accepted = accepted_paths(&change.accept_data, spec);
+        for mount in spec.task.container.mounts.iter().filter(|own| own.kind == MountKind::Bind && !own.read_only) {
+            let is_same = |old: &Mount| {
+                let path = &old.bind.project_path;
+                !old.read_only && (old.source == mount.source || !path.is_empty() && *path == mount.bind.project_path)
+            };
+            let present = before.service_named(&spec.name).and_then(|old| old.spec.mount_at(&mount.target));
+            let recorded = before.data_of(spec).and_then(|data| data.at(&mount.target)).map(|old| &old.mount);
+            if present.or(recorded).is_some_and(is_same) || accepted.iter().any(|path| mount.is_at(path)) {
+                continue;
+            }
+            if let Some(problem) = after.stacks().find_map(|stack| outdated_inside(stack, spec, mount)) {
+                return Err(Refusal::Conflict(format!(
+                    "service {}: {problem}\n       to go on anyway, add: --accept-data {}",
+                    spec.name,
+                    shell::word(&mount.target)
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Describes an outdated folder of a stack that a mount shows to the container. Mounts above the stack's project do not
+/// count, because file managers and monitors need them.
+fn outdated_inside(stack: &StackRecord, spec: &ServiceSpec, mount: &Mount) -> Option<String> {
+    let root = &stack.origin.as_ref()?.folder;
+    if root.is_empty() || !Path::new(&mount.source).starts_with(root) {
+        return None;
+    }
+    stack.folders.iter().filter(|folder| folder.state == FolderState::Volume).find_map(|folder| {
+        let inner = Path::new(&folder.source).strip_prefix(&mount.source).ok()?;
+        let target = Path::new(&mount.target).join(inner);
+        let mut between = target.ancestors().take(inner.components().count());
+        let is_hidden = between.any(|path| spec.mount_at(&path.to_string_lossy()).is_some());
+        (!is_hidden && !inner.as_os_str().is_empty()).then(|| {
+            let volume = stack.volume_of(folder);
+            let data = if spec.stack() == Some(stack.name.as_str()) { folder.path.as_str() } else { "that volume" };
+            format!(
+                "{} contains the outdated {}, whose data has moved to volume {volume}\n       also mount {data} at {}",
+                mount.source,
+                inner.display(),
+                target.display()
+            )
+        })
+    })
 }

@@ -318,3 +318,34 @@ fn a_project_without_services_and_data_remembers_its_target() {
     force(&mut lab, Body::RemoveStack { name: "shop".into() });
     assert_eq!(lab.state.stack("shop").unwrap().backup, "far");
 }
+
+#[test]
+fn a_new_mount_around_a_converted_folder_is_refused_only_within_its_project() {
+    use rswarm_types::GroupId;
+    use rswarm_types::stack::{ProjectFacts, ProjectOrigin};
+    use rswarm_types::volume::VolumeChange;
+    let mut db = service("db", "/srv/shop/data", "/app/data");
+    db.task.container.mounts[0].bind.project_path = "./data".into();
+    let Body::DeployStack(mut change) = deploy(std::slice::from_ref(&db), &[]) else { unreachable!() };
+    let origin = ProjectOrigin { folder: "/srv/shop".into(), ..ProjectOrigin::default() };
+    change.project = Some(ProjectFacts { origin, ..ProjectFacts::default() });
+    let mut lab = Lab::new(1);
+    force(&mut lab, Body::DeployStack(change));
+    let adopt =
+        VolumeChange::Adopt { id: GroupId(7), volumes: vec!["shop_folder.data".into()], owner: Some(NodeId(2)) };
+    lab.run(Body::Volume(Box::new(adopt))).unwrap();
+    let with = |source: &str, target: &str| {
+        let mut spec = db.clone();
+        spec.task.container.mounts.extend(service("db", source, target).task.container.mounts);
+        [spec]
+    };
+    let said =
+        admit(&lab.state, deploy(&with("/srv/shop", "/all"), &[]), TimestampMs(lab.now)).unwrap_err().to_string();
+    assert!(said.contains("also mount ./data at /all/data"), "{said}");
+    for (source, target) in [("/", "/all"), ("/srv", "/all"), ("/srv/shop", "/app")] {
+        assert!(admits(&lab, deploy(&with(source, target), &[])), "{source}");
+    }
+    assert!(admits(&lab, deploy(&with("/srv/shop", "/all"), &["/all"])));
+    lab.run(deploy(&with("/srv/shop", "/all"), &[])).unwrap();
+    assert!(admits(&lab, deploy(&with("/srv/shop", "/all"), &[])));
+}
