@@ -40,11 +40,12 @@ pub async fn history(client: &Client, args: History) -> Result<()> {
 pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     let mut restores =
         if args.with_data { Some(Restores::of_deploy(client, &args.stack, args.to).await?) } else { None };
-    let to = restores.as_ref().map_or(args.to.unwrap_or(0), |restores| restores.deploy);
+    let to = restores.as_ref().map_or(args.to.unwrap_or(0), |restores| restores.point.deploy);
     let accept_data = args.consent.accept_data.clone();
     let request = StackRollback { name: args.stack.clone(), to, basis: String::new(), accept_data };
     if let Some(restores) = &mut restores {
         client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
+        restores.check_complete(client, &request.accept_data).await?;
         restores.check(client, args.dry_run, args.wait.detach).await?;
     }
     if args.dry_run {

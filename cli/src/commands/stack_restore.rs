@@ -35,8 +35,8 @@ const NEW_VOLUME_MS: u64 = 24 * 3_600_000;
 /// The restores that bring a stack's data back.
 pub struct Restores {
     data: StackData,
-    /// The deploy whose images wrote the data; 0 = unknown.
-    pub deploy: u64,
+    /// The save point with the backups; empty = the user has chosen them by time.
+    pub point: SavePoint,
     /// One volume of each group, with its backup.
     wanted: Vec<(String, request::Restore)>,
 }
@@ -105,7 +105,7 @@ impl Restores {
         if wanted.is_empty() {
             return Err(Error::Conflict(format!("stack {stack} has no backup from that time or before")));
         }
-        Ok(Self { data, deploy: 0, wanted })
+        Ok(Self { data, point: SavePoint::default(), wanted })
     }
 
     /// Chooses the save point of a deploy; `None` = the latest one.
@@ -167,7 +167,7 @@ impl Restores {
             ));
         }
         let wanted = restores_of(client, &point).await?;
-        Ok(Self { data, deploy: point.deploy, wanted })
+        Ok(Self { data, point, wanted })
     }
 
     /// Fails unless all restores can begin, and names the data that they leave out. Only a dry run prints the plan.
@@ -208,6 +208,11 @@ impl Restores {
             note(&format!("warning: {} is not in these backups, and stays as it is\n", row.name));
         }
         Ok(())
+    }
+
+    /// Fails if the save point lacks data that its images had. `accepted` has the values of `--accept-data`.
+    pub async fn check_complete(&self, client: &Client, accepted: &[String]) -> Result<()> {
+        super::stack_unsaved::check(client, &self.data, &self.point, accepted).await
     }
 
     /// Replaces a home that was removed. Fails if the home is down, and the restored data is of no use without it.
@@ -325,7 +330,7 @@ async fn other_holder(client: &Client, volume: &str, target: &str) -> Option<Str
     Some(found.node).filter(|node| !node.is_empty() && *node != known.view.node)
 }
 
-async fn backups_of(client: &Client, volume: &str, target: &str) -> Result<Vec<pb::StoredBackup>> {
+pub async fn backups_of(client: &Client, volume: &str, target: &str) -> Result<Vec<pb::StoredBackup>> {
     let client = client.waiting_for("restic is listing the backups".into());
     let request = pb::ListBackupsRequest { volume: volume.to_owned(), target: target.to_owned(), verifies: false };
     Ok(client.read(request, async |mut c, r| c.list_backups(r).await).await?.backups)

@@ -26,6 +26,7 @@ fn a_project_keeps_its_data_through_every_entrance() {
         }
     });
     one_flag_protects_a_project(&cluster);
+    a_rollback_misses_a_removed_volume(&cluster);
 }
 
 fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
@@ -155,4 +156,14 @@ fn one_flag_protects_a_project(cluster: &Cluster) {
     blog.refuses("V=1 rswarm up -f outer.yml", "would lack the data");
     blog.says("rswarm down; V=1 rswarm stack deploy -q -c compose.yml blog", "");
     expect("later");
+}
+
+fn a_rollback_misses_a_removed_volume(cluster: &Cluster) {
+    let keys = "image: 'localhost:5999/app:${V}'";
+    let forum = Project::new(cluster, "forum", keys, "  db: {<<: *base, volumes: ['db:/db']}\nvolumes: {db: {}}");
+    forum.says("V=1 rswarm up -q; rswarm exec forum_db touch /db/posts; V=1 rswarm up -q --backup spare", "");
+    forum.says("V=1 rswarm down; rswarm volume rm --cluster forum_db; V=2 rswarm up -q", "");
+    let advice = forum.refuses("rswarm stack rollback --with-data forum", "volume forum_db was removed");
+    forum.says(&advice, "");
+    forum.says("rswarm exec forum_db ls /db/posts; rswarm exec forum_web env", "VERSION=1");
 }
