@@ -3956,6 +3956,7 @@ pub mod stack_edit {
         Stop = 5,
         Start = 6,
         Restart = 7,
+        TakeOverData = 8,
     }
     impl Verb {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -3972,6 +3973,7 @@ pub mod stack_edit {
                 Self::Stop => "VERB_STOP",
                 Self::Start => "VERB_START",
                 Self::Restart => "VERB_RESTART",
+                Self::TakeOverData => "VERB_TAKE_OVER_DATA",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3985,6 +3987,7 @@ pub mod stack_edit {
                 "VERB_STOP" => Some(Self::Stop),
                 "VERB_START" => Some(Self::Start),
                 "VERB_RESTART" => Some(Self::Restart),
+                "VERB_TAKE_OVER_DATA" => Some(Self::TakeOverData),
                 _ => None,
             }
         }

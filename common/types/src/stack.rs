@@ -139,7 +139,7 @@ pub struct ProjectFacts {
 pub struct StackEdit {
     pub stack: String,
     pub verb: StackVerb,
-    /// Paths in the project for `ManageFolders`, volumes for `AwaitRestores`, and otherwise services.
+    /// Paths for `ManageFolders` and `TakeOverData`, volumes for `AwaitRestores`, and otherwise services.
     pub names: Vec<String>,
     /// The node for `SetHome`.
     pub node: Option<NodeId>,
@@ -165,6 +165,8 @@ pub enum StackVerb {
     Start,
     /// Gives these services new containers that keep their files.
     Restart,
+    /// Records the data that stopped services bring from Docker. The names have the form `SERVICE:/PATH`.
+    TakeOverData,
 }
 
 impl StackVerb {

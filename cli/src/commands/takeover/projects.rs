@@ -86,7 +86,7 @@ impl Project {
             let wait = WaitFlags { detach: true, quiet: true, ..WaitFlags::default() };
             compose::deploy(client, &project, &flags, (wanted, wait), false).await?;
             if is_only_created && !self.stopped_data.is_empty() {
-                stack_data::edit(client, &self.name, StackVerb::ManageFolders, self.stopped_data.clone()).await?;
+                stack_data::edit(client, &self.name, StackVerb::TakeOverData, self.stopped_data.clone()).await?;
             }
         }
         Ok(())

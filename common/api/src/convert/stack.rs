@@ -11,7 +11,10 @@ use crate::{Wire, WireError, pb};
 
 wire_enum!(Meaning { Swarm = 0, Compose = 1 });
 wire_enum!(FolderState { Plain = 0, InPlace = 1, Volume = 2 });
-wire_enum!(StackVerb { ManageFolders = 0, SetHome = 1, AwaitRestores = 2, SkipSavePoint = 3, Forget = 4, Stop = 5, Start = 6, Restart = 7 });
+wire_enum!(StackVerb {
+    ManageFolders = 0, SetHome = 1, AwaitRestores = 2, SkipSavePoint = 3, Forget = 4, Stop = 5, Start = 6, Restart = 7,
+    TakeOverData = 8
+});
 wire_enum!(Starting { Keep = 0, All = 1, None = 2 });
 wire_struct!(StackRecord => pb::StackRecord {
     name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,

@@ -126,6 +126,7 @@ impl<'a> Compared<'a> {
                     StackVerb::Stop => "stack.stop",
                     StackVerb::Start => "stack.start",
                     StackVerb::Restart => "stack.restart",
+                    StackVerb::TakeOverData => "stack.takeover",
                 };
                 let home = edit.node.map(|node| field("Home", "", &self.after.node_name(node)));
                 let kind = if edit.verb.switches_services() { "Service" } else { "Data" };

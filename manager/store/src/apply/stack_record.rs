@@ -106,9 +106,8 @@ impl Draft {
     pub(super) fn edit_stack(&mut self, edit: &StackEdit) -> Result<Answer, Refusal> {
         let name = &edit.stack;
         let mut stack = self.state.stack(name).cloned().ok_or_else(|| Refusal::not_found("stack", name))?;
-        let is_of_service = |path: &String| !path.starts_with(['.', '/']) && path.contains(":/");
         match edit.verb {
-            StackVerb::ManageFolders if edit.names.first().is_some_and(is_of_service) => {
+            StackVerb::TakeOverData => {
                 self.record_taken_over(name, &edit.names);
                 return Ok(Answer::Done);
             }

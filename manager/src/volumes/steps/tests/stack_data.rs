@@ -139,7 +139,7 @@ fn the_folder_and_unnamed_volume_of_a_stopped_service_are_saved_only_after_a_tak
             let (boot_id, sandboxes) = ("boot".into(), Default::default());
             let body = Body::OpenSession { node: A, boot_id, description, address: None, raft_lost: false, sandboxes };
             lab.run(body).unwrap();
-            let (verb, names) = (StackVerb::ManageFolders, vec!["shop_db:/data".into(), "shop_db:/rows".into()]);
+            let (verb, names) = (StackVerb::TakeOverData, vec!["shop_db:/data".into(), "shop_db:/rows".into()]);
             lab.run(Body::EditStack(StackEdit { stack: "shop".into(), verb, names, ..StackEdit::default() })).unwrap();
         }
         deploy(&mut lab, with_folder("db:2", "far", Starting::All));
