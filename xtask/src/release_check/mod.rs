@@ -44,6 +44,9 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     if let Some(other) = args.iter().find(|part| !PARTS.contains(part)) {
         return Err(format!("unknown part {other:?}: the parts are {}", PARTS.join(", ")).into());
     }
+    if let [_, program] = package_options {
+        check_version(program)?;
+    }
     Rights::Hosts.require("the release check")?;
     println!(
         "On two cores, all parts take about an hour, after an hour to compile. You can interrupt and continue them."
@@ -63,6 +66,17 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     }
     println!("{} has passed: {}", new.deb.display(), parts.join(", "));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails for a program of another version, because the check would take the packages that an earlier run has left.
+/// The build of the previous release replaces target/release/rswarm, for example.
+fn check_version(program: &str) -> Result<()> {
+    let said = sh::output(&mut sh::command(std::path::absolute(program)?, &["--version"]))?;
+    let wanted = env!("CARGO_PKG_VERSION");
+    if said.split_whitespace().nth(1) != Some(wanted) {
+        return Err(format!("{program} is {}, but this checkout has version {wanted}", said.trim()).into());
+    }
+    Ok(())
 }
 
 /// Runs a story from its start, because each step builds on the earlier ones. It begins by installing `first`.
