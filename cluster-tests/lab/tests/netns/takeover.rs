@@ -18,13 +18,14 @@ fn projects_and_a_swarm_move_in_and_back_with_their_data() {
     let cluster = Cluster::new(1, 0);
     cluster.manager().start_docker().unwrap();
     let keys = "restart: always, environment: {A: $A}, volumes: ['rows:/rows', '/unnamed', './files:/files']";
-    let shop = Project::new(&cluster, "shop", keys, "  off: {<<: *base}\nvolumes: {rows: {}}");
+    let rest = "  off: {<<: *base, volumes: ['/old', './notes:/notes']}\nvolumes: {rows: {}}";
+    let shop = Project::new(&cluster, "shop", keys, rest);
     let append = |word: &str| format!("sh -c 'for d in rows unnamed files; do echo {word} >>/$d/a; done'");
     shop.says(
         &format!("rswarm save {BUSYBOX} | docker load; echo A=1 >.env; {}compose up -d; compose stop off", stock()),
         "",
     );
-    shop.says(&format!("docker exec shop-web-1 {}", append("one")), "");
+    shop.says(&format!("echo one >notes/a; docker exec shop-web-1 {}", append("one")), "");
     let read = "cat /rows/a /unnamed/a /files/a";
 
     shop.refuses("A=2 rswarm takeover --yes", "variable A");
@@ -38,6 +39,7 @@ fn projects_and_a_swarm_move_in_and_back_with_their_data() {
     shop.says("rswarm takeover --yes", "rswarm now runs project blog, project shop");
     blog.says(&format!("rswarm compose exec web touch /posts/new; rswarm takeover --undo --yes -p blog\n{}compose exec web ls /posts/new; compose down", stock()), "");
     assert_eq!(shop.says("docker ps -q; rswarm compose ps --services", ""), "web\n");
+    shop.says("rswarm stack data -q shop | LC_ALL=C sort", "./notes\noff:/old\n");
     shop.says(
         &format!("rswarm compose exec web {}; rswarm compose up -d; rswarm compose exec web {read}", append("two")),
         "one\ntwo\none\ntwo\none\ntwo",
