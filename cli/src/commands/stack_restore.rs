@@ -203,6 +203,7 @@ impl Restores {
             rows.iter().filter(|row| self.wanted.iter().any(|(volume, _)| *volume == row.volume)).collect();
         for row in rows
             .iter()
+            .filter(|row| !self.data.is_travelling_file(row))
             .filter(|row| restored.iter().all(|own| own != row && (own.group.is_empty() || own.group != row.group)))
         {
             note(&format!("warning: {} is not in these backups, and stays as it is\n", row.name));

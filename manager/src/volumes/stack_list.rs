@@ -1,5 +1,6 @@
 //! Lists the data of a stack: where it is, whether it has a backup, and whether it can move. Pure.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use rswarm_api::pb;
@@ -13,7 +14,8 @@ use super::usage::Survey;
 use super::{backups, requests, target, usage};
 
 /// Returns a row for each volume, folder and host path that the stack's services have written, and for each path
-/// of the project that they only read and that the cluster's state lacks.
+/// of the project that they only read and that the cluster's state lacks. Files that travel get a row if a service
+/// can write them.
 pub(crate) fn rows(state: &State, stack: &StackRecord) -> Vec<pb::StackDataRow> {
     // Folders get the names of their volumes as in `stack move`. This cannot fail for a stack that exists.
     let (mut state, verb) = (state.clone().without_logs(), StackVerb::ManageFolders);
@@ -32,6 +34,7 @@ pub(crate) fn rows(state: &State, stack: &StackRecord) -> Vec<pb::StackDataRow> 
         }
     }
     rows.extend(list.only_read());
+    rows.extend(list.writable_files());
     rows
 }
 
@@ -65,6 +68,27 @@ impl List<'_> {
             ..pb::StackDataRow::default()
         };
         stack.folders.iter().filter(|folder| !is_in_data(folder)).map(row).collect()
+    }
+
+    /// Returns the rows for the files that travel as deployed, although a service can write their originals.
+    ///
+    /// Most of them are only configuration. Their rows have no node, so that moves and restores ignore them.
+    fn writable_files(&self) -> Vec<pb::StackDataRow> {
+        let members = self.state.members(&self.stack.name);
+        let files = members.iter().flat_map(|own| &own.spec.task.container.files);
+        let originals = files.filter_map(|file| file.original.as_ref()).filter(|own| own.is_writable);
+        let originals: BTreeSet<_> = originals.map(|own| (own.path.as_str(), own.node)).collect();
+        let rows = originals.into_iter().map(|(path, node)| {
+            let inner = self.stack.origin.as_ref().and_then(|own| Path::new(path).strip_prefix(&own.folder).ok());
+            let node = self.state.node_name(self.state.host_of(node).unwrap_or(node));
+            pb::StackDataRow {
+                name: inner.map_or_else(|| path.to_owned(), |inner| Path::new(".").join(inner).display().to_string()),
+                no_backup: "add :rw if a service writes it, or else :ro".to_owned(),
+                no_move: format!("writes stay on {node}"),
+                ..pb::StackDataRow::default()
+            }
+        });
+        rows.collect()
     }
 
     fn of_path(&self, data: &ServiceData, path: &DataPath) -> Vec<pb::StackDataRow> {

@@ -1,11 +1,12 @@
 //! Tests of the data that a stack's backups and save points cover.
 
-use rswarm_types::ServiceId;
-use rswarm_types::command::{StackChange, StackService};
+use rswarm_types::command::{NewPayload, StackChange, StackService};
 use rswarm_types::history::StackRollback;
-use rswarm_types::spec::{COMPOSE_LABEL, Mount, MountKind, STACK_LABEL, ServiceSpec};
-use rswarm_types::stack::{StackEdit, StackVerb, Starting};
+use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::spec::{COMPOSE_LABEL, FileRef, Mount, MountKind, Original, STACK_LABEL, ServiceSpec};
+use rswarm_types::stack::{ProjectOrigin, StackEdit, StackRecord, StackVerb, Starting};
 use rswarm_types::volume::{BackupTarget, HeldVolume};
+use rswarm_types::{PayloadId, ServiceId};
 
 use super::*;
 use crate::orchestrate::gate::awaited_backup;
@@ -117,6 +118,33 @@ fn a_volume_that_only_a_one_off_job_has_written_is_listed_and_managed() {
     let rows = stack_list::rows(&state, state.stack("shop").unwrap());
     let row = rows.iter().find(|row| row.name == "keys").unwrap();
     assert_eq!((row.group.as_str(), row.no_backup.as_str()), ("shop_keys", ""));
+}
+
+#[test]
+fn a_writable_file_that_travels_is_listed_once_without_a_backup_or_a_node() {
+    let (mut lab, mut spec) = (lab_with_target(), service("shop_db", "db:1", ROWS));
+    let (kind, secret) = (PayloadKind::Secret, "shop_path.settings.json");
+    let file = |name: &str, target: &str, is_writable: bool| FileRef {
+        target: target.into(),
+        is_archive: true,
+        original: Some(Original { node: A, path: format!("/srv/shop/{name}"), is_writable }),
+        ..FileRef::new(kind, secret)
+    };
+    spec.task.container.files =
+        vec![file("settings.json", "/a", true), file("settings.json", "/b", true), file("db.conf", "/c", false)];
+    let payloads = vec![NewPayload {
+        id: PayloadId(70),
+        spec: PayloadSpec { kind, name: secret.into(), labels: [(STACK_LABEL.into(), "shop".into())].into() },
+        content: Content { bytes: vec![1_u8].into(), is_template: false },
+    }];
+    let services = vec![StackService { id: DB, spec: spec.into(), auth: Default::default() }];
+    deploy(&mut lab, StackChange { services, payloads, ..up("db:1", "far") });
+    let origin = Some(ProjectOrigin { folder: "/srv/shop".into(), ..ProjectOrigin::default() });
+    let rows = stack_list::rows(&lab.state, &StackRecord { name: "shop".into(), origin, ..StackRecord::default() });
+    let files = rows.iter().filter(|row| row.volume.is_empty());
+    let files: Vec<_> =
+        files.map(|row| (row.name.as_str(), row.node.as_str(), row.no_backup.contains(":rw"))).collect();
+    assert_eq!(files, [("./settings.json", "", true)]);
 }
 
 #[test]
