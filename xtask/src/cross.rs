@@ -9,6 +9,8 @@ use crate::{Result, install, sh, unpacked};
 
 /// Maximum time in seconds for rustup to download a standard library, which has about 30 MB.
 pub const RUSTUP_TIMEOUT_S: &str = "300";
+/// Option that a static debug build for x86-64 needs, because of cli/build.rs.
+pub const FIXED_ADDRESSES: &str = "relocation-model=static";
 
 /// Rust compiler with the standard library for a processor.
 pub struct Compiler {
@@ -67,6 +69,8 @@ impl Compiler {
             for option in ["-fuse-ld=lld", &format!("-B{}", lld.with_file_name("").display()), &specs] {
                 command.args(["-C", &format!("link-arg={option}")]);
             }
+        } else if !is_release {
+            command.args(["-C", FIXED_ADDRESSES]);
         }
         sh::run(&mut command)?;
         let folder = if self.arch.is_own() { sh::target_dir() } else { target_dir().join(self.target()) };

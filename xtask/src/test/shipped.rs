@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::needs::LABS;
 use super::{HEAVY, LABS_AT_ONCE, LONG, cargo, counted, tools, without_colours};
+use crate::cross::FIXED_ADDRESSES;
 use crate::rights::Rights;
 use crate::{Result, images, install, sh};
 
@@ -23,7 +24,7 @@ pub fn static_program() -> PathBuf {
 pub fn link_static() -> Result<()> {
     let mut command = sh::command("cargo", &["rustc", "--package=rswarm", "--bin=rswarm", "--features=test-libraries"]);
     command.arg("--target-dir").arg(sh::target_dir().join("static")).env("CARGO_BUILD_BUILD_DIR", sh::target_dir());
-    sh::run(command.args(["--", "-C", "target-feature=+crt-static"]))
+    sh::run(command.args(["--", "-C", "target-feature=+crt-static", "-C", FIXED_ADDRESSES]))
 }
 
 /// Runs all tests with whole clusters, also the slow ones, except those in `passed`. `old` is the program of the previous
