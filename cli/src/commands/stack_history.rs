@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::stack::tell;
 use super::stack_restore::Restores;
-use super::{edge, services_of_stack, stack_diff};
+use super::{edge, services_of_stack, stack_diff, stack_unsaved};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{History, Rollback};
 use crate::client::{Client, reference};
@@ -44,8 +44,8 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     let accept_data = args.consent.accept_data.clone();
     let request = StackRollback { name: args.stack.clone(), to, basis: String::new(), accept_data };
     if let Some(restores) = &mut restores {
-        client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
-        restores.check_complete(client, &request.accept_data).await?;
+        let plan = client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
+        stack_unsaved::check(client, &restores.data, &restores.point, plan, &args).await?;
         restores.check(client, args.dry_run, args.wait.detach).await?;
     }
     if args.dry_run {

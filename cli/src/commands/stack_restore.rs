@@ -34,7 +34,7 @@ const NEW_VOLUME_MS: u64 = 24 * 3_600_000;
 
 /// The restores that bring a stack's data back.
 pub struct Restores {
-    data: StackData,
+    pub data: StackData,
     /// The save point with the backups; empty = the user has chosen them by time.
     pub point: SavePoint,
     /// One volume of each group, with its backup.
@@ -209,11 +209,6 @@ impl Restores {
             note(&format!("warning: {} is not in these backups, and stays as it is\n", row.name));
         }
         Ok(())
-    }
-
-    /// Fails if the save point lacks data that its images had. `accepted` has the values of `--accept-data`.
-    pub async fn check_complete(&self, client: &Client, accepted: &[String]) -> Result<()> {
-        super::stack_unsaved::check(client, &self.data, &self.point, accepted).await
     }
 
     /// Replaces a home that was removed. Fails if the home is down, and the restored data is of no use without it.

@@ -2,84 +2,94 @@
 //!
 //! A rollback with data would start the old image on the new volume with that name.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use rswarm_api::pb;
+use rswarm_api::{Wire as _, pb};
 use rswarm_types::TimestampMs;
 use rswarm_types::message::Cause;
 use rswarm_types::service::Service;
-use rswarm_types::service_data::accepted_paths;
-use rswarm_types::shell::quoted;
+use rswarm_types::shell::word;
 use rswarm_types::stack::SavePoint;
 use rswarm_types::task::Slot;
 
 use super::stack_data::StackData;
 use super::stack_restore::backups_of;
 use super::{cluster_volume, services_of_stack};
+use crate::args::stack::Rollback;
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::human::{ago, now};
 
-/// Fails if the stack writes such a volume, unless the values of `--accept-data` name its path.
-pub async fn check(client: &Client, data: &StackData, point: &SavePoint, accepted: &[String]) -> Result<()> {
-    let stack = &data.record.name;
-    let services = services_of_stack(client, stack).await?;
-    let mut unsaved = unaccepted_volumes(services.iter().map(|view| &view.service), accepted);
-    unsaved.retain(|volume, _| {
-        point.backups.iter().all(|saved| !saved.volumes.contains(volume))
-            && data.rows.iter().all(|row| row.volume != *volume || row.no_backup.is_empty())
-    });
-    let (mut problems, mut restores, mut flags) = (Vec::new(), Vec::new(), Vec::new());
-    for (volume, path) in unsaved {
-        let Some((target, backup)) = backup_of_predecessor(client, &volume, point).await? else { continue };
+/// Fails if a service would write such a volume after the planned rollback, unless `--skip-volume` names it.
+pub async fn check(
+    client: &Client,
+    data: &StackData,
+    point: &SavePoint,
+    plan: pb::StackPlan,
+    args: &Rollback,
+) -> Result<()> {
+    let (stack, deploy) = (&args.stack, point.deploy);
+    let is_saved = |volume: &String| point.backups.iter().any(|saved| saved.volumes.contains(volume));
+    let mut unsaved: BTreeSet<String> = services_after(client, stack, plan).await?.iter().flat_map(written).collect();
+    unsaved.retain(|volume| !is_saved(volume));
+    if let Some(other) = args.skip_volume.iter().find(|volume| !unsaved.contains(*volume)) {
+        let why = if is_saved(other) { "has a backup of" } else { "does not write" };
+        return Err(Error::Usage(format!("invalid --skip-volume \"{other}\": deploy {deploy} {why} this volume")));
+    }
+    let is_exempt = |volume: &String| {
+        args.skip_volume.contains(volume)
+            || data.rows.iter().any(|row| row.volume == *volume && !row.no_backup.is_empty())
+    };
+    let (mut problems, mut skips) = (Vec::new(), Vec::new());
+    let mut commands = vec![format!("rswarm stack stop {stack}")];
+    for volume in unsaved.iter().filter(|volume| !is_exempt(volume)) {
+        let Some((target, backup)) = backup_of_predecessor(client, volume, point).await? else { continue };
         let age = ago(TimestampMs(backup.at), now());
         problems.push(format!("volume {volume} was removed before the upgrade, and its last backup is from {age}"));
-        restores.push(format!("rswarm volume restore --target {target} --snapshot {} {volume}", backup.id));
-        flags.push(format!("--accept-data {}", quoted(&path)));
+        commands.push(format!("rswarm volume restore --target {target} --snapshot {} {volume}", backup.id));
+        skips.push(volume.clone());
     }
     if problems.is_empty() {
         return Ok(());
     }
-    let (deploy, flags) = (point.deploy, flags.join(" "));
-    let given: Vec<String> = accepted.iter().map(|value| format!(" --accept-data {}", quoted(value))).collect();
+    let given = flags("--accept-data", &args.consent.accept_data) + &flags("--skip-volume", &args.skip_volume);
+    let skips = flags("--skip-volume", &skips);
+    commands.push(format!("rswarm stack rollback --with-data --to {deploy}{given}{skips} {stack}"));
+    commands.push(format!("rswarm stack start {stack}"));
     Err(Error::Conflict(format!(
         "the saved data of deploy {deploy} is incomplete: {}\n       \
-         to run the old images on the new volume as it is, add: {flags}\n       \
-         to return to that backup, run:\n         \
-         rswarm stack stop {stack}\n         \
-         {}\n         \
-         rswarm stack rollback --with-data --to {deploy}{} {flags} {stack}\n         \
-         rswarm stack start {stack}",
+         to run the old images on the volume as it is now, add:{skips}\n       \
+         to return to that backup, run:\n         {}",
         problems.join("; "),
-        restores.join("\n         "),
-        given.concat(),
+        commands.join(" &&\n         "),
     )))
 }
 
-/// Returns each volume that the services write, with a value of `--accept-data` for it. The consent to one of a
-/// volume's paths covers the others.
-fn unaccepted_volumes<'a>(
-    services: impl Iterator<Item = &'a Service>,
-    accepted: &[String],
-) -> BTreeMap<String, String> {
-    let (mut all, mut agreed) = (BTreeMap::new(), Vec::new());
-    for Service { id, spec, .. } in services {
-        for mount in spec.volume_mounts().filter(|mount| !mount.read_only) {
-            let is_accepted = accepted_paths(accepted, spec).into_iter().any(|path| mount.is_at(path));
-            let slots = (1..=spec.tasks_at_most().max(1)).map(Slot::Number);
-            for volume in slots.filter_map(|slot| spec.volume_name(mount, *id, slot)) {
-                if is_accepted {
-                    agreed.push(volume);
-                } else {
-                    all.entry(volume).or_insert_with(|| format!("{}:{}", spec.name_in_stack(), mount.target));
-                }
-            }
+/// Repeats a flag for each value, with a space in front.
+fn flags(name: &str, values: &[String]) -> String {
+    values.iter().map(|value| format!(" {name} {}", word(value))).collect::<Vec<_>>().concat()
+}
+
+/// Returns the services that a stack has after a plan, including the unchanged ones.
+async fn services_after(client: &Client, stack: &str, plan: pb::StackPlan) -> Result<Vec<Service>> {
+    let mut all: Vec<Service> = services_of_stack(client, stack).await?.into_iter().map(|view| view.service).collect();
+    for planned in plan.services {
+        if let Some(before) = planned.before.map(Service::from_pb).transpose()? {
+            all.retain(|service| service.id != before.id);
         }
+        all.extend(planned.after.map(Service::from_pb).transpose()?);
     }
-    for volume in agreed {
-        all.remove(&volume);
+    Ok(all)
+}
+
+/// Returns the volumes that a service's tasks write.
+fn written(Service { id, spec, .. }: &Service) -> Vec<String> {
+    let mut volumes = Vec::new();
+    for mount in spec.volume_mounts().filter(|mount| !mount.read_only) {
+        let slots = (1..=spec.tasks_at_most().max(1)).map(Slot::Number);
+        volumes.extend(slots.filter_map(|slot| spec.volume_name(mount, *id, slot)));
     }
-    all
+    volumes
 }
 
 /// Returns the last backup of an earlier volume with this name from before the save point, and its target.
