@@ -76,8 +76,8 @@ fn untried_since(state: &State, service: &Service, stack: &str) -> Option<u64> {
     let has_tried = |task: &Task| has_image(&task.spec) && (task.has_started() || task.ended_by_itself());
     let is_untried = state.level() >= MIGRATIONS_LEVEL
         && service.spec.schedule.is_none()
-        && earlier().next().is_some()
-        && earlier().all(|old| !old.was_up && old.spec.task.force_update == wanted.force_update)
+        && earlier().next().is_some_and(|last| last.spec.task.force_update == wanted.force_update)
+        && earlier().all(|old| !old.was_up)
         && !state.tasks_of_service(service.id).any(|task| has_tried(task));
     if !is_untried {
         return None;
