@@ -177,7 +177,10 @@ impl List<'_> {
 
     fn node_of(&self, data: &ServiceData, source: &str) -> String {
         let uses = self.state.locations_of(source).max_by_key(|one| (one.service == data.service, one.has_run));
-        uses.and_then(|one| self.state.host_of(one.node)).map(|id| self.state.node_name(id)).unwrap_or_default()
+        // No task has used the folder of a stopped service that a takeover has brought.
+        let home = self.stack.home.filter(|_| self.stack.folders.iter().any(|own| own.source == source));
+        let node = uses.map(|one| one.node).or(home.filter(|_| !data.is_of_jobs()));
+        node.and_then(|id| self.state.host_of(id)).map(|id| self.state.node_name(id)).unwrap_or_default()
     }
 }
 

@@ -39,7 +39,7 @@ fn projects_and_a_swarm_move_in_and_back_with_their_data() {
     shop.says("rswarm takeover --yes", "rswarm now runs project blog, project shop");
     blog.says(&format!("rswarm compose exec web touch /posts/new; rswarm takeover --undo --yes -p blog\n{}compose exec web ls /posts/new; compose down", stock()), "");
     assert_eq!(shop.says("docker ps -q; rswarm compose ps --services", ""), "web\n");
-    shop.says("rswarm stack data -q shop | LC_ALL=C sort", "./notes\noff:/old\n");
+    shop.says("rswarm stack data --format '{{.Name}} {{.Node}}' shop | LC_ALL=C sort", "./notes m1\noff:/old m1\n");
     shop.says(
         &format!("rswarm compose exec web {}; rswarm compose up -d; rswarm compose exec web {read}", append("two")),
         "one\ntwo\none\ntwo\none\ntwo",

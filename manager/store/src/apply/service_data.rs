@@ -101,8 +101,9 @@ impl Draft {
             paths.retain(|path| !missing.iter().any(|inner| std::path::Path::new(&inner.target).starts_with(path)));
             let mut spec = ServiceSpec::clone(&service.spec);
             spec.task.container.mounts.retain(|mount| paths.iter().any(|path| mount.is_at(path)));
-            let of_image = paths.into_iter().filter(|path| service.spec.mount_at(path).is_none());
-            let status = TaskStatus { image_volumes: of_image.map(str::to_owned).collect(), ..TaskStatus::default() };
+            // Until the first start, any of these paths may be a `VOLUME` of the image.
+            let image_volumes = paths.into_iter().map(str::to_owned).collect();
+            let status = TaskStatus { image_volumes, ..TaskStatus::default() };
             self.record_start(&Task { spec: Arc::new(spec), status, ..Task::default() });
         }
     }
