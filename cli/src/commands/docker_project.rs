@@ -13,6 +13,7 @@ use rswarm_types::task::Slot;
 
 use super::docker_state::{Container, Docker, Origin, State};
 use super::stack_home::{PROJECT_LABEL, local_node};
+use super::takeover::has_copied;
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
 use crate::host::Host;
@@ -52,9 +53,14 @@ pub fn warn(objections: &[String]) {
 /// Returns the reasons against a deploy, each with its remedy. Only a client on a node can find any.
 pub async fn objections(client: &Client, arrival: &Arrival<'_>) -> Result<Vec<String>> {
     let is_local = local_daemon::IS_INCLUDED && matches!(client.host(), Host::Socket(_));
-    if !is_local || !client.daemon().is_limited() && local_node(client).await?.is_none() {
+    let node = local_node(client).await?;
+    if !is_local || !client.daemon().is_limited() && node.is_none() {
         return Ok(Vec::new());
     }
+    // Only root can read the records of takeovers. Without them, the objection stands.
+    let is_outdated = |volume: &str| {
+        node.as_ref().is_some_and(|node| has_copied(Path::new(&node.data_dir), arrival.stack, volume).unwrap_or(false))
+    };
     let mut docker = Docker::on_this_host().await;
     docker.containers.retain(|container| arrival.owns(container));
     // Nobody should copy a volume that Docker still writes, so this objection comes alone.
@@ -78,6 +84,10 @@ pub async fn objections(client: &Client, arrival: &Arrival<'_>) -> Result<Vec<St
                     "the managers do not know volume {} yet, so its service could start on another node; try again",
                     volume.name
                 )),
+                (OwnData::Missing, Some(_)) if is_outdated(volume.of_docker) => warn(&[format!(
+                    "volume {} starts empty; Docker's volume {} has only the data from before the takeover",
+                    volume.name, volume.of_docker
+                )]),
                 (OwnData::Missing, Some(data)) => all.push(arrival.left_behind(spec, &volume, data)),
                 (OwnData::Missing, None) => unchecked.push(arrival.consent(spec, volume.target)),
             }

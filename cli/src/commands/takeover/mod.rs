@@ -55,6 +55,16 @@ pub async fn run(client: &Client, args: &Takeover) -> Result<()> {
     }
 }
 
+/// Returns whether a finished takeover of a project has copied this volume of Docker, and nothing has written to it since.
+pub fn has_copied(data_dir: &Path, project: &str, docker_volume: &str) -> Result<bool> {
+    let all = Records::read(data_dir)?;
+    let done = all.iter().filter(|record| record.step == Step::Done && record.has_project(project));
+    match done.flat_map(|record| &record.volumes).find(|volume| volume.docker_name == docker_volume) {
+        Some(volume) => Ok(!volume.has_changed_in_docker()?),
+        None => Ok(false),
+    }
+}
+
 /// Runs steps that change something. Without its terminal, the command goes on, and writes to a file.
 async fn steadily(log: &Path, steps: impl Future<Output = Result<()>>) -> Result<()> {
     let no_signals = |error| Error::Failed(format!("cannot handle signals: {error}"));

@@ -16,6 +16,8 @@ use super::{Result, cannot};
 use crate::errors::Error;
 
 const FORMAT: u32 = 1;
+/// Folder of the records, inside the data folder.
+const FOLDER: &str = "takeover";
 
 /// The step that has begun. Each one can be repeated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -109,11 +111,16 @@ pub struct Records {
 
 impl Records {
     pub fn open(data_dir: &Path) -> Result<Self> {
-        let folder = data_dir.join("takeover");
+        let folder = data_dir.join(FOLDER);
         DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(cannot("create", &folder))?;
         let lock = File::open(&folder).map_err(cannot("open", &folder))?;
         lock.try_lock().map_err(|_| Error::Conflict("another rswarm takeover is running; wait for its end".into()))?;
-        let path = folder.join("records.json");
+        Ok(Self { folder, all: Self::read(data_dir)?, _lock: lock })
+    }
+
+    /// Reads the records without waiting for a running takeover.
+    pub fn read(data_dir: &Path) -> Result<Vec<Record>> {
+        let path = data_dir.join(FOLDER).join("records.json");
         let stored = match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Stored::default(),
             bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(cannot("read", &path))?,
@@ -121,7 +128,7 @@ impl Records {
         if stored.format > FORMAT {
             return Err(Error::Failed(format!("a newer version of rswarm has written {}", path.display())));
         }
-        Ok(Self { folder, all: stored.takeovers, _lock: lock })
+        Ok(stored.takeovers)
     }
 
     /// Durably notes that a step begins.

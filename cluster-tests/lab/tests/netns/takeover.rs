@@ -44,7 +44,10 @@ fn projects_and_a_swarm_move_in_and_back_with_their_data() {
         &format!("rswarm compose exec web {}; rswarm compose up -d; rswarm compose exec web {read}", append("two")),
         "one\ntwo\none\ntwo\none\ntwo",
     );
+    let with_new_volume = "sed s/rows:/new:/ compose.yml >new.yml; rswarm up --dry-run -f new.yml";
+    shop.says(with_new_volume, "has only the data from before the takeover");
     shop.says("touch $(docker volume inspect -f '{{.Mountpoint}}' shop_rows)/stray", "");
+    shop.says(with_new_volume, "Docker has its data in volume shop_rows");
     shop.refuses("rswarm takeover --undo --yes", "--data rswarm");
     shop.says(
         "rswarm takeover --undo --yes --data rswarm; ls /var/lib/rswarm/docker/before-rswarm-*/shop_rows",
