@@ -30,7 +30,8 @@ pub async fn check(
 ) -> Result<()> {
     let (stack, deploy) = (&args.stack, point.deploy);
     let is_saved = |volume: &String| point.backups.iter().any(|saved| saved.volumes.contains(volume));
-    let mut unsaved: BTreeSet<String> = services_after(client, stack, plan).await?.iter().flat_map(written).collect();
+    let services = services_after(client, stack, plan).await?;
+    let mut unsaved: BTreeSet<String> = services.iter().flat_map(written).collect();
     unsaved.retain(|volume| !is_saved(volume));
     if let Some(other) = args.skip_volume.iter().find(|volume| !unsaved.contains(*volume)) {
         let why = if is_saved(other) { "has a backup of" } else { "does not write" };
@@ -55,14 +56,21 @@ pub async fn check(
     let given = flags("--accept-data", &args.consent.accept_data) + &flags("--skip-volume", &args.skip_volume);
     let skips = flags("--skip-volume", &skips);
     commands.push(format!("rswarm stack rollback --with-data --to {deploy}{given}{skips} {stack}"));
-    commands.push(format!("rswarm stack start {stack}"));
+    commands.extend(start_command(stack, &services));
     Err(Error::Conflict(format!(
         "the saved data of deploy {deploy} is incomplete: {}\n       \
-         to run the old images on the volume as it is now, add:{skips}\n       \
+         to run the old images without that data, add:{skips}\n       \
          to return to that backup, run:\n         {}",
         problems.join("; "),
         commands.join(" &&\n         "),
     )))
+}
+
+/// Returns the command that undoes `stack stop`. Services that the user has stopped before stay stopped.
+fn start_command(stack: &str, services: &[Service]) -> Option<String> {
+    let running = services.iter().filter(|own| !own.is_stopped() && !own.spec.is_one_off());
+    let names: Vec<&str> = running.map(|own| own.spec.name_in_stack()).collect();
+    (!names.is_empty()).then(|| format!("rswarm stack start {stack} {}", names.join(" ")))
 }
 
 /// Repeats a flag for each value, with a space in front.

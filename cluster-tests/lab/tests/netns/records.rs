@@ -163,7 +163,9 @@ fn a_rollback_misses_a_removed_volume(cluster: &Cluster) {
     let forum = Project::new(cluster, "forum", keys, "  db: {<<: *base, volumes: ['db:/db']}\nvolumes: {db: {}}");
     forum.says("V=1 rswarm up -q; rswarm exec forum_db touch /db/posts; V=1 rswarm up -q --backup spare", "");
     forum.says("V=1 rswarm down; rswarm volume rm --cluster forum_db; V=2 rswarm up -q", "");
+    forum.says("rswarm stack stop forum web", "");
     let advice = forum.refuses("rswarm stack rollback --with-data forum", "volume forum_db was removed");
     forum.says(&advice, "");
-    forum.says("rswarm exec forum_db ls /db/posts; rswarm exec forum_web env", "VERSION=1");
+    assert_eq!(forum.says("V=1 rswarm compose ps --services; rswarm exec forum_db ls /db", ""), "db\nposts\n");
+    forum.says("rswarm stack start forum; rswarm exec forum_web env", "VERSION=1");
 }
