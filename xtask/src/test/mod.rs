@@ -1,5 +1,6 @@
 //! `cargo xtask test`: runs all tests that this process has the rights for, and counts the results.
 
+mod load;
 mod needs;
 pub mod shipped;
 mod times;
@@ -21,8 +22,6 @@ struct Counts {
     failed: u32,
 }
 
-/// Number of clusters that run at the same time. A typical one waits for timeouts, and needs a fifth of a CPU.
-const LABS_AT_ONCE: &str = "6";
 /// Number of other tests with rights that run at the same time. They mostly wait for the kernel and for timeouts.
 const WITH_RIGHTS_AT_ONCE: &str = "4";
 
@@ -217,12 +216,15 @@ fn phases(rights: Rights, suite: Suite) -> Result<Vec<(&'static str, Command)>> 
         let filter = format!("({}) & not ({})", allowed.filter(), forbidden.filter());
         runs.push(("tests with rights", run(&[], &filter, &["--test-threads", WITH_RIGHTS_AT_ONCE])));
     }
-    if suite != Suite::Quick && rights == Rights::Hosts {
-        let filter = format!("binary({LABS}) & not ({HEAVY})");
-        runs.push(("tests with clusters", run(&[], &filter, &["--test-threads", LABS_AT_ONCE])));
+    if suite == Suite::Quick || rights < Rights::Hosts {
+        return Ok(runs);
     }
-    if suite == Suite::Ci && rights == Rights::Hosts {
-        let mut command = run(&[], shipped::OF_STATIC_LINKING, &["--test-threads", LABS_AT_ONCE]);
+    let labs = load::labs_at_once().to_string();
+    println!("With the present load of this machine, {labs} clusters run at a time.");
+    let filter = format!("binary({LABS}) & not ({HEAVY})");
+    runs.push(("tests with clusters", run(&[], &filter, &["--test-threads", &labs])));
+    if suite == Suite::Ci {
+        let mut command = run(&[], shipped::OF_STATIC_LINKING, &["--test-threads", &labs]);
         command.env("RSWARM_BIN", shipped::static_program());
         runs.push(("tests of static linking", command));
     }

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use super::load::LABS_MAX;
 use super::needs::LABS;
-use super::{HEAVY, LABS_AT_ONCE, LONG, cargo, counted, tools, without_colours};
+use super::{HEAVY, LONG, cargo, counted, tools, without_colours};
 use crate::cross::FIXED_ADDRESSES;
 use crate::rights::Rights;
 use crate::{Result, images, install, sh};
@@ -36,10 +37,11 @@ pub fn run(program: &Path, old: &Path, passed: &[String], on_pass: &mut dyn FnMu
     sh::run(&mut sh::command("cargo", &["build", "--workspace", "--bins", "--examples", "--tests"]))?;
     crate::client::build()?;
     let skipped = passed.iter().fold(DEBUG_ONLY.to_owned(), |filter, name| format!("{filter} | test(={name})"));
-    let mut is_good = true;
+    // Clusters of the optimised program need little CPU time while they wait.
+    let (labs, mut is_good) = (LABS_MAX.to_string(), true);
     for (filter, options) in [
-        (format!("(binary({LABS}) | binary(=package)) & not ({HEAVY})"), &["--test-threads", LABS_AT_ONCE][..]),
-        (LONG.to_owned(), &["--run-ignored=only", "--test-threads=2", "--profile=long"]),
+        (format!("(binary({LABS}) | binary(=package)) & not ({HEAVY})"), &["--test-threads", labs.as_str()][..]),
+        (LONG.to_owned(), &["--run-ignored=only", "--test-threads=4", "--profile=long"]),
         (format!("binary({LABS}) & ({HEAVY})"), &["--test-threads=1"]),
     ] {
         let mut command = cargo(&nextest, &["nextest", "run", "--workspace", "--no-fail-fast", "--filterset"]);
