@@ -8,6 +8,8 @@ use rswarm_lab::cluster::{BUSYBOX, load, must, refused, rswarm, start};
 use rswarm_lab::wan::Nat;
 use rswarm_lab::{Lab, until, without_waits};
 
+/// Starts much faster than the script of a version manager, which may come first in `PATH`.
+const PYTHON: &str = "/usr/bin/python3 -S";
 /// The addresses of m1, of a client that lists admit, and of one that they do not, in both IP versions.
 const VERSIONS: [[&str; 3]; 2] =
     [["203.0.113.1", "203.0.113.100", "203.0.113.101"], ["[2001:db8::1]", "2001:db8::100", "2001:db8::101"]];
@@ -86,7 +88,9 @@ fn ask(from: &str, server: &str, port: u16) -> String {
         "from socket import *; s = socket({family}, SOCK_DGRAM); s.bind(('{from}', 0)); s.settimeout(1); \
          s.connect(('{host}', {port})); s.send(b'?'); s.recv(9)"
     );
-    format!("echo [$(curl -gsm1 --interface {from} {server}:{port}; python3 -c \"{datagram}\" 2>&1 | grep -o refused)]")
+    format!(
+        "echo [$(curl -gsm1 --interface {from} {server}:{port}; {PYTHON} -c \"{datagram}\" 2>&1 | grep -o refused)]"
+    )
 }
 
 #[test]
