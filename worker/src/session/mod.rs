@@ -49,6 +49,8 @@ const HEARTBEAT_ANSWER: Duration = Duration::from_millis(HEARTBEAT_ANSWER_MS);
 enum End {
     /// The connection failed. Try another manager.
     Broken(String),
+    /// The manager knows less of the log than this node.
+    Behind(String),
     /// The manager has named the pause before the next attempt.
     Deferred(String, Duration),
     /// Another daemon with the same identity has the session. An immediate retry would only take it away again.
@@ -94,6 +96,7 @@ impl SessionClient {
             if has_lasted {
                 (tries.pauses, tries.round) = (Pauses::default(), Round::after(manager));
                 tries.told.clear();
+                tries.behind = None;
             }
             let why = match end {
                 End::Stopped => return,
@@ -119,6 +122,13 @@ impl SessionClient {
                     tries.next_at = Instant::now() + pause.min(RETRY_AFTER_MAX);
                     continue;
                 }
+                End::Behind(why) => {
+                    tries.behind = None;
+                    self.failed(&mut tries, manager, why);
+                    tries.behind = Some(manager);
+                    self.rest(&mut tries);
+                    continue;
+                }
                 End::Broken(why) => why,
             };
             self.failed(&mut tries, manager, why);
@@ -129,8 +139,9 @@ impl SessionClient {
     /// Logs and publishes the reason why there is no session.
     fn failed(&self, tries: &mut Tries, manager: SocketAddr, why: String) {
         let trouble = Some(format!("manager {manager}: {why}"));
+        let hides_advice = tries.behind.is_some_and(|behind| behind != manager && self.managers().contains(&behind));
         self.shared.news.send_if_modified(|news| {
-            let is_news = news.trouble != trouble && !(news.is_contested && news.trouble.is_some());
+            let is_news = news.trouble != trouble && !((news.is_contested || hides_advice) && news.trouble.is_some());
             if is_news {
                 news.trouble = trouble;
             }
@@ -475,7 +486,7 @@ impl<'a> Session<'a> {
     /// Returns the error for a manager that knows less of the log than this node.
     fn behind(&self, at: LogId) -> End {
         let (manager, known) = (self.manager, *self.client.shared.seen.borrow());
-        End::Broken(format!(
+        End::Behind(format!(
             "it is behind this node (at {} of era {}, and this node at {} of era {}): another cluster may have been \
              restored from the same backup\n       \
              to follow this one: rswarm join --token TOKEN {manager}",

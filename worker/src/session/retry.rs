@@ -1,5 +1,6 @@
 //! Decides which manager to try next, and when.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -24,22 +25,31 @@ pub struct Tries {
     pub round: Round,
     pub next_at: Instant,
     pub pauses: Pauses,
-    /// Last logged error, so that it is not repeated for each attempt.
-    pub told: String,
+    /// Last logged error of each manager, so that it is not repeated for each attempt.
+    pub told: BTreeMap<SocketAddr, String>,
+    /// The manager whose last answer was that it is behind this node. Only that error says what the user must do.
+    pub behind: Option<SocketAddr>,
 }
 
 impl Default for Tries {
     fn default() -> Self {
-        Self { round: Round::default(), next_at: Instant::now(), pauses: Pauses::default(), told: String::new() }
+        Self {
+            round: Round::default(),
+            next_at: Instant::now(),
+            pauses: Pauses::default(),
+            told: BTreeMap::new(),
+            behind: None,
+        }
     }
 }
 
 impl Tries {
     pub fn failed(&mut self, manager: SocketAddr, why: String) {
-        if self.told != why {
+        if self.told.get(&manager) != Some(&why) {
             tracing::warn!(%manager, reason = why, "no session with this manager; trying the next");
-            self.told = why;
+            self.told.insert(manager, why);
         }
+        self.behind.take_if(|behind| *behind == manager);
     }
 }
 

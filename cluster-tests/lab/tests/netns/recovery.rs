@@ -264,6 +264,10 @@ fn a_restored_old_backup_takes_no_workers_from_the_newer_managers() {
     must(spare, "leave --force");
     let join = format!("rswarm join --token TOKEN {heir_at}");
     cluster.until("the worker says what to type", || rswarm(worker, "info").stdout.contains(&join));
+    for _ in 0..20 {
+        let told = rswarm(worker, "info").stdout;
+        assert!(told.contains(&join), "the error of the lost manager hides the advice: {told}");
+    }
     let token = must(heir, "join-token --quiet worker");
     must(worker, join.replace("TOKEN", token.trim()).strip_prefix("rswarm ").unwrap());
     cluster.until("the worker is back", || {
