@@ -195,4 +195,5 @@ purge_the_package() {
     test ! -e /etc/rswarm
 }
 
-"$step"
+# The caller shows only the standard error of a failed step, and commands such as `doctor` print their reasons as output.
+"$step" >&2
