@@ -15,6 +15,16 @@ fn on(host: &Host, line: &str) -> String {
     output.stdout
 }
 
+/// Returns the image and command of a web server with the files `small` and `big`.
+fn server() -> String {
+    format!("{BUSYBOX} sh -c 'touch /tmp/small; truncate -s {BYTES} /tmp/big; exec httpd -f -p 80 -h /tmp'")
+}
+
+/// A task counts as running before its program listens.
+fn await_server(cluster: &Cluster) {
+    cluster.until("the server answers", || cluster.visit("w1", 8080, "small").is_some());
+}
+
 /// Routes the packets between the host and the others through a router with an MTU of 1400.
 ///
 /// The nodes drop all fragments. For packets between the host and w1, they also drop the router's ICMP messages, like
@@ -63,10 +73,9 @@ fn large_files_cross_a_path_with_a_small_mtu_and_a_joining_node_is_warned() {
     }
     cluster.until("w2 is ready", || cluster.is_ready("w2"));
 
-    let web = format!(
-        "{BUSYBOX} sh -c 'mkdir /tmp/w; head -c {BYTES} /dev/zero > /tmp/w/big; exec httpd -f -p 80 -h /tmp/w'"
-    );
+    let web = server();
     cluster.create(&format!("--name web --network back --publish 8080:80 --constraint node.hostname==w2 {web}"));
+    await_server(&cluster);
     cluster.create(&format!("--name client --network back --constraint node.hostname==w1 {BUSYBOX} sleep 1000"));
     cluster.until("the MTU of both is what the path carries", || {
         [("w1", "sleep"), ("w2", "httpd")].iter().all(|(host, process)| {
@@ -108,8 +117,8 @@ fn all_nodes_follow_when_the_mtu_of_a_host_shrinks_and_grows() {
     let cluster = Cluster::new(1, 1);
     cluster.run("network create --driver overlay back");
     cluster.create(&format!("--name all --network back --mode global {BUSYBOX} sleep 1000"));
-    let web = format!("{BUSYBOX} sh -c 'head -c {BYTES} /dev/zero > /tmp/big; exec httpd -f -p 80 -h /tmp'");
-    cluster.create(&format!("--name web --publish 8080:80 --constraint node.hostname==m1 {web}"));
+    cluster.create(&format!("--name web --publish 8080:80 --constraint node.hostname==m1 {}", server()));
+    await_server(&cluster);
     let w1 = cluster.host("w1");
     let url = format!("http://{}:8080/big", w1.address());
     // Published ports also work with IPv6, which requires an MTU of at least 1,280 inside the network. On smaller
@@ -121,7 +130,7 @@ fn all_nodes_follow_when_the_mtu_of_a_host_shrinks_and_grows() {
                 .iter()
                 .all(|host| cluster.inside(host, "sleep", &["cat", "/sys/class/net/eth0/mtu"]).stdout.trim() == network)
         });
-        let get = format!("curl -s --max-time 20 -o /dev/null -w %{{size_download}} {url}");
+        let get = format!("curl -sS --max-time 20 -o /dev/null -w %{{size_download}} {url}");
         assert_eq!(on(cluster.lab.client(), &get), BYTES.to_string(), "by a host with an MTU of {host}");
     }
 }
