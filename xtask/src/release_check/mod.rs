@@ -49,7 +49,7 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     }
     Rights::Hosts.require("the release check")?;
     println!(
-        "On two cores, all parts take about an hour, after an hour to compile. You can interrupt and continue them."
+        "On two cores, all parts take about 75 minutes, after as long to compile. You can interrupt and continue them."
     );
     package::run(package_options)?;
     let new = Packages::new(&sh::target_dir().join("packages"), env!("CARGO_PKG_VERSION"))?;

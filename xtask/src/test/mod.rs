@@ -56,14 +56,14 @@ pub fn run(suite: Suite) -> Result<ExitCode> {
     require_tokio_unstable()?;
     let is_quick = suite == Suite::Quick;
     let minutes = match suite {
-        Suite::Quick => 6,
-        Suite::Usual => 20,
+        Suite::Quick => 9,
+        Suite::Usual => 30,
         Suite::Long => 30,
-        Suite::Ci => 25,
+        Suite::Ci => 35,
         Suite::Heavy => 15,
     };
     println!(
-        "On two cores, the tests take about {minutes} minutes. The first run needs 20 more to install and compile."
+        "On two idle cores, the tests take about {minutes} minutes. The first run needs 30 more to install and compile."
     );
     let (rights, reason) = Rights::of_this_process();
     let mut times = Times::default();
