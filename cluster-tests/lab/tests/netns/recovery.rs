@@ -155,6 +155,7 @@ fn every_documented_recovery_procedure_works() {
             "service create --name once --restart-delay 0s {writes} {BUSYBOX} sh -c 'echo >> /mnt/starts; exec sleep 100000'"
         ),
     );
+    cluster.until("the task has written", || std::fs::read(files.path().join("starts")).is_ok_and(|s| !s.is_empty()));
     host("m2").power_off().unwrap();
     host("m3").power_off().unwrap();
     refused(host("m1"), "service scale --detach web=5").says(5, &["no leader", section[0][0]]);

@@ -42,6 +42,7 @@ fn a_secret_stays_in_the_memory_of_its_nodes_and_services_follow_its_versions() 
     assert_eq!(answer("stat -c '%a %u' /run/secrets/key"), "400 0");
     assert_eq!(answer("sh -c 'echo x > /run/secrets/key'"), "", "nobody writes it");
     assert_eq!(answer("hostname"), "w1-1");
+    cluster.until("the server answers", || cluster.visit("m1", 8080, "").is_some());
     assert_eq!(cluster.visit("m1", 8080, "page.txt").as_deref(), Some("canary-one on w1"));
     for host in [m1, w1] {
         assert_eq!(holders(host, "canary-one"), "", "{}", host.name());

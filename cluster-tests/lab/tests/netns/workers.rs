@@ -29,6 +29,14 @@ fn tasks_of_a_dead_worker_are_replaced_and_its_return_starts_nothing_twice() {
         let running = cluster.running("web");
         running.len() == 4 && running.iter().all(|t| t.node == "w2")
     });
+    // Ask the kernel about port 80 (0x50), because no request to the published port may fail from here on.
+    let listens = |pid: u32| {
+        let sockets = |table: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
+        sockets("tcp").contains(":0050 ") || sockets("tcp6").contains(":0050 ")
+    };
+    cluster.until("all four listen", || {
+        cluster.host("w2").container_processes("httpd").iter().filter(|process| listens(process.pid)).count() == 4
+    });
     let survivors = cluster.processes("httpd");
     for host in ["m1", "w2"] {
         for _ in 0..20 {
