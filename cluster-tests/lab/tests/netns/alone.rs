@@ -164,8 +164,8 @@ fn a_docker_swarm_is_migrated_with_its_volume_as_documented() {
     let made = sh(new, make[0]);
     assert!(made.contains("Creating service db") && made.contains("Creating network back"), "{made}");
     assert!(sh(new, make[1]).contains("db"));
-    until("the service has its files", PATIENCE, || must(new, "service logs --raw db").contains("precious")).unwrap();
-    assert!(must(new, "service logs --raw db").contains("colour=red"));
+    until("the service has its files", PATIENCE, || must(new, "service logs --raw db").contains("colour=red")).unwrap();
+    assert!(must(new, "service logs --raw db").contains("precious"));
     assert_eq!(must(new, "exec db cat /run/secrets/password"), "hunter2\n");
     let again = rswarm(new, "import --from unix:///run/old.sock");
     assert_eq!((again.stdout.as_str(), again.is_success()), ("Nothing to import\n", true));

@@ -182,9 +182,7 @@ fn break_services(cluster: &Cluster) {
     cluster.run(&format!("service create --detach --name never --constraint node.labels.moon==yes {BUSYBOX} true"));
     cluster.run(&format!("service create --detach --name fails --restart-delay 100ms {BUSYBOX} false"));
     w1.spawn("holder", &["busybox", "httpd", "-f", "-p", "8099"]).unwrap();
-    cluster.until("the port is taken", || {
-        run(w1, "busybox wget -q -O /dev/null http://127.0.0.1:8099").status.code() == Some(1)
-    });
+    cluster.until("the port is taken", || run(w1, "ss -Hltn sport = :8099").stdout.contains(":8099"));
     cluster.run(&format!("service create --detach --name taken --publish 8099:80 {BUSYBOX} {HTTPD}"));
     named(cluster, &[("task-unplaced", &[]), ("tasks-failing", &[]), ("port-taken", &["w1"])]);
     cluster.run("service rm never fails taken");
