@@ -39,14 +39,14 @@ fn pings(from: &Host, address: &str) -> bool {
 fn receives(from: &Host, to: &Host) -> bool {
     let log = to.log("sniffer");
     let _ = std::fs::remove_file(&log);
-    to.spawn("sniffer", &["timeout", "2", "tcpdump", "-lnc1", "-i", "eth0", "udp", "dst", "port", "9999"]).unwrap();
+    to.spawn("sniffer", &["tcpdump", "-lnc1", "-i", "eth0", "udp", "dst", "port", "9999"]).unwrap();
     let said = |what: &str| std::fs::read_to_string(&log).unwrap_or_default().contains(what);
     until("the sniffer listens", Duration::from_secs(10), || said("listening on")).unwrap();
     let send = format!("echo hello > /dev/udp/{}/9999", to.address());
     assert!(from.exec(&["bash", "-c", &send]).unwrap().is_success());
-    until("the sniffer is done", Duration::from_secs(10), || said("received by filter")).unwrap();
+    let arrived = until("the datagram arrives", Duration::from_secs(8), || said("UDP, length 6"));
     let _ = to.kill("sniffer");
-    said("UDP, length 6")
+    arrived.is_ok()
 }
 
 /// Returns everything in the kernel and on disk that belongs to a lab.
