@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, rswarm};
-use rswarm_lab::{Host, Output, until};
+use rswarm_lab::{Host, Output, await_listeners, until};
 
 /// Maximum time until a finding appears or disappears. Repaired faults are reported for two minutes.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -182,7 +182,7 @@ fn break_services(cluster: &Cluster) {
     cluster.run(&format!("service create --detach --name never --constraint node.labels.moon==yes {BUSYBOX} true"));
     cluster.run(&format!("service create --detach --name fails --restart-delay 100ms {BUSYBOX} false"));
     w1.spawn("holder", &["busybox", "httpd", "-f", "-p", "8099"]).unwrap();
-    cluster.until("the port is taken", || run(w1, "ss -Hltn sport = :8099").stdout.contains(":8099"));
+    await_listeners(&[w1], 8099, 1).unwrap();
     cluster.run(&format!("service create --detach --name taken --publish 8099:80 {BUSYBOX} {HTTPD}"));
     named(cluster, &[("task-unplaced", &[]), ("tasks-failing", &[]), ("port-taken", &["w1"])]);
     cluster.run("service rm never fails taken");

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use rswarm_lab::{Host, Lab, image, ssh};
+use rswarm_lab::{Host, Lab, await_listeners, image, ssh};
 
 const README: &str = include_str!("../../../../README.md");
 const TUTORIAL: &str = include_str!("../../../../docs/start/tutorial.md");
@@ -50,6 +50,9 @@ fn follow(steps: &[&str]) {
     ssh::serve(&[one, two]).unwrap();
     for line in cluster {
         let line = line.replace(IMAGES, &images).replace("target/release/", "").replace("SECOND", two.name());
+        if line.starts_with("curl") {
+            await_listeners(&[one, two], 80, 1).unwrap();
+        }
         let said = one.exec_within(&["sh", "-c", &line], Duration::from_secs(180)).unwrap().text().unwrap();
         if line.starts_with("curl") {
             assert!(said.contains("nginx"), "{said}");
@@ -68,6 +71,10 @@ fn follow(steps: &[&str]) {
         let (language, text) = block.split_once('\n').unwrap();
         if language.is_empty() {
             for line in lines(text) {
+                // The README's two web servers have no health check, so the deploy does not wait for them to listen.
+                if line.starts_with("curl") {
+                    await_listeners(&[one, two], 8000, 2).unwrap();
+                }
                 type_line(one, &project, line);
             }
         } else {

@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, load, must, start};
-use rswarm_lab::{Host, until};
+use rswarm_lab::{Host, await_listeners, until};
 
 /// Returns whether each slot has exactly one live task, which is also running.
 fn has_one_per_slot(cluster: &Cluster, service: &str, slots: usize) -> bool {
@@ -29,14 +29,7 @@ fn tasks_of_a_dead_worker_are_replaced_and_its_return_starts_nothing_twice() {
         let running = cluster.running("web");
         running.len() == 4 && running.iter().all(|t| t.node == "w2")
     });
-    // Ask the kernel about port 80 (0x50), because no request to the published port may fail from here on.
-    let listens = |pid: u32| {
-        let sockets = |table: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
-        sockets("tcp").contains(":0050 ") || sockets("tcp6").contains(":0050 ")
-    };
-    cluster.until("all four listen", || {
-        cluster.host("w2").container_processes("httpd").iter().filter(|process| listens(process.pid)).count() == 4
-    });
+    await_listeners(&[cluster.host("w2")], 80, 4).unwrap();
     let survivors = cluster.processes("httpd");
     for host in ["m1", "w2"] {
         for _ in 0..20 {
