@@ -248,6 +248,7 @@ impl Maker {
         let cluster = Cluster {
             former_unlock_key: None,
             root_change: None,
+            open_names: Vec::new(),
             unlock_key: None,
             id: ClusterId(7),
             meta: Default::default(),

@@ -180,6 +180,7 @@ impl Manager {
             unlock_key: request.unlock_key,
             former_unlock_key: None,
             root_change: None,
+            open_names: Vec::new(),
         };
         let node = Node {
             id: self.node,

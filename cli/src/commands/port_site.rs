@@ -1,7 +1,6 @@
-//! Asks whether the first ports and private names of a project should open on the servers of other sites too.
+//! Asks whether the first ports of a project should open on the servers of other sites too.
 
 use rswarm_api::pb;
-use rswarm_types::edge::guards;
 use rswarm_types::spec::{PortConfig, ServiceSpec};
 
 use super::stack::specs_of;
@@ -21,7 +20,7 @@ pub async fn ask(client: &Client, change: &mut pb::StackChange) -> Result<()> {
     let Some(project) = change.project.as_mut().filter(|_| !home.far_addresses.is_empty()) else { return Ok(()) };
     let addresses: Vec<&str> = home.far_addresses.iter().take(NAMED_MAX).map(String::as_str).collect();
     let question = format!(
-        "This project runs at site {}. Open its ports and private names to the internet at other sites too, such as on {}?",
+        "This project runs at site {}. Open its ports to the internet at other sites too, such as on {}?",
         home.site,
         addresses.join(", ")
     );
@@ -36,7 +35,6 @@ fn is_open(spec: &ServiceSpec) -> bool {
     let is_on_host = rswarm_types::parse::network::names_host(&spec.task.networks);
     let is_everywhere = |port: &PortConfig| !is_on_host && port.address.is_none();
     spec.endpoint.access.is_empty() && spec.endpoint.ports.iter().any(is_everywhere)
-        || !guards::open_private_names(spec).is_empty()
 }
 
 #[cfg(test)]

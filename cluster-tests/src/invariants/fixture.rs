@@ -41,6 +41,7 @@ impl Cluster {
             unlock_key: None,
             former_unlock_key: None,
             root_change: None,
+            open_names: Vec::new(),
         };
         let node = Node {
             id: NODE,

@@ -587,6 +587,7 @@ fn first_entry(host: &Host, id: NodeId, member: MemberId) -> Body {
         unlock_key: None,
         former_unlock_key: None,
         root_change: None,
+        open_names: Vec::new(),
     };
     let node = Node {
         id,

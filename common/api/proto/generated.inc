@@ -385,6 +385,8 @@ pub struct EdgeBackend {
     pub balance: ::core::option::Option<Balance>,
     #[prost(string, repeated, tag = "6000")]
     pub sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6001")]
+    pub lan_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StickyCookie {
@@ -2774,6 +2776,8 @@ pub struct Cluster {
     pub root_change: ::core::option::Option<RootChange>,
     #[prost(bytes = "bytes", optional, tag = "702")]
     pub former_unlock_key: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(string, repeated, tag = "6000")]
+    pub open_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RootChange {
@@ -4830,6 +4834,8 @@ pub mod body {
         pub level: u32,
         #[prost(string, tag = "2")]
         pub version: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "6000")]
+        pub open_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {

@@ -141,6 +141,8 @@ pub struct Cluster {
     pub former_unlock_key: Option<UnlockKey>,
     /// Current or last rotation of the root certificate.
     pub root_change: Option<RootChange>,
+    /// Names for local networks that the cluster had before [`crate::level::LAN_NAMES_LEVEL`]. They answer all clients.
+    pub open_names: Vec<String>,
 }
 
 impl Cluster {

@@ -75,6 +75,8 @@ pub enum Body {
     /// Raises the cluster's feature level, after all nodes have reported that they support it.
     RaiseLevel {
         level: u32,
+        /// See [`Cluster::open_names`]. Counts only if the command reaches their level.
+        open_names: Vec<String>,
     },
     RotateTokens {
         tokens: JoinTokens,

@@ -43,6 +43,8 @@ pub const RECORD_LEVEL: u32 = 6;
 
 /// Level from which published ports have lists and sites, and the ingress network can get another subnet.
 pub const PORTS_LEVEL: u32 = 6;
+/// Level from which a new name for local networks, such as `nas.lan`, answers only clients in such networks.
+pub const LAN_NAMES_LEVEL: u32 = 6;
 /// Level from which a node proves its site after each move, and nodes of one site can use the tunnels.
 pub const PROOF_LEVEL: u32 = 6;
 /// Level from which a node restarts its pinned tasks without managers.

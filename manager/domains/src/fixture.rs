@@ -42,6 +42,7 @@ impl Fixture {
             unlock_key: None,
             former_unlock_key: None,
             root_change: None,
+            open_names: Vec::new(),
         });
         let spec = NetworkSpec { name: "ingress".into(), ingress: true, ..NetworkSpec::default() };
         let networks = vec![NetworkSpecWithId { id: NetworkId(1), spec }];

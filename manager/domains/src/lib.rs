@@ -1,5 +1,6 @@
 //! The managers' part of the edge: computes the routes of all services, and obtains certificates for their domains.
 
+pub mod lan;
 pub mod routes;
 pub mod status;
 mod table;

@@ -16,8 +16,8 @@ use rswarm_types::service::Split;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Role;
 
-use crate::probe;
 use crate::routes::{Entry, Routing, Source, dashboard, redirects};
+use crate::{lan, probe};
 
 /// Everything about the edge that follows from the services, secrets, certificates and settings of a cluster.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,7 @@ impl Edge {
         let mut table = EdgeTable {
             version: 0,
             routes: of_services
-                .filter_map(|entry| with_sites(state, entry))
+                .filter_map(|entry| with_limits(state, entry))
                 .chain(redirects(&routing.entries))
                 .collect(),
             certificates: certificates(state, &routing),
@@ -87,13 +87,16 @@ impl Edge {
     }
 }
 
-/// Returns an entry's route. Unless it is for public names, it is served only at the sites of its service's ports.
-fn with_sites(state: &State, entry: &Entry) -> Option<Route> {
+/// Returns an entry's route with the limits of its private names: the sites of its service's ports, or local networks.
+fn with_limits(state: &State, entry: &Entry) -> Option<Route> {
     let mut route = entry.route.clone()?;
     if let Some((backend, service)) = route.backend.as_mut().zip(state.service(entry.service))
         && (entry.hosts.iter().any(|host| domain::is_local(host)) || !needs_host(&route.matcher))
     {
         backend.sites.clone_from(&service.spec.endpoint.access.sites);
+    }
+    if let Some(backend) = &mut route.backend {
+        backend.lan_names = lan::limited_names(state, entry);
     }
     Some(route)
 }

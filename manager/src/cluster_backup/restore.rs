@@ -86,7 +86,7 @@ impl Saved {
     fn assign_homes(&mut self, node: NodeId, wall: TimestampMs) -> Result<(), Refusal> {
         let homeless = self.state.with_records();
         for stack in homeless.stacks().filter(|stack| stack.home.is_some()) {
-            self.apply(Body::RaiseLevel { level: RECORD_LEVEL }, wall)?;
+            self.apply(rswarm_domains::lan::raise_level(&self.state, RECORD_LEVEL), wall)?;
             let edit = StackEdit {
                 stack: stack.name.clone(),
                 verb: StackVerb::SetHome,

@@ -234,7 +234,7 @@ mod tests {
         let Halt(text) = decode(&bytes, true, FEATURE_LEVEL + 1).expect_err("too new");
         assert!(text.contains("install rswarm"), "{text}");
 
-        let mut raise = command(1, Body::RaiseLevel { level: FEATURE_LEVEL + 1 });
+        let mut raise = command(1, Body::RaiseLevel { level: FEATURE_LEVEL + 1, open_names: Vec::new() });
         if let Some(pb::body::Body::RaiseLevel(raise)) = raise.body.as_mut().and_then(|body| body.body.as_mut()) {
             raise.version = "7.8.9".into();
         }

@@ -25,6 +25,8 @@ pub(super) fn cluster_for(state: &State) -> Option<pb::Cluster> {
     cluster.tokens = Some(pb::JoinTokens::default());
     cluster.gossip = Some(pb::GossipKeys::default());
     (cluster.unlock_key, cluster.former_unlock_key) = (None, None);
+    // A caller may not see the domains of all stacks.
+    cluster.open_names.clear();
     let next = cluster.root_change.as_mut().and_then(|change| change.next.as_mut());
     cluster.root.as_mut().into_iter().chain(next).for_each(|root| root.key.clear());
     if let Some(edge) = cluster.spec.as_mut().and_then(|spec| spec.edge.as_mut()) {

@@ -1,8 +1,11 @@
 //! API calls for the edge's domains and certificates.
 
+use std::net::IpAddr;
+
 use rswarm_api::pb;
 use rswarm_api::pb::domain_view::State as Shown;
 use rswarm_domains::certificates::{self, check_settings};
+use rswarm_domains::lan;
 use rswarm_domains::routes::{Entry, Routing, Source, check_rule, own_certificate};
 use rswarm_domains::status::{self, Condition};
 use rswarm_store::{State, rules};
@@ -54,7 +57,8 @@ impl ControlService {
             .filter_map(|record| record.issued.as_ref())
             .any(|issued| issued.authority == directory);
         let is_new = !has_certificate && edge.routing.sources.values().any(|source| *source == Source::Acme);
-        let domains = all.into_iter().map(|(entry, status)| view(state, entry, status));
+        let public = lan::public_address(state);
+        let domains = all.into_iter().map(|(entry, status)| view(state, entry, status, public));
         pb::DomainList {
             domains: domains
                 .map(|view| pb::DomainView { detail: permit.without_others(&view.detail), ..view })
@@ -101,7 +105,8 @@ impl ControlService {
     }
 }
 
-fn view(cluster: &State, entry: &Entry, status: status::Status) -> pb::DomainView {
+fn view(cluster: &State, entry: &Entry, status: status::Status, public: Option<IpAddr>) -> pb::DomainView {
+    let audience = public.and_then(|address| lan::note(cluster, entry, address));
     let is_asleep = cluster.service(entry.service).is_some_and(|service| service.spec.is_asleep());
     let asleep: Option<String> =
         (is_asleep && status.condition == Condition::Serving).then(|| "asleep until the next request".into());
@@ -117,7 +122,7 @@ fn view(cluster: &State, entry: &Entry, status: status::Status) -> pb::DomainVie
         state: state.into(),
         certificate: status.certificate,
         detail: status.detail,
-        notes: entry.notes.iter().cloned().chain(asleep).collect(),
+        notes: entry.notes.iter().cloned().chain(audience).chain(asleep).collect(),
         expires_at: status.validity.map_or(0, |(_, end)| end.0),
         next_attempt_at: status.next_attempt.unwrap_or_default().0,
     }

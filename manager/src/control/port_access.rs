@@ -131,23 +131,6 @@ pub(super) fn of_stack(before: &State, after: &State, stack: &str) -> Vec<String
     after.users_of_data(stack).flat_map(|service| warnings(before, after, service)).collect()
 }
 
-/// Warns if a change lets a cluster with several sites serve private names on a public address.
-fn published_names(before: &State, after: &State, service: &Service) -> Option<String> {
-    let known = before.service(service.id).map(|old| guards::open_private_names(&old.spec)).unwrap_or_default();
-    let mut new = guards::open_private_names(&service.spec);
-    new.retain(|one| !known.contains(one));
-    if new.is_empty() || !after.has_sites() {
-        return None;
-    }
-    let edge = &after.cluster()?.spec.edge;
-    let address = after.nodes().filter(|node| edge.selects(node)).find_map(|node| node.public_addresses().next())?;
-    let (name, new) = (&service.spec.name, crate::diagnose::shorten(&new));
-    Some(format!(
-        "service {name}: everyone reaches {new}, also on the public address {address}\n         \
-         to limit that: rswarm service update --port-site SITE {name}"
-    ))
-}
-
 /// Warns if a change leaves public names on a public address outside the sites of their service.
 fn names_beyond_sites(before: &State, after: &State, service: &Service) -> Option<String> {
     let known = before.service(service.id).map(|old| guards::names_beyond_sites(&old.spec)).unwrap_or_default();
@@ -179,8 +162,7 @@ pub(super) fn is_unpublished(state: &State, stack: &str) -> bool {
 pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<String> {
     let (name, endpoint) = (&service.spec.name, &service.spec.endpoint);
     let old = before.service(service.id);
-    let mut all = Vec::from_iter(published_names(before, after, service));
-    all.extend(names_beyond_sites(before, after, service));
+    let mut all = Vec::from_iter(names_beyond_sites(before, after, service));
     if old.is_some_and(|old| old.spec.endpoint == *endpoint) {
         return all;
     }

@@ -276,7 +276,7 @@ async fn raise_level(consensus: &Consensus) {
     let level = level::common(state.nodes().map(AsRef::as_ref));
     if state.cluster().is_some() && level > state.level() {
         tracing::info!(level, "all nodes support this feature level; raising the cluster's level");
-        if let Err(error) = consensus.propose_own(Body::RaiseLevel { level }).await {
+        if let Err(error) = consensus.propose_own(rswarm_domains::lan::raise_level(&state, level)).await {
             tracing::warn!(%error, "cannot raise the feature level");
         }
     }

@@ -464,6 +464,7 @@ pub(crate) fn init() -> Body {
             unlock_key: None,
             former_unlock_key: None,
             root_change: None,
+            open_names: Vec::new(),
         }),
         node: Box::new(Node {
             id: MANAGER,

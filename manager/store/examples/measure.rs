@@ -64,6 +64,7 @@ fn main() {
     let cluster = Cluster {
         former_unlock_key: None,
         root_change: None,
+        open_names: Vec::new(),
         unlock_key: None,
         id: ClusterId(1),
         meta: Default::default(),

@@ -30,6 +30,7 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("scheduler/src", &[]),
     ("common/stack/src", &[]),
     ("common/dockerfile/src", &[]),
+    ("manager/domains/src/lan", &[]),
     ("manager/domains/src/routes", &[]),
     ("manager/domains/src/table", &[]),
     ("manager/domains/src/status", &[]),

@@ -98,6 +98,7 @@ fn ports_admit_only_their_clients_and_a_box_at_home_looks_after_itself() {
     let world = World::new();
     lists_hold_wherever_the_task_runs(&world);
     a_change_stops_a_download_and_restarts_nothing(&world);
+    a_name_for_local_networks_refuses_the_internet(&world);
     ports_without_a_list_are_named(&world);
     a_stack_remembers_the_list_of_a_removed_service(&world);
     public_addresses_get_no_clear_text(&world);
@@ -165,6 +166,38 @@ fn a_change_stops_a_download_and_restarts_nothing(world: &World) {
     refused(world.0.host("m1"), &on_host).says(2, &["directly on its host network"]);
 }
 
+fn a_name_for_local_networks_refuses_the_internet(world: &World) {
+    let get = |name: &str, from: &str, server: &str| {
+        format!("curl -gsm5 -w '[%{{http_code}}]' --interface {from} -H 'Host: {name}' {server}")
+    };
+    let [server, friend, stranger] = VERSIONS[0];
+    let from = |client: &str| get("admin.home.arpa", client, server);
+    let update = |flags: &str| world.run(&format!("service update -d --no-resolve-image {flags} admin"));
+    world.serve("admin", "w2", "--label rswarm.domain=admin.home.arpa,admin.test,tls=off");
+    world.shows("client", &get("admin.test", stranger, server), "[200]");
+    for name in ["admin.home.arpa", "ADMIN.home.arpa.:80"] {
+        let said = world.sh("client", &get(name, stranger, server));
+        assert!(said.contains("allow= admits other clients") && said.ends_with("[403]"), "{said}");
+    }
+    world.shows("client", &(from(stranger) + " -H 'X-Forwarded-For: 192.168.7.11'"), "[403]");
+    world.shows("w3", &get("admin.home.arpa", "192.168.7.11", "192.168.7.10"), "[200]");
+    // This client is in the server's own IPv6 subnet, like a laptop at home.
+    world.shows("client", &get("admin.home.arpa", VERSIONS[1][2], VERSIONS[1][0]), "[200]");
+    world.shows("m1", "rswarm edge ls", "only local networks reach admin.home.arpa");
+
+    // Another spelling of a path must not pass the limit through an open route.
+    update("--port-site '*' --domain-add admin.home.arpa/hook,tls=off,allow=0.0.0.0/0");
+    world.shows("client", &(from(stranger) + "/hook"), "[404]");
+    for path in ["/", "//hook/admin"] {
+        let said = world.sh("client", &format!("{}{path} --path-as-is", from(stranger)));
+        assert!(said.ends_with("[403]"), "{path}: {said}");
+    }
+    update(&format!("--domain-add admin.home.arpa,tls=off,allow={friend}"));
+    world.shows("client", &from(friend), "[200]");
+    world.shows("client", &from(stranger), "[403]");
+    world.run("service rm admin");
+}
+
 fn ports_without_a_list_are_named(world: &World) {
     let get = |from: &str| format!("curl -sSm1 --interface {from} 203.0.113.1:5432");
     let said = world.serve("db", "w2", "-p 5432:80 --domain db.internal,tls=off");
@@ -179,7 +212,7 @@ fn ports_without_a_list_are_named(world: &World) {
     world.shows("client", &get("10.99.0.100"), "w2");
     world.run("swarm update --port-allow ''");
     let domain = |address: &str| format!("curl -sm1 -w '%{{http_code}}' -H 'Host: db.internal' {address}");
-    world.shows("client", &domain("203.0.113.1"), "200");
+    world.shows("client", &domain("10.99.0.1"), "200");
     world.run("service update -d --no-resolve-image --port-site attic db");
     world.shows("client", &get("10.99.0.100"), "curl: (28)");
     world.shows("client", &domain("203.0.113.1"), "503");

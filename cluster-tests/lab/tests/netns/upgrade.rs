@@ -158,8 +158,30 @@ fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
     assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
     // Turn autolock off, so that the restarts below do not need the unlock key.
     must(m1, "swarm update --autolock=false");
+    let has_edge = release.level >= level::EDGE_LEVEL;
+    if has_edge {
+        must(m1, "service update --detach --domain-add old.lan,tls=off idle");
+    }
     upgrades(cluster, release);
     assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
+    if has_edge {
+        only_a_new_name_refuses_the_internet(cluster);
+    }
+}
+
+fn only_a_new_name_refuses_the_internet(cluster: &Cluster) {
+    const PUBLIC: &str = "203.0.113.100";
+    let (m1, client) = (cluster.host("m1"), cluster.lab.client());
+    client.exec(&["ip", "address", "add", PUBLIC, "dev", "eth0"]).unwrap().text().unwrap();
+    m1.exec(&["ip", "route", "add", PUBLIC, "dev", "eth0"]).unwrap().text().unwrap();
+    must(m1, "service update --detach --domain-add new.lan,tls=off idle");
+    let status = |name: &str| {
+        let line =
+            format!("curl -sm30 -o /dev/null -w %{{http_code}} --interface {PUBLIC} -H Host:{name} {}", m1.address());
+        client.exec(&["sh", "-c", &line]).unwrap().stdout
+    };
+    cluster.until("the new name is refused", || status("new.lan") == "403");
+    assert_eq!(status("old.lan"), "503", "the request passes, but the service has no task");
 }
 
 fn unlock(host: &Host, key: &str) {

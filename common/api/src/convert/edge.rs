@@ -36,7 +36,7 @@ wire_struct!(AuthOptions => pb::middleware::AuthOptions { headers_pattern, cooki
 wire_struct!(Rewrite => pb::middleware::Rewrite { pattern, replacement });
 wire_struct!(Compression => pb::middleware::Compression { min_bytes, included, excluded });
 wire_struct!(Backend => pb::EdgeBackend {
-    service, name, port, scheme, replaces_host, sticky, drain, socket, can_sleep, balance, sites
+    service, name, port, scheme, replaces_host, sticky, drain, socket, can_sleep, balance, sites, lan_names
 });
 wire_struct!(StickyCookie => pb::StickyCookie { name, is_secure, is_http_only, same_site });
 wire_struct!(Certificate => pb::EdgeCertificate { names, chain, key });

@@ -40,7 +40,7 @@ impl Wire for UnlockKey {
         <[u8; Self::BYTES]>::from_pb(pb).map(Self)
     }
 }
-wire_struct!(Cluster => pb::Cluster { id, era, feature_level, unlock_key, former_unlock_key, root_change; meta, spec, root, tokens, gossip });
+wire_struct!(Cluster => pb::Cluster { id, era, feature_level, unlock_key, former_unlock_key, root_change, open_names; meta, spec, root, tokens, gossip });
 wire_struct!(Roots => pb::Roots { trusted, signed_by });
 wire_struct!(PortProblem => pb::PortProblem { port, protocol, reason });
 wire_struct!(GenericResource => pb::GenericResource { kind, count, names });

@@ -393,6 +393,7 @@ fn a_cluster_survives_with_its_secrets() {
         feature_level: 2,
         unlock_key: Some(UnlockKey([7; 32])),
         former_unlock_key: Some(UnlockKey([9; 32])),
+        open_names: vec!["nas.lan".into()],
         root_change: Some(RootChange { next: Some(root()), cross: "x".into(), count: 3 }),
     })));
 }
@@ -403,7 +404,7 @@ fn commands_survive() {
     let auth = RegistryAuth("secret".into());
     let bodies = [
         Body::Tick,
-        Body::RaiseLevel { level: 2 },
+        Body::RaiseLevel { level: 2, open_names: vec!["nas.lan".into()] },
         Body::UpdateCluster { version: 1, spec: ClusterSpec::default(), unlock_key: Some(UnlockKey([7; 32])) },
         Body::ChangeRoot { next: Box::new(root()), cross: "x".into() },
         Body::AdoptRoot { tokens: JoinTokens { worker: "w".into(), manager: "m".into() } },
@@ -723,6 +724,7 @@ fn edge_messages_survive_a_round_trip() {
             sticky: Some(StickyCookie::default()),
             socket: text(),
             can_sleep: true,
+            lan_names: vec![text()],
             ..Backend::default()
         }),
     };

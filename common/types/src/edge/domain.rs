@@ -16,21 +16,10 @@ pub const KEYS: [&str; 11] =
     ["affinity", "drain", "name", "path", "port", "redirect_to", "rule", "scheme", "strip_path", "tls", "tls_default"];
 /// Keys that are reserved for later releases.
 pub const LATER_KEYS: [&str; 2] = ["proxy_protocol", "weight"];
-/// Endings of names that are reserved for private use, or that are commonly used so. No public authority serves them.
-const PRIVATE_ENDINGS: [&str; 12] = [
-    "corp",
-    "example",
-    "home",
-    "home.arpa",
-    "internal",
-    "intranet",
-    "invalid",
-    "lan",
-    "local",
-    "localdomain",
-    "localhost",
-    "test",
-];
+/// Endings of names that are reserved for local networks, or that are commonly used there.
+const LAN_ENDINGS: [&str; 8] = ["corp", "home", "home.arpa", "internal", "intranet", "lan", "local", "localdomain"];
+/// Endings of names that are reserved for tests and examples (RFC 2606).
+const TEST_ENDINGS: [&str; 4] = ["example", "invalid", "localhost", "test"];
 
 /// Name and path that a service answers, with options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -251,9 +240,20 @@ pub fn remove(all: &mut BTreeMap<String, String>, is_gone: impl Fn(&Domain) -> b
 /// Returns whether no public certificate authority serves a name.
 #[must_use]
 pub fn is_private(name: &str) -> bool {
-    let name = name.trim_start_matches("*.");
-    let has_ending = |ending: &&str| name.strip_suffix(ending).is_some_and(|s| s.is_empty() || s.ends_with('.'));
-    !name.contains('.') || PRIVATE_ENDINGS.iter().any(has_ending)
+    !name.trim_start_matches("*.").contains('.') || has_ending(name, &LAN_ENDINGS) || has_ending(name, &TEST_ENDINGS)
+}
+
+/// Returns whether a name or an IP address has a meaning only in a local network.
+#[must_use]
+pub fn is_lan_name(name: &str) -> bool {
+    match name.parse() {
+        Ok(address) => !crate::site::is_public(address),
+        Err(_) => is_private(name) && !has_ending(name, &TEST_ENDINGS),
+    }
+}
+
+fn has_ending(name: &str, endings: &[&str]) -> bool {
+    endings.iter().filter_map(|ending| name.strip_suffix(ending)).any(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 /// Returns whether a name is private or an IP address. Edges serve it only at the sites of its service's ports.
@@ -378,6 +378,8 @@ mod tests {
     fn private_names_and_wildcards_are_recognised() {
         assert!(["db", "a.localhost", "*.test", "nas.home.arpa"].into_iter().all(is_private));
         assert!(!["contest.org", "a.latest", "test.example.org"].into_iter().any(is_private));
+        assert!(["db", "*.lan", "nas.home.arpa", "test.internal", "192.168.1.10"].into_iter().all(is_lan_name));
+        assert!(!["localhost", "a.localhost", "*.test", "a.plan", "203.0.113.1"].into_iter().any(is_lan_name));
         assert!(covers("*.a.org", "b.a.org") && !covers("*.a.org", "a.org") && !covers("*.a.org", "c.b.a.org"));
     }
 }

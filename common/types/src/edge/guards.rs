@@ -27,22 +27,14 @@ pub fn guards(rule: &Rule) -> bool {
     !(rule.allow.is_empty() && rule.auth.is_empty() && rule.forward_auth.is_empty())
 }
 
-/// Returns the private names of a service that have no site, list, login or named rule. A client needs no DNS record to
-/// send such a name to a public address.
-#[must_use]
-pub fn open_private_names(spec: &ServiceSpec) -> Vec<String> {
-    unguarded(spec, &|name| spec.endpoint.access.sites.is_empty() && domain::is_local(name))
-}
-
 /// Returns the public names without a list, login or named rule, if the service's ports are limited to sites. All edges
 /// serve these names.
 #[must_use]
 pub fn names_beyond_sites(spec: &ServiceSpec) -> Vec<String> {
-    unguarded(spec, &|name| !spec.endpoint.access.opens_at(ALL_SITES) && !domain::is_local(name))
-}
-
-fn unguarded(spec: &ServiceSpec, selects: &dyn Fn(&str) -> bool) -> Vec<String> {
-    let is_open = |one: &Domain| selects(&one.name) && !guards(&one.own) && one.rules.is_empty();
+    if spec.endpoint.access.opens_at(ALL_SITES) {
+        return Vec::new();
+    }
+    let is_open = |one: &Domain| !domain::is_local(&one.name) && !guards(&one.own) && one.rules.is_empty();
     domain::of_labels(&spec.labels).into_iter().filter(is_open).map(|one| one.to_string()).collect()
 }
 
@@ -96,19 +88,6 @@ mod tests {
             let found: String = opened(&before, &after, &Labels::new()).into_iter().map(|one| one.remedy).collect();
             assert_eq!(found, texts);
         }
-    }
-
-    #[test]
-    fn a_private_name_is_open_without_a_site_or_a_list() {
-        let mut spec = ServiceSpec::default();
-        for (text, count) in
-            [("example.org", 0), ("nas.lan,allow=10.0.0.0/8", 0), ("192.168.1.10,tls=off", 1), ("nas.lan", 1)]
-        {
-            spec.labels.insert("rswarm.domain".into(), text.into());
-            assert_eq!(open_private_names(&spec).len(), count, "{text}");
-        }
-        spec.endpoint.access.sites.push("attic".into());
-        assert!(open_private_names(&spec).is_empty());
     }
 
     #[test]

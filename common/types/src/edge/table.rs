@@ -250,6 +250,8 @@ pub struct Backend {
     pub balance: crate::spec::Balance,
     /// The sites whose edges serve the route; empty = all.
     pub sites: Vec<String>,
+    /// The route's host names and wildcards that answer only clients in local networks. Empty below feature level 6.
+    pub lan_names: Vec<String>,
 }
 
 /// Protocol between the edge and a task.

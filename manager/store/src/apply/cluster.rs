@@ -102,7 +102,7 @@ impl Draft {
     }
 
     /// Raises the cluster's feature level. Never lowers it.
-    pub(super) fn raise_level(&mut self, level: u32) -> Result<Answer, Refusal> {
+    pub(super) fn raise_level(&mut self, level: u32, open_names: &[String]) -> Result<Answer, Refusal> {
         let mut cluster = self.cluster()?;
         if let Some(refusal) = level::lacking(level, self.state.nodes().map(AsRef::as_ref)) {
             return Err(refusal);
@@ -110,6 +110,9 @@ impl Draft {
         if cluster.feature_level < level {
             if (cluster.feature_level + 1..=level).contains(&level::DATA_LEVEL) {
                 self.locate_all();
+            }
+            if (cluster.feature_level + 1..=level).contains(&level::LAN_NAMES_LEVEL) {
+                cluster.open_names = open_names.to_vec();
             }
             let gets_records = (cluster.feature_level + 1..=level).contains(&level::RECORD_LEVEL);
             cluster.feature_level = level;

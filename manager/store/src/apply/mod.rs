@@ -254,7 +254,7 @@ impl Draft {
             }
             Body::SetGossipKeys { since, keys, primary } => self.set_gossip_keys(*since, keys, *primary),
             Body::SetAlerts(alerts) => self.set_alerts(alerts),
-            Body::RaiseLevel { level } => self.raise_level(*level),
+            Body::RaiseLevel { level, open_names } => self.raise_level(*level, open_names),
             Body::RotateTokens { tokens, worker, manager } => self.rotate_tokens(tokens, *worker, *manager),
             Body::ChangeRoot { next, cross } => self.change_root(next, cross),
             Body::AdoptRoot { tokens } => self.adopt_root(tokens),

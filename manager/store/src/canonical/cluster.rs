@@ -38,7 +38,10 @@ records! {
     }
     GossipKey { id, secret }
     GossipKeys { keys, primary, changed }
-    Cluster { id, meta, spec, root, tokens, gossip, era, feature_level, unlock_key, former_unlock_key, root_change }
+    Cluster {
+        id, meta, spec, root, tokens, gossip, era, feature_level, unlock_key, former_unlock_key, root_change;;;
+        open_names
+    }
     NodeSpec { name, labels, role, availability, control }
     Platform { os, architecture }
     PortProblem { port, protocol, reason }

@@ -368,12 +368,12 @@ fn the_level_rises_once_every_node_knows_it_and_then_older_builds_are_refused() 
     };
     let next = FEATURE_LEVEL + 1;
     cell.run(open(FEATURE_LEVEL)).expect("new enough");
-    let text = cell.refused(Body::RaiseLevel { level: next });
+    let text = cell.refused(Body::RaiseLevel { level: next, open_names: Vec::new() });
     assert!(text.contains("on every node (feature level") && text.contains("n2 runs"), "{text}");
     assert_eq!(cell.state.level(), FEATURE_LEVEL);
     cell.run(open(next)).expect("upgraded");
-    cell.run(Body::RaiseLevel { level: next }).expect("every node knows it");
-    cell.run(Body::RaiseLevel { level: 1 }).expect("changes nothing");
+    cell.run(Body::RaiseLevel { level: next, open_names: Vec::new() }).expect("every node knows it");
+    cell.run(Body::RaiseLevel { level: 1, open_names: Vec::new() }).expect("changes nothing");
     assert_eq!(cell.state.level(), next, "it never sinks");
     let text = cell.refused(open(FEATURE_LEVEL));
     assert!(text.contains("install rswarm"), "{text}");

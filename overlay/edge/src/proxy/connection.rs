@@ -38,6 +38,8 @@ pub struct Client {
     pub number: u64,
     pub port: Port,
     pub address: IpAddr,
+    /// The host's address to which the client has connected.
+    pub contacted: IpAddr,
     /// The address as text.
     pub header: HeaderValue,
     pub activity: Arc<Activity>,
@@ -63,6 +65,7 @@ pub async fn serve(proxy: Arc<Proxy>, port: Port, stream: TcpStream, peer: Socke
         })
     };
     let peer = peer.ip().to_canonical();
+    let Ok(contacted) = stream.local_addr().map(|own| own.ip().to_canonical()) else { return };
     let (mut address, Some(admitted)) = (peer, admit(peer)) else { return };
     // The futures are boxed, so that a connection only has the memory of its current stage.
     let greeted = timeout(proxy.timeouts.head, greet(&proxy, port, stream, &mut address).boxed()).await;
@@ -79,6 +82,7 @@ pub async fn serve(proxy: Arc<Proxy>, port: Port, stream: TcpStream, peer: Socke
         number,
         port,
         address,
+        contacted,
         header,
         activity: Arc::default(),
         account,

@@ -4,6 +4,7 @@ mod activity;
 mod connection;
 mod framing;
 mod interim;
+mod lan;
 pub(crate) mod preamble;
 mod record;
 mod request;

@@ -24,9 +24,9 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::Port;
 use super::connection::Client;
 use super::record::Record;
+use super::{Port, lan};
 use crate::body::{Download, Received, Source, Upload, failure, text};
 use crate::counts::{is_error, is_grpc_error};
 use crate::headers::{self, FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP};
@@ -259,6 +259,9 @@ async fn follow(
     if let Some(refused) = all().find(|route| route.is_refused()) {
         let cause = format!("route {} is refused; see: rswarm edge ls", refused.spec.name);
         return failure(StatusCode::SERVICE_UNAVAILABLE, "the settings of this domain are invalid\n", cause);
+    }
+    if all().any(|route| lan::refuses(&route.spec, call.visit.host(), call.visit.client, client.contacted)) {
+        return text(StatusCode::FORBIDDEN, lan::REFUSAL);
     }
     if !guards.is_empty()
         && let Some(refusal) = pass_guards(route, guards, &mut call).boxed().await

@@ -43,6 +43,7 @@ pub fn init_body(spec: ClusterSpec) -> Body {
             unlock_key: None,
             former_unlock_key: None,
             root_change: None,
+            open_names: Vec::new(),
         }),
         node: Box::new(Node {
             id: MANAGER,
