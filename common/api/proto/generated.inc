@@ -5508,6 +5508,8 @@ pub struct AssignedTask {
     pub is_pinned: bool,
     #[prost(enumeration = "Priority", tag = "6100")]
     pub priority: i32,
+    #[prost(bool, tag = "6004")]
+    pub may_resume: bool,
     /// Only stored on the node itself, never sent to another node.
     #[prost(message, optional, boxed, tag = "690")]
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,

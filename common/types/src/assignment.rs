@@ -53,6 +53,8 @@ pub struct AssignedTask {
     pub access: PortAccess,
     /// No other node would run the task's slot, because of its constraints or its data.
     pub is_pinned: bool,
+    /// The task only stops for a successor that may not start yet. A node that loses its managers may start it again.
+    pub may_resume: bool,
     /// The service's present priority.
     pub priority: crate::pressure::Priority,
     pub registry_auth: RegistryAuth,

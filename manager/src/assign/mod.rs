@@ -5,6 +5,7 @@
 
 mod catalog;
 mod own;
+mod resume;
 mod rows;
 mod shards;
 mod sheet;

@@ -108,6 +108,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         access: service.map_or(&task.spec, |s| &s.spec).endpoint.access.clone(),
         priority: service.map_or(&task.spec, |s| &s.spec).priority,
         is_pinned: state.level() >= level::PINNED_LEVEL && service.is_some_and(|s| is_pinned(state, &s.spec)),
+        may_resume: super::resume::may_resume(state, task),
         registry_auth: service.map_or_else(Default::default, |s| state.login_for(s, &task.spec)),
         fallback_auth: service.map_or_else(Default::default, |s| state.fallback_login(s, &task.spec)),
         next_image: state.next_image(task).map(Box::new),

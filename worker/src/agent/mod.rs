@@ -314,7 +314,8 @@ impl Agent {
                 self.stop_running(&orders);
             }
             let settled = self.shared.settled.borrow().clone();
-            let moment = Moment { orders: self.trust, now_ms: self.now_ms(), settled: &settled };
+            let has_session = self.shared.news.borrow().connected.is_some();
+            let moment = Moment { orders: self.trust, has_session, now_ms: self.now_ms(), settled: &settled };
             let plan = self.planner.plan(&orders, &mut self.tasks, moment);
             self.planned.extend(plan.looked_at);
             let mut must_plan_again = false;
@@ -478,9 +479,14 @@ impl Agent {
 
     /// Makes a task that has ended ready for another start. The managers get no report of that end any more.
     fn revive(&mut self, id: TaskId) {
+        let was_replaced = self.assigned.get(&id).is_some_and(|task| task.desired == DesiredState::Shutdown);
+        if was_replaced {
+            self.take_back_stop(id);
+        }
         let local = self.local(id);
         let (revivals, old) = (local.revivals + 1, local.status.clone());
         let why = match old.state {
+            _ if was_replaced => "it was stopped for a successor that could not start",
             TaskState::Complete => "the program exited with code 0",
             TaskState::Shutdown => "the task beside which it runs ended",
             _ => &old.error,
@@ -567,7 +573,7 @@ impl Agent {
                 let known = self.orders.as_deref().cloned().unwrap_or_default();
                 let end = |task: &AssignedTask| {
                     let desired = task.desired.max(DesiredState::Shutdown);
-                    AssignedTask { desired, stop_at: 0, next_image: None, ..task.clone() }
+                    AssignedTask { desired, stop_at: 0, next_image: None, may_resume: false, ..task.clone() }
                 };
                 let tasks = known.tasks.iter().map(end).collect();
                 let (services, endpoints) = (Table::default(), Table::default());

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_types::TaskId;
+use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
+use rswarm_types::task::EndpointState;
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::Agent;
@@ -70,6 +72,9 @@ impl Agent {
             if task.desired >= DesiredState::Shutdown && is_fresh && local.stop_heard_ms.is_none() {
                 local.stop_heard_ms = Some(now);
             }
+            if task.desired >= DesiredState::Shutdown && local.revivals > 0 {
+                self.note_predecessor(task, &orders);
+            }
         }
         self.follow_next_images(&orders, &last);
         self.shared.networks.send_replace(orders.networks.clone());
@@ -78,6 +83,30 @@ impl Agent {
         self.orders = Some(Arc::new(orders));
         self.merge_anew();
         self.table();
+    }
+
+    /// Changes this node's copy of the orders as if the order to stop a task had not arrived. The next orders of a
+    /// manager replace that copy.
+    pub(super) fn take_back_stop(&mut self, id: TaskId) {
+        let Some(mut orders) = self.orders.as_deref().cloned() else { return };
+        if let Some(task) = orders.tasks.get(id).cloned() {
+            orders.tasks.insert(AssignedTask { desired: DesiredState::Running, stop_at: 0, may_resume: false, ..task });
+        }
+        if let Some(endpoint) = orders.endpoints.get(id).cloned() {
+            orders.endpoints.insert(Endpoint { state: EndpointState::Ready, ..endpoint });
+        }
+        self.ledger.put_orders(&orders);
+        self.adopt(orders, true);
+    }
+
+    /// Lets the next task of a slot wait for one that this node has restarted. The managers have stopped waiting for it
+    /// when they lost this node.
+    fn note_predecessor(&mut self, old: &AssignedTask, orders: &Assignments) {
+        for next in orders.tasks.iter().filter(|next| (next.service, next.slot) == (old.service, old.slot)) {
+            if next.desired <= DesiredState::Running {
+                self.tasks.entry(next.id).predecessor = Some(old.id);
+            }
+        }
     }
 
     /// Reports the tasks again to a new session, because an earlier report may not have arrived.
@@ -95,6 +124,6 @@ impl Agent {
 
 /// Returns whether two orders have the same tasks for this node.
 fn same_tasks(a: &Assignments, b: &Assignments) -> bool {
-    let key = |task: &AssignedTask| (task.desired, task.stop_at);
+    let key = |task: &AssignedTask| (task.desired, task.stop_at, task.may_resume);
     b.tasks.changes(&a.tasks).all(|change| change.before().map(key) == change.after().map(key))
 }

@@ -167,6 +167,125 @@ async fn without_a_manager_other_tasks_stay_down() {
     }
 }
 
+const NEXT: TaskId = TaskId(2);
+
+fn change(orders: &mut Assignments, id: TaskId, edit: impl FnOnce(&mut AssignedTask)) {
+    let mut task = orders.tasks.get(id).unwrap().clone();
+    edit(&mut task);
+    orders.tasks.insert(task);
+}
+
+/// Begins the stop-first update of a pinned task, which needs its whole grace period to stop.
+async fn begin_update(ledger: &MemoryLedger, edit: fn(&mut Assignments)) -> (Bench, Session, Assignments) {
+    let (bench, mut session) = up_and_running(ledger).await;
+    bench.host.world().ignores_stop = true;
+    let mut orders = orders(2, DesiredState::Shutdown);
+    orders.node.level = rswarm_types::level::PINNED_LEVEL;
+    let next = AssignedTask { id: NEXT, desired: DesiredState::Ready, ..orders.tasks.get(TASK).unwrap().clone() };
+    orders.tasks.insert(next);
+    change(&mut orders, TASK, |old| (old.state, old.is_pinned, old.may_resume) = (TaskState::Running, true, true));
+    edit(&mut orders);
+    session.orders(orders.clone()).await;
+    session.until(NEXT, |status| status.state >= TaskState::Ready).await;
+    (bench, session, orders)
+}
+
+async fn lose_link(bench: &Bench, session: Session) {
+    bench.link.refuses.lock().unwrap().insert(crate::fake::manager(1));
+    drop(session);
+    tokio::time::sleep(Duration::from_secs(600)).await;
+}
+
+/// Returns the starts and signals so far.
+fn deeds(host: &FakeHost) -> Vec<String> {
+    host.done().into_iter().filter(|deed| ["start", "Stop", "Kill"].iter().any(|verb| deed.starts_with(verb))).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_link_brings_the_old_task_of_an_update_back_until_a_manager_answers() {
+    // The managers may have recorded the first stop, although their answer did not arrive.
+    for recorded in [TaskState::Running, TaskState::Shutdown] {
+        let (mut bench, session, mut orders) = begin_update(&MemoryLedger::default(), |_| {}).await;
+        lose_link(&bench, session).await;
+        assert_eq!(deeds(&bench.host), ["start 1", "Stop 1", "Kill 1", "start 1"]);
+        bench.link.refuses.lock().unwrap().clear();
+        let mut session = bench.session().await;
+        orders.log_id.index += 1;
+        change(&mut orders, TASK, |old| (old.state, old.may_resume) = (recorded, false));
+        change(&mut orders, NEXT, |next| next.desired = DesiredState::Running);
+        session.orders(orders).await;
+        session.state(NEXT, TaskState::Running).await;
+        assert_eq!(deeds(&bench.host)[4..], ["Stop 1", "Kill 1", "start 2"], "{recorded}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_old_task_of_an_update_stays_down_without_the_permission_or_if_another_may_start() {
+    let edits: [fn(&mut Assignments); 3] = [
+        |orders| change(orders, TASK, |old| old.may_resume = false),
+        |orders| change(orders, TASK, |old| old.is_pinned = false),
+        |orders| change(orders, NEXT, |next| next.desired = DesiredState::Running),
+    ];
+    for edit in edits {
+        let (bench, session, _) = begin_update(&MemoryLedger::default(), edit).await;
+        lose_link(&bench, session).await;
+        assert_eq!(deeds(&bench.host).iter().filter(|deed| *deed == "start 1").count(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_old_task_of_an_update_stays_down_while_the_session_lasts_and_on_a_removed_node() {
+    let (bench, mut session, _) = begin_update(&MemoryLedger::default(), |_| {}).await;
+    let heartbeats = session.next(|_| None::<()>);
+    assert!(tokio::time::timeout(Duration::from_secs(50), heartbeats).await.is_err());
+    assert_eq!(deeds(&bench.host), ["start 1", "Stop 1", "Kill 1"]);
+    session
+        .send(Down::Closed { reason: CloseReason::Removed, message: "node rm".into(), retry_after: Default::default() })
+        .await;
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert_eq!(deeds(&bench.host), ["start 1", "Stop 1", "Kill 1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sidecar_resumes_only_beside_its_leader() {
+    const SIDECAR: TaskId = TaskId(3);
+    for may_resume in [true, false] {
+        let (bench, mut session) = up_and_running(&MemoryLedger::default()).await;
+        let mut orders = orders(2, DesiredState::Running);
+        orders.node.level = rswarm_types::level::PINNED_LEVEL;
+        let leader = orders.tasks.get(TASK).unwrap().clone();
+        orders.tasks.insert(AssignedTask { id: SIDECAR, service: ServiceId(9), ..leader });
+        change(&mut orders, SIDECAR, |own| Arc::make_mut(&mut own.host).leader = TASK.to_string());
+        session.orders(orders.clone()).await;
+        session.state(SIDECAR, TaskState::Running).await;
+        orders.log_id.index += 1;
+        change(&mut orders, TASK, |own| (own.desired, own.may_resume) = (DesiredState::Shutdown, may_resume));
+        change(&mut orders, TASK, |own| own.is_pinned = true);
+        change(&mut orders, SIDECAR, |own| (own.desired, own.may_resume) = (DesiredState::Shutdown, true));
+        session.orders(orders).await;
+        session.state(SIDECAR, TaskState::Shutdown).await;
+        lose_link(&bench, session).await;
+        let restarts: &[&str] = if may_resume { &["start 1", "start 3"] } else { &[] };
+        assert_eq!(deeds(&bench.host)[4..], *restarts);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_daemon_keeps_the_old_task_of_an_update_running() {
+    let ledger = MemoryLedger::default();
+    let (bench, session, _) = begin_update(&ledger, |_| {}).await;
+    lose_link(&bench, session).await;
+    let host = Arc::clone(&bench.host);
+    bench.worker.stop(Leaving::Restart).await;
+    drop(bench);
+    let bench = Bench::start(&ledger, Arc::clone(&host), 1).await;
+    bench.link.refuses.lock().unwrap().insert(crate::fake::manager(1));
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    host.end(TASK, 3);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(deeds(&host), ["start 1", "Stop 1", "Kill 1", "start 1", "start 1"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_removed_node_stops_its_service_tasks() {
     let ledger = MemoryLedger::default();

@@ -128,6 +128,8 @@ pub struct Local {
     pub was_seen_running: bool,
     /// Set from such a restart until the container has started. Meanwhile, its last run does not count.
     pub is_reviving: bool,
+    /// An earlier task of the slot that this node has restarted. The managers may believe that it has ended.
+    pub predecessor: Option<TaskId>,
 }
 
 impl Local {
@@ -149,6 +151,8 @@ pub enum Orders {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment<'a> {
     pub orders: Orders,
+    /// Set while this node has a session with a manager. A change counts from the next check of all tasks.
+    pub has_session: bool,
     /// Milliseconds since the start of the agent.
     pub now_ms: u64,
     /// The log position up to which other nodes have updated their load balancing.
@@ -217,14 +221,15 @@ fn outlook(id: TaskId, local: &Local, assignments: &Assignments, tasks: &Locals,
             // This node decides about standalone containers itself, so it needs no manager.
             let orders = if task.is_standalone() || local.is_reviving { Orders::Fresh } else { moment.orders };
             let is_idle = local.work.is_none() && local.sandbox == SandboxState::Absent;
-            match revival::due(task, local, assignments, tasks).filter(|_| is_idle) {
+            match revival::due(task, local, (assignments, tasks), moment).filter(|_| is_idle) {
                 Some(at) if at <= moment.now_ms => return Outlook { steps: vec![Step::Revive(id)], ..outlook },
                 Some(at) => outlook.wake_at(at),
                 None => {}
             }
-            outlook.heeds_others = local.container.is_none() && writes_data(task);
+            let awaits_predecessor = revival::awaits_predecessor(task, local, tasks);
+            outlook.heeds_others = awaits_predecessor || local.container.is_none() && writes_data(task);
             // Prepare the task, but start it only after the other container has stopped.
-            let waiting = (outlook.heeds_others && is_data_in_use(task, assignments, tasks))
+            let waiting = (awaits_predecessor || outlook.heeds_others && is_data_in_use(task, assignments, tasks))
                 .then(|| AssignedTask { desired: task.desired.min(DesiredState::Ready), ..task.clone() });
             let task = waiting.as_ref().unwrap_or(task);
             let Some(task) = &sidecars::ordered(task, local, (assignments, tasks), moment, &mut outlook) else {
@@ -291,7 +296,11 @@ fn assigned_task(task: &AssignedTask, local: &Local, has_sandbox: bool, moment: 
         return;
     }
     if state.is_terminal() {
-        if local.is_running() {
+        // A restarted daemon has forgotten its revivals, but no other node waits for a pinned task.
+        if local.is_running() && (local.revivals > 0 || task.is_pinned) {
+            // The managers have recorded the end before the restart, but their answer was lost.
+            stop(task.id, local, grace(task), moment, outlook);
+        } else if local.is_running() {
             kill(task.id, local, moment, outlook);
         } else if local.sandbox == SandboxState::Absent && !local.status.sandbox_gone {
             let status = TaskStatus { sandbox_gone: true, ..local.status.clone() };

@@ -37,7 +37,7 @@ fn exited(code: i32) -> Local {
 fn decide(task: Option<AssignedTask>, local: Local, orders: Orders, settled: u64) -> Plan {
     let assignments = Assignments { tasks: task.into_iter().collect(), ..Default::default() };
     let settled = Settled { everywhere: settled, networks: vec![(NetworkId(1), 5), (NetworkId(2), 9)] };
-    let moment = Moment { orders, now_ms: NOW, settled: &settled };
+    let moment = Moment { orders, has_session: true, now_ms: NOW, settled: &settled };
     let mut tasks = Locals::from_iter([(TASK, local)]);
     Planner::default().plan(&assignments.into(), &mut tasks, moment)
 }
@@ -301,7 +301,7 @@ fn a_task_does_not_start_while_its_predecessor_still_writes_the_same_data() {
         let before = AssignedTask { id: old, spec: mount(old_volume), ..task(old_desired) };
         let after = AssignedTask { spec: mount("db"), ..task(DesiredState::Running) };
         let assignments = Assignments { tasks: [before, after].into_iter().collect(), ..Default::default() };
-        let moment = Moment { orders: Orders::Fresh, now_ms: NOW, settled: &Settled::default() };
+        let moment = Moment { orders: Orders::Fresh, has_session: true, now_ms: NOW, settled: &Settled::default() };
         let prepared = Local { prepared: true, sandbox: SandboxState::Present, ..local(TaskState::Ready) };
         let mut tasks = Locals::from_iter([(new, prepared), (old, old_local)]);
         let plan = Planner::default().plan(&assignments.into(), &mut tasks, moment);
@@ -319,7 +319,7 @@ fn only_affected_tasks_are_planned_again() {
     let mut tasks: Locals = (1..=500).map(|id| (TaskId(id), up(TaskState::Running))).collect();
     let mut planner = Planner::default();
     let mut looked_at = |assignments: &Assignments, tasks: &mut Locals| {
-        let moment = Moment { orders: Orders::Fresh, now_ms: NOW, settled: &Settled::default() };
+        let moment = Moment { orders: Orders::Fresh, has_session: true, now_ms: NOW, settled: &Settled::default() };
         let plan = planner.plan(&assignments.clone().into(), tasks, moment);
         assert_eq!(plan.sandboxes.len(), 500 - usize::from(tasks.get(TaskId(7)).is_none()));
         plan.looked_at.into_iter().map(|id| id.0).collect::<Vec<_>>()
@@ -386,7 +386,7 @@ proptest! {
                 Event::Orders(now) => orders = now,
             }
             let assignments = Arc::new(assignments.clone());
-            let moment = Moment { orders, now_ms, settled: &settled };
+            let moment = Moment { orders, has_session: true, now_ms, settled: &settled };
             let kept = loop {
                 let plan = planner.plan(&assignments, &mut tasks, moment);
                 if plan.steps.is_empty() {

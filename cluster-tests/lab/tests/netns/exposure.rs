@@ -105,6 +105,7 @@ fn ports_admit_only_their_clients_and_a_box_at_home_looks_after_itself() {
     the_ingress_network_moves(&world);
     a_volume_moves_within_its_site(&world);
     a_pinned_task_restarts_without_managers(&world);
+    a_lost_link_in_an_update_brings_the_old_task_back(&world);
 }
 
 fn lists_hold_wherever_the_task_runs(world: &World) {
@@ -312,4 +313,30 @@ fn a_pinned_task_restarts_without_managers(world: &World) {
     world.sh("r1", "nft flush chain ip router passing");
     world.shows("m1", "rswarm service ps --no-trunc db", "restarted it 1 time(s) without a manager");
     assert!(world.run("service ps -q -f desired-state=running db").contains(tasks.trim()));
+}
+
+fn a_lost_link_in_an_update_brings_the_old_task_back(world: &World) {
+    // The page lists all starts and stops. The first stop lasts until the test lets it end.
+    let program = "cd /data; hostname >>index.html; httpd -h /data
+        trap \"touch stopping; until test -e go; do sleep 0.1; done; echo stop >>index.html; exit\" TERM
+        while sleep 0.1; do :; done";
+    let flags =
+        "--constraint node.hostname==w2 --hostname old --stop-signal TERM -p 8005:80 --mount src=home,dst=/data";
+    world.sh(
+        "m1",
+        &format!(
+            "rswarm service create -d --no-resolve-image --name home {flags} --stop-grace-period 10m {BUSYBOX} sh -c '{program}'"
+        ),
+    );
+    let page = "echo [$(curl -sm1 192.168.7.10:8005)]";
+    let inside = |command: &str| format!("rswarm exec $(rswarm ps -q -f name=home) {command}");
+    world.shows("w2", page, "[old]");
+    world.run("service update -d --no-resolve-image --hostname new home");
+    world.shows("w2", &inside("ls /data"), "stopping");
+    world.sh("r1", "nft add rule ip router passing oifname eth0 drop");
+    world.sh("w2", &inside("touch /data/go"));
+    world.shows("w2", page, "[old stop old]");
+    world.sh("r1", "nft flush chain ip router passing");
+    world.shows("w2", page, "[old stop old stop new]");
+    world.shows("m1", "rswarm service inspect --pretty home", "update completed");
 }

@@ -10,7 +10,7 @@ use crate::wire::{Wire, WireError, required, wire_struct};
 
 wire_struct!(LogId => pb::LogId { era, term, index });
 wire_struct!(AssignedTask => pb::AssignedTask {
-    id, service, desired, state, stop_at, attachments, ingress, ports, access, is_pinned, priority, registry_auth, fallback_auth, next_image, host;
+    id, service, desired, state, stop_at, attachments, ingress, ports, access, is_pinned, may_resume, priority, registry_auth, fallback_auth, next_image, host;
     slot, spec
 });
 wire_struct!(AssignedNetwork => pb::AssignedNetwork {

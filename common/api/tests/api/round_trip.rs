@@ -299,6 +299,7 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
             attachments: vec![Attachment { network: NetworkId(1), addresses: both(4), aliases: vec![] }],
             ingress: both(5),
             ports: full_spec().endpoint.ports,
+            may_resume: true,
             ..AssignedTask::default()
         }]
         .into(),

@@ -12,11 +12,12 @@ use rswarm_types::{NetworkId, NodeId, ServiceId, TaskId};
 
 use super::Catalog;
 use crate::assign::own::{Hints, Urgency};
-use crate::assign::rows;
 use crate::assign::sheet::ReaderId;
 use crate::assign::views::Audience;
+use crate::assign::{resume, rows};
 use crate::changes::feed::everything;
 use crate::consensus::machine::Snapshot;
+use crate::orchestrate::gate::rolls_back_with_data;
 
 /// Number of earlier versions of the peers from which a worker can resume. Enough for 1,000 nodes that fail and return
 /// one by one.
@@ -195,6 +196,9 @@ impl Catalog {
             let (was, is) = (old.task(*id).and_then(|task| task.node), new.task(*id).and_then(|task| task.node));
             hint(*id, is);
             hint(*id, was.filter(|_| was != is));
+            if let Some(task) = new.task(*id).or(old.task(*id)) {
+                resume::predecessors(new, task).for_each(|earlier| hint(earlier.id, earlier.node));
+            }
         }
         if changed.payloads || old.level() != new.level() {
             let logins =
@@ -206,6 +210,9 @@ impl Catalog {
             }
         }
         for service in with_other_pins((old, new), changed) {
+            new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
+        }
+        for service in with_other_bans((old, new), changed) {
             new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
         }
         for id in changed.services.iter().filter(|id| !has_same_tasks(old.service(**id), new.service(**id))) {
@@ -277,6 +284,20 @@ fn with_other_pins<'a>((old, new): (&State, &'a State), changed: &Changed) -> Ve
             && has_second(old) != has_second(new)
     };
     if nodes.is_empty() { Vec::new() } else { new.services().filter(has_turned).collect() }
+}
+
+/// Returns the services whose rollback has begun or ceased to include their data.
+fn with_other_bans<'a>((old, new): (&State, &'a State), changed: &Changed) -> Vec<&'a Arc<Service>> {
+    let has_turned = |service: &&Arc<Service>| {
+        let was_banned = old.service(service.id).is_some_and(|was| rolls_back_with_data(old, was));
+        was_banned != rolls_back_with_data(new, service)
+    };
+    // A restore changes the record of a stack and its groups, but not its services.
+    if changed.groups.is_empty() && !changed.policies {
+        changed.services.iter().filter_map(|id| new.service(*id)).filter(has_turned).collect()
+    } else {
+        new.services().filter(has_turned).collect()
+    }
 }
 
 /// Returns whether [`rows::task`] gives the same rows for two versions of a service.
