@@ -59,13 +59,6 @@ impl StackData {
         rows
     }
 
-    /// Returns whether a row is a path of the project that is neither a volume nor recorded on the home.
-    pub fn is_travelling_file(&self, row: &pb::StackDataRow) -> bool {
-        row.volume.is_empty()
-            && Path::new(&row.name).starts_with(".")
-            && self.record.folders.iter().all(|folder| folder.path != row.name)
-    }
-
     /// Returns whether a latest backup is from before the last change of an image.
     pub fn predates_its_images(&self) -> bool {
         let mut saved = self.record.save_points.last().into_iter().flat_map(|point| &point.backups);

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
 use rswarm_types::history::Deploy;
+use rswarm_types::limits::COPY_RESERVE_PERCENT;
 use rswarm_types::parse::ImageName;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
@@ -27,8 +28,6 @@ use crate::output::{line, note};
 use crate::progress::volume::Goal;
 use crate::volume_wait::volume_named;
 
-/// Share of a disk that a move leaves free, as in `worker/copier/src/limits.rs`.
-const RESERVE_PERCENT: u64 = 5;
 /// Time after its first backup in which a volume may still be an empty replacement. It includes the first daily backup.
 const NEW_VOLUME_MS: u64 = 24 * 3_600_000;
 
@@ -203,7 +202,7 @@ impl Restores {
             rows.iter().filter(|row| self.wanted.iter().any(|(volume, _)| *volume == row.volume)).collect();
         for row in rows
             .iter()
-            .filter(|row| !self.data.is_travelling_file(row))
+            .filter(|row| !row.is_travelling_file)
             .filter(|row| restored.iter().all(|own| own != row && (own.group.is_empty() || own.group != row.group)))
         {
             note(&format!("warning: {} is not in these backups, and stays as it is\n", row.name));
@@ -392,7 +391,7 @@ async fn check_room(client: &Client, owner: NodeId, bytes: u64) -> Result<()> {
 
 /// Returns the bytes that a move may write on a node; `None` = unknown.
 fn room_for_copies(load: &pb::NodeLoad) -> Option<u64> {
-    (load.disk_size > 0).then(|| load.disk_free.saturating_sub(load.disk_size / 100 * RESERVE_PERCENT))
+    (load.disk_size > 0).then(|| load.disk_free.saturating_sub(load.disk_size / 100 * COPY_RESERVE_PERCENT))
 }
 
 /// Says whether a restore has taken a volume to the node with the backups. Returns the node to which this command must move

@@ -11784,6 +11784,7 @@ pub struct StackDataView {
 }
 /// name: as in the stack's files. volume: empty = the data is no volume. group: empty = it is not managed. node: empty = no node has it.
 /// backed_up: wall time of the last backup; 0 = none. no_backup, no_move: the reasons; empty = it has a target, and can move.
+/// is_travelling_file: each deploy sends the file with the stack, so no restore concerns it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StackDataRow {
     #[prost(string, tag = "1")]
@@ -11800,6 +11801,8 @@ pub struct StackDataRow {
     pub no_backup: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub no_move: ::prost::alloc::string::String,
+    #[prost(bool, tag = "8")]
+    pub is_travelling_file: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {

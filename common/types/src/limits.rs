@@ -314,6 +314,8 @@ pub const STANDBY_EVERY_MIN_MS: u64 = 10_000;
 pub const STANDBY_EVERY_MS: u64 = 60_000;
 /// Maximum number of copies that a node sends at the same time. The last pass of a move does not wait for its turn.
 pub const TRANSFERS_MAX: usize = 2;
+/// Share of each disk that copies, their spools and restores leave free, so that running tasks can still write.
+pub const COPY_RESERVE_PERCENT: u64 = 5;
 /// Default time for which a copy may freeze tasks, in milliseconds.
 pub const MAX_PAUSE_MS: u64 = 5_000;
 /// Maximum duration of a backup, and of each restic command, in milliseconds.

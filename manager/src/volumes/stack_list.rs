@@ -85,6 +85,7 @@ impl List<'_> {
                 name: inner.map_or_else(|| path.to_owned(), |inner| Path::new(".").join(inner).display().to_string()),
                 no_backup: "add :rw if a service writes it, or else :ro".to_owned(),
                 no_move: format!("writes stay on {node}"),
+                is_travelling_file: true,
                 ..pb::StackDataRow::default()
             }
         });
@@ -154,6 +155,7 @@ impl List<'_> {
             node,
             no_backup,
             no_move,
+            is_travelling_file: false,
         }
     }
 

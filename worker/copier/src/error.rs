@@ -4,10 +4,10 @@ use std::fmt::Display;
 use std::io;
 use std::time::Duration;
 
+use rswarm_types::limits::COPY_RESERVE_PERCENT;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::limits::RESERVE_PERCENT;
 
 /// The reason why a transfer or an operation on a copy failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -16,7 +16,7 @@ pub enum Error {
     Io { action: String, cause: String },
     #[error(
         "not enough space in {folder}: {needed_bytes} bytes are needed, and {free_bytes} are free beyond the \
-         {RESERVE_PERCENT} % of the disk that stay free"
+         {COPY_RESERVE_PERCENT} % of the disk that stay free"
     )]
     NoSpace { folder: String, needed_bytes: u64, free_bytes: u64 },
     #[error(

@@ -26,9 +26,6 @@ const _: () = assert!(DEPTH_MAX * 256 <= OPAQUE_MAX_BYTES);
 /// Number of names in a folder that are sorted in memory. Larger folders are sorted on disk.
 pub const SORTED_NAMES_MAX: usize = 32_768;
 
-/// Share of each disk that copies and spools leave free.
-pub const RESERVE_PERCENT: u64 = 5;
-
 /// Maximum number of passes before the last one.
 pub const DRAFTS_MAX: u32 = 5;
 /// Duration of a draft from which another one is worthwhile.

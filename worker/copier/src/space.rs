@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use rswarm_types::limits::COPY_RESERVE_PERCENT;
+
 use crate::error::Context as _;
-use crate::limits::RESERVE_PERCENT;
 use crate::record::Record;
 use crate::{Error, Result};
 
@@ -28,7 +29,7 @@ impl Space {
     pub fn claim(&mut self, bytes: u64) -> Result<()> {
         if bytes > self.granted_bytes {
             let disk = rustix::fs::statvfs(&self.folder).cannot("find the free space of", self.folder.display())?;
-            let reserve = disk.f_blocks * disk.f_frsize / 100 * RESERVE_PERCENT;
+            let reserve = disk.f_blocks * disk.f_frsize / 100 * COPY_RESERVE_PERCENT;
             let free_bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(reserve);
             let needed_bytes = bytes.saturating_add(self.held_bytes);
             if needed_bytes > free_bytes {

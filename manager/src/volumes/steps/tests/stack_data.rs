@@ -141,7 +141,7 @@ fn a_writable_file_that_travels_is_listed_once_without_a_backup_or_a_node() {
     deploy(&mut lab, StackChange { services, payloads, ..up("db:1", "far") });
     let origin = Some(ProjectOrigin { folder: "/srv/shop".into(), ..ProjectOrigin::default() });
     let rows = stack_list::rows(&lab.state, &StackRecord { name: "shop".into(), origin, ..StackRecord::default() });
-    let files = rows.iter().filter(|row| row.volume.is_empty());
+    let files = rows.iter().filter(|row| row.is_travelling_file);
     let files: Vec<_> =
         files.map(|row| (row.name.as_str(), row.node.as_str(), row.no_backup.contains(":rw"))).collect();
     assert_eq!(files, [("./settings.json", "", true)]);
