@@ -272,8 +272,8 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
     let result = follow(client, restored, Goal::Restore, &before, &args.wait).await;
     if before.volumes.is_empty()
         && matches!(result, Err(Error::Failed(_)))
-        && managed(client, restored).await.is_some_and(|volume| volume.is_only_a_record())
-        && let Err(error) = remove(client, restored, std::slice::from_ref(restored)).await
+        && let Some(volume) = managed(client, restored).await.filter(ClusterVolume::is_only_a_record)
+        && let Err(error) = remove(client, restored, &volume.group.unwrap_or_default().volumes).await
     {
         note(&format!("warning: volume {restored} stays without data: {error}\n"));
     }

@@ -35,6 +35,8 @@ pub struct StackData {
     pub record: StackRecord,
     pub rows: Vec<pb::StackDataRow>,
     pub has_lost_home: bool,
+    /// One volume of each deleted group that a restore brings back.
+    pub removed: Vec<String>,
 }
 
 impl StackData {
@@ -45,7 +47,11 @@ impl StackData {
 
     fn of(view: pb::StackDataView) -> Result<Self> {
         let record = StackRecord::from_pb(view.record.unwrap_or_default())?;
-        Ok(Self { has_lost_home: record.home.is_some() && view.home.is_empty(), record, rows: view.rows })
+        // A one-off job may have created a volume again, which then has a row.
+        let has_row = |name: &String| view.rows.iter().any(|row| row.volume == *name && row.no_backup.is_empty());
+        let removed = view.removed.iter().filter(|group| !group.volumes.iter().any(has_row));
+        let removed = removed.filter_map(|group| group.volumes.first().cloned()).collect();
+        Ok(Self { has_lost_home: record.home.is_some() && view.home.is_empty(), record, rows: view.rows, removed })
     }
 
     /// Returns one row of each group that has a backup target.

@@ -57,34 +57,51 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
     let result = restores.begin_and_wait(client, &args.wait).await;
     // While all data is as before, a failure is no reason to hold the tasks.
     if matches!(result, Err(Error::Failed(_) | Error::Conflict(_))) && restores.has_changed_nothing(client).await? {
-        stack_data::edit(client, &args.stack, StackVerb::AwaitRestores, Vec::new()).await?;
+        give_up(client, &restores.data).await?;
     }
     restores.with_advice(client, result).await?;
     line(&args.stack)
 }
 
 async fn cancel(client: &Client, stack: &str) -> Result<()> {
-    for volume in &StackData::read(client, stack).await?.record.restoring {
+    let data = StackData::read(client, stack).await?;
+    for volume in &data.record.restoring {
         if matches!(cluster_volume::record(client, volume).await?.phase, Phase::Restoring(_)) {
             cluster_volume::begin(client, volume, Action::Cancel(Plain {})).await?;
         }
     }
-    stack_data::edit(client, stack, StackVerb::AwaitRestores, Vec::new()).await?;
+    give_up(client, &data).await?;
     line(stack)
+}
+
+/// Lets the stack's tasks start without the restores that are still missing.
+async fn give_up(client: &Client, data: &StackData) -> Result<()> {
+    for volume in &data.removed {
+        // The next deploy would wait for the data of a record that a restore has created.
+        let known = volume_named(client, volume).await?;
+        if known.is_only_a_record()
+            && let Some(group) = &known.group
+        {
+            cluster_volume::remove(client, volume, &group.volumes).await?;
+        }
+    }
+    stack_data::edit(client, &data.record.name, StackVerb::AwaitRestores, Vec::new()).await
 }
 
 impl Restores {
     /// Chooses the latest backups that are not newer than a wall time.
     async fn at(client: &Client, stack: &str, at: Option<u64>) -> Result<Self> {
         let data = StackData::read(client, stack).await?;
-        if data.protected().is_empty() && !data.record.backup.is_empty() {
-            return Err(Error::Conflict(format!(
-                "stack {stack} has no data that is backed up; look at: rswarm stack data {stack}\n       \
-                 a removed volume keeps its backups; restore it before the next deploy: rswarm volume restore --target {} {stack}_VOLUME",
-                data.record.backup
-            )));
+        if data.removed.is_empty() {
+            if data.protected().is_empty() && !data.record.backup.is_empty() {
+                return Err(Error::Conflict(format!(
+                    "stack {stack} has no data that is backed up; look at: rswarm stack data {stack}\n       \
+                     a volume that was removed before the last deploy keeps its backups: rswarm volume restore --target {} {stack}_VOLUME",
+                    data.record.backup
+                )));
+            }
+            data.check_protected()?;
         }
-        data.check_protected()?;
         if at.is_none() {
             check_not_replaced(client, &data).await?;
         }
@@ -100,6 +117,15 @@ impl Restores {
                 None => Some(row.volume.clone()),
             };
             wanted.extend(volume.map(|volume| (volume, request::Restore { at, ..Default::default() })));
+        }
+        for volume in &data.removed {
+            if let Some(at) = at
+                && backups_of(client, volume, "").await?.iter().all(|backup| backup.at > at)
+            {
+                note(&format!("warning: the removed volume {volume} has no backup from that time or before\n"));
+                continue;
+            }
+            wanted.push((volume.clone(), request::Restore { at, ..Default::default() }));
         }
         if wanted.is_empty() {
             return Err(Error::Conflict(format!("stack {stack} has no backup from that time or before")));
@@ -212,7 +238,7 @@ impl Restores {
 
     /// Replaces a home that was removed. Fails if the home is down, and the restored data is of no use without it.
     async fn secure_home(&self, client: &Client, is_dry_run: bool) -> Result<()> {
-        let StackData { record, rows, has_lost_home } = &self.data;
+        let StackData { record, rows, has_lost_home, .. } = &self.data;
         let Some(home) = record.home.filter(|_| record.uses_home || *has_lost_home) else { return Ok(()) };
         let (stack, services) = (&record.name, super::services_of_stack(client, &record.name).await?);
         let tied = services.iter().find_map(|view| tied_to_home(&view.service.spec, rows));
@@ -334,7 +360,8 @@ pub async fn backups_of(client: &Client, volume: &str, target: &str) -> Result<V
 /// Fails if the latest backups are the first ones of a volume that was created again. They usually lack the wanted data.
 async fn check_not_replaced(client: &Client, data: &StackData) -> Result<()> {
     let mut errors = Vec::new();
-    for pb::StackDataRow { name, volume, .. } in data.protected() {
+    let present = data.protected().into_iter().map(|row| (&row.name, &row.volume));
+    for (name, volume) in present.chain(data.removed.iter().map(|volume| (volume, volume))) {
         let group = cluster_volume::record(client, volume).await?;
         let saved = group.backup.last_success.as_ref().map(|last| last.entry);
         // The data of such a group continues that of the earlier backups.

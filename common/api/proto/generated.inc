@@ -3776,6 +3776,8 @@ pub struct StackRecord {
     pub port_sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "14")]
     pub left_ports: ::prost::alloc::vec::Vec<LeftAccess>,
+    #[prost(message, repeated, tag = "20")]
+    pub removed: ::prost::alloc::vec::Vec<RemovedGroup>,
 }
 /// Nested message and enum types in `StackRecord`.
 pub mod stack_record {
@@ -3815,6 +3817,17 @@ pub mod stack_record {
             }
         }
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedGroup {
+    #[prost(string, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub repository: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub node: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProjectOrigin {
@@ -11773,6 +11786,7 @@ pub struct StackHome {
     pub far_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// home: the name of the stack's home; empty = it has none, or that node was removed.
+/// removed: the record's removed groups that a restore of the stack brings back.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackDataView {
     #[prost(message, optional, tag = "1")]
@@ -11781,6 +11795,8 @@ pub struct StackDataView {
     pub rows: ::prost::alloc::vec::Vec<StackDataRow>,
     #[prost(string, tag = "3")]
     pub home: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub removed: ::prost::alloc::vec::Vec<RemovedGroup>,
 }
 /// name: as in the stack's files. volume: empty = the data is no volume. group: empty = it is not managed. node: empty = no node has it.
 /// backed_up: wall time of the last backup; 0 = none. no_backup, no_move: the reasons; empty = it has a target, and can move.

@@ -45,6 +45,20 @@ pub struct StackRecord {
     pub port_sites: Vec<String>,
     /// The ports of removed services that had lists or sites. The next service with such a port gets them.
     pub left_ports: Vec<crate::spec::port_access::LeftAccess>,
+    /// The volumes with backups that were deleted since the last deploy. A restore of the stack brings them back.
+    pub removed: Vec<RemovedGroup>,
+}
+
+/// What a restore needs to know about a deleted group of volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemovedGroup {
+    /// Sorted, and never empty. Folders in place are not listed, because nothing deletes them.
+    pub volumes: Vec<String>,
+    pub target: String,
+    /// The group's name, which also names its repository.
+    pub repository: String,
+    /// The node that had the data. It may have been removed.
+    pub node: Option<NodeId>,
 }
 
 /// The rules by which a stack's files are read.

@@ -18,8 +18,8 @@ use super::{ControlService, found, node_named, refuse};
 use crate::cluster_backup::runner;
 use crate::images::names::order_node;
 use crate::volumes::repositories::{Repository, access, of_volume};
-use crate::volumes::snapshots;
 use crate::volumes::usage::suggestion;
+use crate::volumes::{removed, snapshots};
 
 /// Maximum time to list the backups before a restore. The node may have to pull restic's image first.
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -137,6 +137,11 @@ impl ControlService {
         let (group, own) = (state.group_of_volume(volume), of_volume(state, volume).1);
         let mut names = vec![own.clone()];
         names.extend_from_slice(group.map_or(&[], |group| group.former_repositories()));
+        if let Some((_, gone)) = removed::of_volume(state, volume)
+            && !names.contains(&gone.repository)
+        {
+            names.push(gone.repository.clone());
+        }
         // The volume may have been alone before the cluster recorded former groups.
         if names.iter().all(|name| name != volume) {
             names.push(volume.to_owned());

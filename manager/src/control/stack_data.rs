@@ -8,7 +8,7 @@ use rswarm_types::stack::StackEdit;
 use tonic::{Request, Status};
 
 use super::{ControlService, refuse};
-use crate::volumes::stack_list;
+use crate::volumes::{removed, stack_list};
 
 impl ControlService {
     pub(super) async fn stack_data(&self, request: Request<pb::Ref>) -> Result<pb::StackDataView, Status> {
@@ -17,7 +17,8 @@ impl ControlService {
         let state = self.read().await?.state.with_records();
         let stack = state.stack(&name).ok_or_else(|| refuse(Refusal::not_found("stack", &name)))?;
         let home = stack.home.and_then(|id| state.host_of(id)).map(|id| state.node_name(id)).unwrap_or_default();
-        Ok(pb::StackDataView { record: Some(stack.to_pb()), rows: stack_list::rows(&state, stack), home })
+        let removed = removed::of_stack(&state, stack).into_iter().map(Wire::to_pb).collect();
+        Ok(pb::StackDataView { record: Some(stack.to_pb()), rows: stack_list::rows(&state, stack), home, removed })
     }
 
     pub(super) async fn change_record(&self, request: Request<pb::StackEdit>) -> Result<pb::Empty, Status> {

@@ -6,6 +6,7 @@ pub(crate) mod drain;
 pub(crate) mod events;
 mod needed;
 pub(crate) mod relay;
+pub(crate) mod removed;
 pub mod repositories;
 pub(crate) mod requests;
 pub(crate) mod snapshots;

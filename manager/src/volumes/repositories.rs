@@ -11,7 +11,7 @@ use rswarm_types::volume::{
 };
 use rswarm_types::{NodeId, validate};
 
-use super::usage;
+use super::{removed, usage};
 
 /// A repository in a backup target.
 #[derive(Clone, Copy, Debug)]
@@ -25,14 +25,15 @@ pub enum Repository<'a> {
 }
 
 /// Returns a volume's settings for backups, and the name of its repository. An unmanaged volume has the repository of
-/// the group that it would form.
+/// the group that it would form. A stack's removed volume keeps its target until the next deploy.
 pub fn of_volume(state: &State, name: &str) -> (Option<BackupSettings>, String) {
+    let former = removed::of_volume(state, name).map(|(_, group)| BackupSettings::new(group.target.clone()));
     if let Some(group) = state.group_of_volume(name) {
-        return (state.volume_settings(group).backup, group.name.clone());
+        return (state.volume_settings(group).backup.or(former), group.name.clone());
     }
     let first = usage::unmanaged(state, name).ok().and_then(|(volumes, _)| volumes.into_iter().next());
     let settings = state.volume_policy(name).and_then(|policy| policy.settings.backup.clone());
-    let settings = settings.or_else(|| state.stack_backup(&[name.to_owned()]));
+    let settings = settings.or_else(|| state.stack_backup(&[name.to_owned()])).or(former);
     (settings, first.unwrap_or_else(|| name.to_owned()))
 }
 

@@ -27,6 +27,7 @@ fn a_project_keeps_its_data_through_every_entrance() {
     });
     one_flag_protects_a_project(&cluster);
     a_rollback_misses_a_removed_volume(&cluster);
+    a_restore_brings_removed_volumes_back(&cluster);
 }
 
 fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
@@ -168,4 +169,12 @@ fn a_rollback_misses_a_removed_volume(cluster: &Cluster) {
     forum.says(&advice, "");
     assert_eq!(forum.says("V=1 rswarm compose ps --services; rswarm exec forum_db ls /db", ""), "db\nposts\n");
     forum.says("rswarm stack start forum; rswarm exec forum_web env", "VERSION=1");
+}
+
+fn a_restore_brings_removed_volumes_back(cluster: &Cluster) {
+    let keys = "image: 'localhost:5999/app:1', volumes: ['db:/db', 'files:/files']";
+    let atlas = Project::new(cluster, "atlas", keys, "volumes: {db: {}, files: {}}");
+    atlas.says("rswarm up -q; rswarm exec atlas_web touch /db/a /files/a /site/a; rswarm up -q --backup spare", "");
+    atlas.says("rswarm down -v; rswarm stack restore atlas", "using backup");
+    atlas.says("rswarm up -q; rswarm exec atlas_web ls /db/a /files/a /site/a", "");
 }

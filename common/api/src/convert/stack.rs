@@ -2,8 +2,8 @@
 
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
 use rswarm_types::stack::{
-    FolderState, ListedService, Meaning, ProjectFacts, ProjectFolder, ProjectOrigin, SavePoint, SavedGroup, StackEdit,
-    StackRecord, StackVerb, Starting,
+    FolderState, ListedService, Meaning, ProjectFacts, ProjectFolder, ProjectOrigin, RemovedGroup, SavePoint,
+    SavedGroup, StackEdit, StackRecord, StackVerb, Starting,
 };
 
 use crate::wire::{wire_enum, wire_struct};
@@ -18,8 +18,9 @@ wire_enum!(StackVerb {
 wire_enum!(Starting { Keep = 0, All = 1, None = 2 });
 wire_struct!(StackRecord => pb::StackRecord {
     name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,
-    port_sites, left_ports
+    port_sites, left_ports, removed
 });
+wire_struct!(RemovedGroup => pb::RemovedGroup { volumes, target, repository, node });
 wire_struct!(ProjectOrigin => pb::ProjectOrigin { host, folder, identity });
 wire_struct!(ListedService => pb::ListedService { name, image_name });
 wire_struct!(ProjectFolder => pb::ProjectFolder { path, source, is_file, is_written, state });

@@ -7,7 +7,7 @@ use rswarm_types::volume::{Phase, RestoreSource, SnapshotSource, Step, VolumeCha
 use rswarm_types::{NodeId, Refusal, TimestampMs};
 
 use super::{Planner, find_kept, no_target, step, time};
-use crate::volumes::{backups, repositories, snapshots, target, usage};
+use crate::volumes::{backups, removed, repositories, snapshots, target, usage};
 
 /// Length of a snapshot's id in messages, as in restic.
 const ID_DIGITS: usize = 8;
@@ -53,10 +53,14 @@ impl Planner<'_> {
         if let Some(problem) = validate::volume_name(name) {
             return Err(Refusal::invalid("volume", problem));
         }
+        let gone = if is_new { None } else { removed::of_volume(&self.state, name).map(|(_, group)| group.clone()) };
         let group = match self.state.group_of_volume(name).cloned() {
             Some(group) => group,
             None => {
-                let (volumes, home) = self.locate("restore", name)?;
+                let (mut volumes, home) = self.locate("restore", name)?;
+                // No service shows any more which volumes belong together.
+                let mates = gone.iter().flat_map(|gone| &gone.volumes);
+                volumes.extend(mates.filter(|mate| self.state.group_of_volume(mate).is_none()).cloned());
                 self.adopt(volumes, home)?
             }
         };
@@ -88,7 +92,9 @@ impl Planner<'_> {
         let fits = |node: NodeId| target::fits(&self.state, &group.volumes, node).map(|()| node);
         let can_return =
             || owner.is_some_and(|owner| fits(owner).is_ok()) && target::is_whole(&self.state, &group.volumes).is_ok();
-        let to = match given.or(source_node).or(owner) {
+        // The next deploy may need the data where it was, for example beside the project's folders.
+        let former = gone.and_then(|gone| fits(self.state.host_of(gone.node?)?).ok());
+        let to = match given.or(source_node).or(owner).or(former) {
             Some(node) if Some(node) == owner => Ok(node),
             // No other node can read the data, so the tasks may have to wait for a move.
             Some(node) if owner.is_none() && Some(node) == source_node && self.is_up(node) => Ok(node),

@@ -12,7 +12,7 @@ use rswarm_types::sort::SortExt;
 use rswarm_types::spec::port_access::LeftAccess;
 use rswarm_types::spec::{COMPOSE_LABEL, Mount, ServiceSpec};
 use rswarm_types::stack::{
-    FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, StackEdit, StackRecord, StackVerb,
+    FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, RemovedGroup, StackEdit, StackRecord, StackVerb,
 };
 use rswarm_types::task::Task;
 use rswarm_types::volume::{Origin, VolumeGroup};
@@ -61,6 +61,9 @@ impl Draft {
         let keeps_backups = change.is_run() && self.state.stack(&stack.name).is_some();
         if !keeps_backups {
             stack.without_backup.clone_from(&change.without_backup);
+            // The deploy creates the volumes that it still needs, and the others are no longer the stack's data.
+            // An open restore must stay repeatable.
+            stack.removed.retain(|group| group.volumes.iter().any(|name| stack.restoring.contains(name)));
         }
         match change.backup.as_str() {
             _ if keeps_backups => {}
@@ -211,6 +214,32 @@ impl Draft {
         }
     }
 
+    /// Tells the stacks with data in a group that is about to be deleted where its backups are.
+    pub(super) fn remember_removed(&mut self, group: &VolumeGroup) {
+        let state = self.state.clone();
+        let Some(backup) = state.volume_settings(group).backup else { return };
+        if !group.backup.repositories.contains(&backup.target) {
+            return;
+        }
+        let folders = state.folders_in_place(group);
+        for old in state.stacks() {
+            if state.groups_of_stack(&old.name).iter().all(|own| own.id != group.id) {
+                continue;
+            }
+            let mut volumes = group.volumes.clone();
+            volumes.retain(|name| folders.iter().all(|folder| folder.volume != *name));
+            volumes.retain(|name| !state.belongs_elsewhere(name, &old.name));
+            if volumes.is_empty() {
+                continue;
+            }
+            let mut stack = old.clone();
+            stack.removed.retain(|earlier| earlier.volumes.iter().all(|name| !volumes.contains(name)));
+            let (target, repository) = (backup.target.clone(), group.name.clone());
+            stack.removed.push(RemovedGroup { volumes, target, repository, node: group.owner });
+            self.put_stack(stack);
+        }
+    }
+
     /// Gives the stacks of a host that has joined again its new node as their home.
     pub(super) fn follow_rejoin(&mut self, node: NodeId, former: &[NodeId]) {
         let has_moved = |home: NodeId| former.contains(&home) && self.state.host_of(home) == Some(node);
@@ -335,6 +364,7 @@ impl Draft {
             || !stack.folders.is_empty()
             || !stack.port_sites.is_empty()
             || !stack.left_ports.is_empty()
+            || stack.removed.iter().any(|group| self.state.backup_target(&group.target).is_some())
             || !self.state.data_of_stack(&stack.name).is_empty()
             || self.state.services_labelled_with_stack(&stack.name).next().is_some()
             || stack.meaning == Meaning::Compose && volumes.next().is_some()

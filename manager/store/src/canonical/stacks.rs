@@ -2,7 +2,7 @@
 
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
 use rswarm_types::stack::{
-    FolderState, ListedService, Meaning, ProjectFolder, ProjectOrigin, SavePoint, SavedGroup, StackRecord,
+    FolderState, ListedService, Meaning, ProjectFolder, ProjectOrigin, RemovedGroup, SavePoint, SavedGroup, StackRecord,
 };
 
 use super::Canonical;
@@ -17,8 +17,9 @@ unit_enums! {
 records! {
     StackRecord {
         name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;;
-        stays_together; port_sites, left_ports
+        stays_together; port_sites, left_ports, removed
     }
+    RemovedGroup { volumes, target, repository, node }
     ProjectOrigin { host, folder, identity }
     ListedService { name, image_name }
     ProjectFolder { path, source, is_file, is_written, state }

@@ -5,13 +5,13 @@ use rswarm_types::history::StackRollback;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::{COMPOSE_LABEL, FileRef, Mount, MountKind, Original, STACK_LABEL, ServiceSpec};
 use rswarm_types::stack::{ProjectOrigin, StackEdit, StackRecord, StackVerb, Starting};
-use rswarm_types::volume::{BackupTarget, HeldVolume};
+use rswarm_types::volume::{BackupResult, BackupTarget, BackupWork, HeldVolume};
 use rswarm_types::{PayloadId, ServiceId};
 
 use super::*;
 use crate::orchestrate::gate::awaited_backup;
 use crate::orchestrate::harness::replicated;
-use crate::volumes::{adopt, stack_list};
+use crate::volumes::{adopt, removed, stack_list};
 
 const DB: ServiceId = ServiceId(50);
 const ROWS: &str = "shop_rows";
@@ -86,6 +86,29 @@ fn a_new_volume_is_no_save_point_for_the_deleted_one_with_its_name() {
     assert!(world.lab.state.volume_group(GROUP).is_none());
     deploy(&mut world.lab, up("db:2", ""));
     assert!(!waits_for_backup(&world.lab));
+}
+
+#[test]
+fn a_stack_remembers_a_deleted_volume_until_a_deploy_or_another_service_takes_its_name() {
+    let mut world = protected_shop();
+    world.step(Step::StartBackup { node: A, maintains: false }).unwrap();
+    let run = world.group().backup.running.unwrap().entry;
+    let result = BackupResult { snapshot: "abc".into(), has_repository: true, ..BackupResult::default() };
+    world.report(A, VolumeReport { backup: Some((run, BackupWork::Ended(result))), ..world.marked(2) });
+    world.lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
+    world.lab.run_for(Duration::from_secs(30));
+    world.step(Step::Release { removes_data: true }).unwrap();
+    world.report(A, world.plain());
+    let mut lab = world.lab;
+    let (_, group) = removed::of_volume(&lab.state, ROWS).unwrap();
+    assert_eq!((group.target.as_str(), group.node), ("far", Some(A)));
+
+    let mut stranger = service("stranger", "db:1", ROWS);
+    stranger.labels.clear();
+    lab.create(60, stranger);
+    assert_eq!(removed::of_volume(&lab.state, ROWS), None);
+    deploy(&mut lab, up("db:1", ""));
+    assert_eq!(lab.state.stack("shop").unwrap().removed, []);
 }
 
 #[test]

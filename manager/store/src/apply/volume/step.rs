@@ -378,7 +378,9 @@ impl Draft {
             )));
         }
         group.protected = None;
-        if !removes_data {
+        if removes_data {
+            self.remember_removed(group);
+        } else {
             self.protect_newer(group, None);
         }
         self.replace_policies(&group.volumes, &[])?;
