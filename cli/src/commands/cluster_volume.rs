@@ -121,7 +121,7 @@ pub(super) async fn finish(
     if !flags.detach {
         let continues = match goal {
             Goal::Move => continues("move", name),
-            Goal::Restore | Goal::RestoredData => continues("restore", name),
+            Goal::Restore => continues("restore", name),
             Goal::Failover => continues("failover", name),
             _ => "the cluster continues; watch it: rswarm volume ls --cluster".to_owned(),
         };
@@ -257,6 +257,7 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
         node: args.node.unwrap_or_default(),
         // The cluster may find a volume's data while the other restores begin.
         only_if_missing: args.volume.is_none(),
+        keeps_node: false,
     };
     let name = match args.volume {
         Some(name) => name,

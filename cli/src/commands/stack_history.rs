@@ -46,7 +46,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     if let Some(restores) = &mut restores {
         let plan = client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
         stack_unsaved::check(client, &restores.data, &restores.point, plan, &args).await?;
-        restores.check(client, args.dry_run, args.wait.detach).await?;
+        restores.check(client, args.dry_run).await?;
     }
     if args.dry_run {
         let plan = client.daemon().plan_stack_rollback(&request).await.map_err(|status| client.explain(status))?;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::{try_join, try_join_all};
+use futures::future::try_join_all;
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
@@ -13,7 +13,7 @@ use rswarm_types::limits::COPY_RESERVE_PERCENT;
 use rswarm_types::parse::ImageName;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
-use rswarm_types::volume::{Origin, Phase, VolumeGroup};
+use rswarm_types::volume::{Origin, Phase};
 use rswarm_types::{NodeId, TimestampMs};
 
 use super::cluster_volume::{self, NS_PER_MS};
@@ -49,7 +49,7 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
         Some(_) => Restores::of_deploy(client, &args.stack, args.deploy).await?,
         None => Restores::at(client, &args.stack, at.map(|at| at / NS_PER_MS)).await?,
     };
-    restores.check(client, args.dry_run, args.wait.detach).await?;
+    restores.check(client, args.dry_run).await?;
     if args.dry_run {
         return Ok(());
     }
@@ -196,31 +196,23 @@ impl Restores {
     }
 
     /// Fails unless all restores can begin, and names the data that they leave out. Only a dry run prints the plan.
-    pub async fn check(&mut self, client: &Client, prints_plan: bool, is_detached: bool) -> Result<()> {
+    pub async fn check(&mut self, client: &Client, prints_plan: bool) -> Result<()> {
         self.secure_home(client, prints_plan).await?;
         let client = &client.waiting_for("looking for the data to restore".into());
-        let mut returning = BTreeMap::new();
+        let mut arriving = BTreeMap::new();
         for (volume, wanted) in &mut self.wanted {
-            let holder = if is_detached { None } else { other_holder(client, volume, &wanted.target).await };
-            let mut tried = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await;
-            // The node with the backups need not suit the tasks, because this command moves the data back.
-            if matches!(tried, Err(Error::Conflict(_)))
-                && let Some(node) = &holder
-            {
-                wanted.node.clone_from(node);
-                tried = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await;
-            }
-            let notes = tried?;
+            wanted.keeps_node = true;
+            let notes = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await?;
             if prints_plan {
                 notes.iter().try_for_each(|text| line(text))?;
             }
-            if holder.is_some()
+            if is_backed_up_elsewhere(client, volume, &wanted.target).await?
                 && let Some(owner) = cluster_volume::record(client, volume).await?.owner
             {
-                *returning.entry(owner).or_insert(0) += size_of_backup(client, volume, wanted).await?;
+                *arriving.entry(owner).or_insert(0) += size_of_backup(client, volume, wanted).await?;
             }
         }
-        for (owner, bytes) in returning {
+        for (owner, bytes) in arriving {
             check_room(client, owner, bytes).await?;
         }
         let rows = &self.data.rows;
@@ -316,24 +308,9 @@ impl Restores {
         }
         // Each wait includes the start of the tasks, which needs all restores. So the first failure must end them all.
         let wait = &Waiting { quiet: wait.quiet || begun.len() > 1, ..*wait };
-        let (mut staying, mut returning) = (Vec::new(), Vec::new());
-        for (volume, before) in &begun {
-            match announce_return(client, volume, before, wait).await? {
-                None => staying.push(cluster_volume::finish(client, volume, Goal::Restore, before, wait)),
-                Some(owner) => returning.push(async move {
-                    cluster_volume::finish(client, volume, Goal::RestoredData, before, wait).await?;
-                    // A failed move concerns only its own volume, so the other moves go on.
-                    Ok::<_, Error>(move_back(client, volume, owner, wait).await)
-                }),
-            }
-        }
-        let returned = async {
-            let mut failures = try_join_all(returning).await?.into_iter().filter_map(|moved| moved.err());
-            let last = failures.next_back();
-            failures.for_each(|error| note(&format!("error: {error}\n")));
-            last.map_or(Ok(()), Err)
-        };
-        try_join(try_join_all(staying), returned).await.map(drop)
+        let finishing =
+            begun.iter().map(|(volume, before)| cluster_volume::finish(client, volume, Goal::Restore, before, wait));
+        try_join_all(finishing).await.map(drop)
     }
 }
 
@@ -343,12 +320,13 @@ fn tied_to_home<'a>(spec: &ServiceSpec, rows: &'a [pb::StackDataRow]) -> Option<
     rows.iter().find(|row| spec.is_at_home() && row.no_backup.is_empty() && is_mounted(&row.volume))
 }
 
-/// Returns the node with a target's folder, unless it has the volume too. An empty `target` means the volume's own.
-async fn other_holder(client: &Client, volume: &str, target: &str) -> Option<String> {
-    let known = volume_named(client, volume).await.ok()?;
-    let name = if target.is_empty() { known.settings.backup.as_ref()?.target.as_str() } else { target };
-    let found = super::backup_target::targets(client).await.ok()?.into_iter().find(|own| own.name == name)?;
-    Some(found.node).filter(|node| !node.is_empty() && *node != known.view.node)
+/// Returns whether a target is a folder on another node than the volume's. An empty `target` means the volume's own.
+async fn is_backed_up_elsewhere(client: &Client, volume: &str, target: &str) -> Result<bool> {
+    let known = volume_named(client, volume).await?;
+    let own = known.settings.backup.as_ref().map_or("", |backup| backup.target.as_str());
+    let name = if target.is_empty() { own } else { target };
+    let targets = super::backup_target::targets(client).await?;
+    Ok(targets.iter().any(|one| one.name == name && !one.node.is_empty() && one.node != known.view.node))
 }
 
 pub async fn backups_of(client: &Client, volume: &str, target: &str) -> Result<Vec<pb::StoredBackup>> {
@@ -402,55 +380,24 @@ async fn size_of_backup(client: &Client, volume: &str, wanted: &request::Restore
     Ok(all.iter().rfind(is_meant).map_or(0, |backup| backup.size))
 }
 
-/// Fails if restored data could not move back to its node, which also keeps the present data.
+/// Fails if the restored data does not fit beside the present data. The node itself would notice that only after
+/// another one has read the whole backup.
 async fn check_room(client: &Client, owner: NodeId, bytes: u64) -> Result<()> {
     let request = pb::LoadRequest { node: owner.to_string(), ..Default::default() };
     let load = client.read(request, async |mut c, r| c.get_load(r).await).await?;
     let Some(room) = load.nodes.first().and_then(room_for_copies).filter(|room| *room < bytes) else { return Ok(()) };
     let name = super::node::node_named(client, &owner.to_string()).await?.node.display_name();
     Err(Error::Conflict(format!(
-        "the restored data could not move back to node {name}: it needs {} beside the present data, and the node has room for {}\n       \
-         free space there; or to leave the data on the node with the backups, add: --detach",
+        "the restored data does not fit on node {name}: it needs {} beside the present data, and the node has room for {}\n       \
+         free space there, and repeat this command",
         size(bytes),
         size(room)
     )))
 }
 
-/// Returns the bytes that a move may write on a node; `None` = unknown.
+/// Returns the bytes that a restore may write on a node; `None` = unknown.
 fn room_for_copies(load: &pb::NodeLoad) -> Option<u64> {
     (load.disk_size > 0).then(|| load.disk_free.saturating_sub(load.disk_size / 100 * COPY_RESERVE_PERCENT))
-}
-
-/// Says whether a restore has taken a volume to the node with the backups. Returns the node to which this command must move
-/// it back.
-async fn announce_return(
-    client: &Client,
-    volume: &str,
-    before: &VolumeGroup,
-    wait: &Waiting,
-) -> Result<Option<NodeId>> {
-    let begun = cluster_volume::record(client, volume).await?;
-    let place = begun.target().or(begun.owner);
-    let Some(owner) = before.owner.filter(|owner| before.phase == Phase::Ready && place != Some(*owner)) else {
-        return Ok(None);
-    };
-    let name = super::node::node_named(client, &owner.to_string()).await?.node.display_name();
-    let command = format!("rswarm volume move {volume} {name}");
-    if wait.detach {
-        note(&format!("warning: volume {volume} leaves {name}; after the restore, move it back: {command}\n"));
-        return Ok(None);
-    }
-    note(&format!("volume {volume} then moves back to {name}; if this command ends early: {command}\n"));
-    Ok(Some(owner))
-}
-
-async fn move_back(client: &Client, volume: &str, owner: NodeId, wait: &Waiting) -> Result<()> {
-    let restored = cluster_volume::record(client, volume).await?;
-    let action = Action::BeginMove(request::Move { node: owner.to_string(), limit: 0 });
-    if cluster_volume::begin(client, volume, action).await?.is_unchanged {
-        return Ok(());
-    }
-    cluster_volume::finish(client, volume, Goal::Move, &restored, wait).await
 }
 
 /// Returns a volume by which a restore finds the backup of a row's group at a time; `None` = all its volumes are younger.
@@ -588,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn data_returns_only_into_the_space_beyond_the_reserve() {
+    fn data_is_restored_only_into_the_space_beyond_the_reserve() {
         let room = |disk_size, disk_free| room_for_copies(&pb::NodeLoad { disk_size, disk_free, ..Default::default() });
         assert_eq!([room(300, 117), room(300, 10), room(0, 0)], [Some(102), Some(0), None]);
     }

@@ -12,8 +12,6 @@ use crate::render::cluster_volume::ClusterVolume;
 pub enum Goal {
     Move,
     Restore,
-    /// Like [`Self::Restore`], but the tasks need not run.
-    RestoredData,
     Failover,
     /// The result of a backup.
     Backup,
@@ -59,7 +57,7 @@ pub fn judge(goal: &Goal, before: &VolumeGroup, volume: &ClusterVolume) -> Stand
     let settles = |text: &str| Standing::Settles { text: with_obstacle(volume, text.into()), is_required: false };
     let (what, is_expected) = match goal {
         Goal::Move => ("move", matches!(group.origin, Origin::Moved { .. } | Origin::Converted { .. })),
-        Goal::Restore | Goal::RestoredData => ("restore", matches!(group.origin, Origin::Restored { .. })),
+        Goal::Restore => ("restore", matches!(group.origin, Origin::Restored { .. })),
         Goal::Failover => ("failover", matches!(group.origin, Origin::Moved { .. } | Origin::Promoted { .. })),
         Goal::Backup => return backup(before, group, volume),
         Goal::FirstBackup => return first_backup(group, volume),
@@ -86,9 +84,6 @@ pub fn judge(goal: &Goal, before: &VolumeGroup, volume: &ClusterVolume) -> Stand
     // The group may have gained or lost a volume right after the work.
     let is_regrouped = group.extended == group.owned_since && outcome.is_some_and(|outcome| outcome.is_success);
     if (is_expected || is_regrouped) && group.owned_since > before.owned_since {
-        if *goal == Goal::RestoredData && group.is_marked {
-            return Standing::Done(String::new());
-        }
         let message = outcome.filter(|outcome| outcome.is_success).map(|outcome| outcome.message.clone());
         return arrival(group, volume, message.unwrap_or_else(|| format!("now on {}", view.node)));
     }

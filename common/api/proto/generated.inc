@@ -1317,6 +1317,8 @@ pub struct Restore {
     pub is_sealed: bool,
     #[prost(string, tag = "6")]
     pub problem: ::prost::alloc::string::String,
+    #[prost(bool, tag = "60")]
+    pub is_delivered: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreSource {
@@ -1369,6 +1371,8 @@ pub struct SnapshotSource {
     pub volume: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "6")]
     pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", optional, tag = "60")]
+    pub reader: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replica {
@@ -6995,6 +6999,7 @@ pub struct StoredHook {
 /// from: set by the manager.
 /// needs_quota: a volume has a size limit.
 /// direct_address: set by the manager, if the sender should connect to the receiver at this address.
+/// restore: since level 6, the transfer delivers the data of the restore that began with this entry, and is no copy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReceiveVolumesOrder {
     #[prost(bytes = "bytes", tag = "1")]
@@ -7009,6 +7014,8 @@ pub struct ReceiveVolumesOrder {
     pub needs_quota: bool,
     #[prost(string, tag = "6000")]
     pub direct_address: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6001")]
+    pub restore: ::core::option::Option<EntryId>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EnterOrder {
@@ -10655,6 +10662,7 @@ pub mod change_volume_request {
     /// new_name: restore into a new volume.
     /// Since level 5: snapshot is the start of a backup's id; paths are the only files for the new volume.
     /// Since 0.6.0: only_if_missing changes nothing if a node has the volume's data.
+    /// keeps_node: the volume stays on its node, also if the backups are in a folder on another one.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Restore {
         #[prost(uint64, optional, tag = "1")]
@@ -10673,6 +10681,8 @@ pub mod change_volume_request {
         pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
         #[prost(bool, tag = "60")]
         pub only_if_missing: bool,
+        #[prost(bool, tag = "61")]
+        pub keeps_node: bool,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Failover {

@@ -165,7 +165,10 @@ pub fn stage(group: &VolumeGroup, volume: &ClusterVolume) -> Option<Stage> {
         Phase::Restoring(restore) if restore.converts().is_some() => {
             Stage::of("copying the folder while the tasks run".to_owned(), progress)
         }
-        Phase::Restoring(restore) => Stage::of(format!("restoring on {}", volume.node(restore.to)), progress),
+        Phase::Restoring(restore) => {
+            let from = restore.sender().map(|node| format!(" from {}", volume.node(node))).unwrap_or_default();
+            Stage::of(format!("restoring on {}{from}", volume.node(restore.to)), progress)
+        }
         Phase::Fencing { .. } => Stage::new(format!("waiting until the lease of {} has expired", volume.view.node)),
         Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => return None,
     };

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rswarm_api::pb::enter_message::Message;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::{Wire, pb, status};
+use rswarm_types::volume::{EntryId, VolumeGroup};
 use rswarm_types::{GroupId, NodeId};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -17,7 +18,7 @@ use crate::dispatcher::{call, forward};
 /// Maximum time until the sender's first message.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connects a group's owner to a node that the record names as a receiver.
+/// Connects two nodes between which the record expects a transfer.
 pub async fn connect(
     core: &Core,
     peers: &GrpcPeers,
@@ -32,9 +33,10 @@ pub async fn connect(
     };
     let group: GroupId = Wire::from_pb(order.group.clone()).map_err(status::from_wire)?;
     let to: NodeId = Wire::from_pb(order.to.clone()).map_err(status::from_wire)?;
+    let restore: Option<EntryId> = Wire::from_pb(order.restore).map_err(status::from_wire)?;
     // The sender may have learned about the transfer before this manager did.
     let state = core.consensus.read().await.map_err(Status::from)?.state;
-    if !state.volume_group(group).is_some_and(|group| group.owner == Some(from) && group.replica(to).is_some()) {
+    if !state.volume_group(group).is_some_and(|group| is_expected(group, from, to, restore)) {
         return Err(Status::failed_precondition("the cluster expects no such copy"));
     }
     let name = state.node(to).map_or_else(|| to.short(), |node| node.display_name().to_string());
@@ -50,4 +52,12 @@ pub async fn connect(
     order.from = from.to_pb();
     let order = pb::EnterOrder { container: String::new(), what: Some(What::ReceiveVolumes(order)) };
     forward(core, order, says, entry).await.ok_or_else(|| unreachable("the connection was lost"))
+}
+
+/// Only the owner sends copies, and only the reader delivers the data of a restore.
+fn is_expected(group: &VolumeGroup, from: NodeId, to: NodeId, restore: Option<EntryId>) -> bool {
+    match restore {
+        None => group.owner == Some(from) && group.replica(to).is_some(),
+        Some(_) => group.began() == restore && group.restore_sender() == Some(from) && group.target() == Some(to),
+    }
 }

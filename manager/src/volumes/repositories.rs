@@ -85,15 +85,16 @@ pub fn access_for_node(
     let group = state.volume_group(group).ok_or_else(not_asked)?;
     let (target, name) = match (&group.phase, &group.backup.running) {
         (
-            Phase::Restoring(Restore {
-                to,
-                source:
-                    RestoreSource::Backup { target, repository, .. }
-                    | RestoreSource::Snapshot(SnapshotSource { target, repository, .. }),
-                ..
-            }),
+            Phase::Restoring(
+                restore @ Restore {
+                    source:
+                        RestoreSource::Backup { target, repository, .. }
+                        | RestoreSource::Snapshot(SnapshotSource { target, repository, .. }),
+                    ..
+                },
+            ),
             _,
-        ) if is_restore && *to == node => (target, repository),
+        ) if is_restore && restore.working_node() == node => (target, repository),
         (_, Some(run)) if !is_restore && run.node == node => (&run.target, &group.name),
         _ => return Err(not_asked()),
     };

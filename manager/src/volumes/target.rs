@@ -147,7 +147,7 @@ fn fixed_data(service: &Service) -> Option<String> {
 }
 
 /// Checks that a move of these volumes to a node that suits their tasks leaves no data of these tasks behind.
-pub(super) fn is_whole(state: &State, volumes: &[String]) -> Result<(), String> {
+fn is_whole(state: &State, volumes: &[String]) -> Result<(), String> {
     // Volumes without an owner are restored, so they leave no node.
     let has_node = |name: &&String| state.group_of_volume(name).is_none_or(|group| group.owner.is_some());
     let Some(first) = volumes.first().filter(has_node) else { return Ok(()) };

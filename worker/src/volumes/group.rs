@@ -109,6 +109,7 @@ impl Group {
                     | Job::LastPass { .. }
                     | Job::Pull { .. }
                     | Job::Restore { .. }
+                    | Job::Deliver { .. }
                     | Job::SaveFolders { .. },
                     work,
                 ) => {

@@ -106,7 +106,10 @@ pub trait Offer: Send {
 
     fn copy(&self) -> CopyId;
 
-    /// Receives the transfer into the node's copy. If the future is dropped, the last complete copy stays complete.
+    /// Returns the entry that began the restore whose data this transfer delivers; `None` = it brings a copy.
+    fn restore(&self) -> Option<EntryId>;
+
+    /// Receives the transfer. If the future is dropped, the last complete copy stays complete.
     async fn accept(self: Box<Self>) -> Result<(), TransferError>;
 
     /// Tells the sender why it must try again later.
@@ -148,7 +151,7 @@ pub trait VolumeHost: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Deletes the folder of a restore, whether or not it is complete.
+    /// Deletes the folder of a restore and its delivered data, whether or not they are complete.
     async fn remove_restore(&self, group: GroupId) -> Result<(), String>;
 
     /// Deletes the mark and the copy. An owner's volumes become ordinary ones, or are deleted with `removes_data`.
@@ -207,7 +210,16 @@ pub trait VolumeHost: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Fills a new folder. After that, [`Holding::restored`] names the restore.
+    /// Reads the backup of a restore unless an earlier attempt has done so, and sends its data to the restoring node.
+    /// Returns when that node has synced it.
+    async fn deliver(
+        &self,
+        orders: &VolumeOrders,
+        restore: &Restore,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError>;
+
+    /// Fills a new folder, from the restore's source or with the delivered data. After that, [`Holding::restored`] names the restore.
     async fn restore(
         &self,
         orders: Arc<VolumeOrders>,

@@ -72,7 +72,7 @@ pub(super) struct Attempt {
 impl Run {
     pub fn new(job: Job, now: Instant) -> Self {
         let due = match job {
-            Job::Receive { .. } => None,
+            Job::Receive { .. } | Job::ReceiveRestore { .. } => None,
             // The tasks of a new owner start first.
             Job::Standby { .. } | Job::Measure => Some(now + FIRST_COPY_AFTER),
             _ => Some(now),
@@ -105,9 +105,9 @@ impl Run {
         } else if self.progress.done.0 > 0 {
             self.setbacks = self.setbacks.saturating_add(1);
         }
-        // The leader ends a draft that sends nothing, but takes each attempt that sends something for progress.
+        // The leader ends a transfer that sends nothing, but takes each attempt that sends something for progress.
         let is_patient = match job {
-            Job::Draft { .. } => self.setbacks < TRANSFER_ATTEMPTS,
+            Job::Draft { .. } | Job::Deliver { .. } => self.setbacks < TRANSFER_ATTEMPTS,
             _ => matches!(job, Job::Standby { .. }),
         };
         if let Err(TransferError::Interrupted(why)) = &ending
@@ -118,7 +118,7 @@ impl Run {
         }
         let delay = |first, max| backoff::nth(first, self.failures.saturating_sub(1), max);
         self.due = match (job, &ending) {
-            (Job::Receive { .. }, _) => None,
+            (Job::Receive { .. } | Job::ReceiveRestore { .. }, _) => None,
             // Measuring takes at most a hundredth of the time.
             (Job::Measure, _) => Some(now + MEASURE_PERIOD.max((now - began) * 100)),
             (Job::Standby { .. }, Err(TransferError::Interrupted(_))) => Some(now + delay(TRANSFER_RETRY_MIN, every)),
@@ -197,6 +197,9 @@ impl Start<'_> {
                 (Job::Pull { .. }, ..) => make_room(&*host, &orders).await,
                 (Job::Restore { .. }, Phase::Restoring(restore), _) => {
                     host.restore(Arc::clone(&orders), restore.clone(), progress).await.map(|()| Achieved::Done)
+                }
+                (Job::Deliver { .. }, Phase::Restoring(restore), _) => {
+                    host.deliver(&orders, restore, progress).await.map(|()| Achieved::Done)
                 }
                 (Job::SaveFolders { .. }, Phase::Restoring(restore), _) => {
                     host.save_folders(&orders, restore, progress).await.map(|()| Achieved::Done)
@@ -307,6 +310,7 @@ mod tests {
         assert_eq!((often.due, often.ending), (None, Some(Err(TransferError::Failed("cut".into())))));
         let draft = interrupt(Job::Draft { to, began: entry }, 100, now);
         assert_eq!((draft.due, draft.problem().is_some()), (Some(now + TRANSFER_RETRY_MAX), true));
+        assert_eq!(interrupt(Job::Deliver { began: entry }, 100, now).due, draft.due);
     }
 
     #[test]

@@ -474,23 +474,36 @@ impl Keeper {
         let state = self.groups.get(&id).filter(|state| self.is_known(state)).ok_or("the receiver is busy")?;
         let holding = self.holdings.get(&id);
         let holding = holding.filter(|holding| self.unreadable.is_none() && holding.stuck.is_none()).ok_or(not_yet)?;
-        let job = Job::Receive { owned_since: group.owned_since };
+        let job = match offer.restore() {
+            Some(began) => Job::ReceiveRestore { began },
+            None => Job::Receive { owned_since: group.owned_since },
+        };
         let is_foreign = plan::plan_arrival(orders.cluster, group, holding).is_some();
         if is_foreign || !plan::plan(self.node, group, holding).jobs.contains(&job) {
             return Err(not_yet);
         }
-        if let Some(reason) = plan::refusal(group, holding, offer.from(), offer.copy()) {
+        let refusal = match offer.restore() {
+            Some(_) => (group.restore_sender() != Some(offer.from())).then_some("the receiver expects another sender"),
+            None => plan::refusal(group, holding, offer.from(), offer.copy()),
+        };
+        if let Some(reason) = refusal {
             return Err(reason);
         }
         for (other, attempt) in state.runs.iter().filter_map(|(job, run)| Some((job, run.attempt.as_ref()?))) {
-            match other {
-                Job::Receive { .. } => {
-                    // The owner sends one copy at a time, so it has given up that one.
+            match (job, other) {
+                (Job::Receive { .. }, Job::Receive { .. })
+                | (Job::ReceiveRestore { .. }, Job::ReceiveRestore { .. }) => {
+                    // The sender makes one attempt at a time, so it has given up that one.
                     attempt.cancel.cancel();
                     return Err("the receiver is ending an earlier transfer");
                 }
-                Job::BackUp { .. } if attempt.progress.borrow().pass == 0 => return Err("a backup is starting"),
-                Job::RemoveCopy => return Err("the receiver is deleting an earlier copy"),
+                (Job::Receive { .. }, Job::BackUp { .. }) if attempt.progress.borrow().pass == 0 => {
+                    return Err("a backup is starting");
+                }
+                (Job::Receive { .. }, Job::RemoveCopy) => return Err("the receiver is deleting an earlier copy"),
+                (Job::ReceiveRestore { .. }, Job::Restore { .. } | Job::Deliver { .. } | Job::RemoveRestore) => {
+                    return Err("the receiver is ending an earlier restore");
+                }
                 _ => {}
             }
         }

@@ -9,7 +9,7 @@ use rswarm_api::pb::StoredBackup;
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::volume::MarkRole;
 use rswarm_types::volume::{
-    BackupResult, BackupSettings, CopyId, KeptCopy, Mark, Progress, Restore, RestoreSource, VolumeOrders,
+    BackupResult, BackupSettings, CopyId, EntryId, KeptCopy, Mark, Progress, Restore, RestoreSource, VolumeOrders,
 };
 use rswarm_types::{Bytes, GroupId, KeptId, NodeId, TaskId};
 use rswarm_worker::volumes::{Holding, Leftover, Offer, Source, Transfer, TransferError, TransferKind, VolumeHost};
@@ -380,6 +380,10 @@ impl VolumeHost for Access {
         self.disk.change(change).await.map_err(TransferError::Failed)
     }
 
+    async fn deliver(&self, _: &VolumeOrders, _: &Restore, _: watch::Sender<Progress>) -> Result<(), TransferError> {
+        Err(TransferError::Failed("every node can read the simulated target, so none needs a delivery".into()))
+    }
+
     async fn restore(
         &self,
         orders: Arc<VolumeOrders>,
@@ -409,6 +413,10 @@ impl Offer for Incoming {
 
     fn copy(&self) -> CopyId {
         self.delivery.0.label.id
+    }
+
+    fn restore(&self) -> Option<EntryId> {
+        None
     }
 
     async fn accept(self: Box<Self>) -> Result<(), TransferError> {

@@ -118,6 +118,11 @@ impl VolumeChange {
     #[must_use]
     pub fn needs_level(&self) -> u32 {
         match self {
+            Self::Step { step: Step::BeginRestore { source: RestoreSource::Snapshot(source), .. }, .. }
+                if source.reader.is_some() =>
+            {
+                crate::level::DELIVERY_LEVEL
+            }
             Self::Step {
                 step: Step::Split { .. } | Step::BeginRestore { source: RestoreSource::Snapshot(_), .. },
                 ..

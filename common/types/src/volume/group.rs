@@ -145,11 +145,13 @@ pub struct Restore {
     /// The `BeginRestore` entry.
     pub began: EntryId,
     pub source: RestoreSource,
+    /// The restoring node has all data from the [`SnapshotSource::reader`]. Since level 6.
+    pub is_delivered: bool,
     /// The new folder is complete, and the tasks must stop.
     pub is_filled: bool,
     /// The owner has stopped its tasks and sealed its folders.
     pub is_sealed: bool,
-    /// Why the restoring node cannot do its work; empty = no problem.
+    /// Why the node whose turn it is cannot do its work; empty = no problem.
     pub problem: String,
 }
 
@@ -160,6 +162,24 @@ impl Restore {
             RestoreSource::Folder { volume } => Some(volume),
             _ => None,
         }
+    }
+
+    /// Returns the node that reads the backup for the restoring node, if any.
+    pub fn reader(&self) -> Option<NodeId> {
+        match &self.source {
+            RestoreSource::Snapshot(source) => source.reader,
+            _ => None,
+        }
+    }
+
+    /// Returns the reader, as long as the restoring node waits for its data.
+    pub fn sender(&self) -> Option<NodeId> {
+        if self.is_delivered { None } else { self.reader() }
+    }
+
+    /// Returns the node whose turn it is.
+    pub fn working_node(&self) -> NodeId {
+        self.sender().unwrap_or(self.to)
     }
 }
 
@@ -195,6 +215,9 @@ pub struct SnapshotSource {
     pub volume: Option<String>,
     /// With `--as`: the only files and folders to restore; none = all.
     pub paths: Vec<String>,
+    /// The node with the target's folder, if the restoring node is another one. It reads the backup, and delivers the
+    /// data. Since level 6.
+    pub reader: Option<NodeId>,
 }
 
 impl Default for RestoreSource {
@@ -361,6 +384,12 @@ impl VolumeGroup {
             Phase::Fencing { to } => Some(*to),
             Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => None,
         }
+    }
+
+    /// Returns the node that must still deliver the data of a restore.
+    pub fn restore_sender(&self) -> Option<NodeId> {
+        let Phase::Restoring(restore) = &self.phase else { return None };
+        restore.sender()
     }
 
     /// Returns the entry that began the move, restore or failover.

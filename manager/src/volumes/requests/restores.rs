@@ -1,7 +1,7 @@
 //! Requests that back a volume up or restore it.
 
 use rswarm_api::pb::change_volume_request as asked;
-use rswarm_types::level::{self, DATA_LEVEL};
+use rswarm_types::level::{self, DATA_LEVEL, DELIVERY_LEVEL};
 use rswarm_types::validate;
 use rswarm_types::volume::{Phase, RestoreSource, SnapshotSource, Step, VolumeChange, VolumeGroup};
 use rswarm_types::{NodeId, Refusal, TimestampMs};
@@ -82,7 +82,8 @@ impl Planner<'_> {
         }
         let given =
             Some(wanted.node.as_str()).filter(|text| !text.is_empty()).map(|text| self.node(text)).transpose()?;
-        if let Some(node) = source_node.filter(|node| given.is_some_and(|given| given != *node)) {
+        let can_deliver = matches!(source, RestoreSource::Snapshot(_)) && self.state.level() >= DELIVERY_LEVEL;
+        if !can_deliver && let Some(node) = source_node.filter(|node| given.is_some_and(|given| given != *node)) {
             let why = format!(
                 "only node {} can read that data; restore it there, and then move it",
                 self.state.node_name(node)
@@ -90,25 +91,21 @@ impl Planner<'_> {
             return Err(self.cannot("restore", &why));
         }
         let fits = |node: NodeId| target::fits(&self.state, &group.volumes, node).map(|()| node);
-        let can_return =
-            || owner.is_some_and(|owner| fits(owner).is_ok()) && target::is_whole(&self.state, &group.volumes).is_ok();
         // The next deploy may need the data where it was, for example beside the project's folders.
-        let former = gone.and_then(|gone| fits(self.state.host_of(gone.node?)?).ok());
-        let to = match given.or(source_node).or(owner).or(former) {
+        let former = gone.and_then(|gone| self.state.host_of(gone.node?));
+        let has_data = snapshots::has_data(&group);
+        // Other volumes go to the node with the backups, as in 0.5.0.
+        let must_stay = wanted.keeps_node
+            || self.is_protected_by_stack(&group)
+            || source_node.is_some_and(|node| fits(node).is_err());
+        let staying = if can_deliver && must_stay { owner.or(former) } else { None };
+        let usable_former = former.filter(|node| fits(*node).is_ok());
+        let to = match given.or(staying).or(source_node).or(owner).or(usable_former) {
             Some(node) if Some(node) == owner => Ok(node),
             // No other node can read the data, so the tasks may have to wait for a move.
             Some(node) if owner.is_none() && Some(node) == source_node && self.is_up(node) => Ok(node),
-            // Running tasks would stop until that move, so the caller must name the node.
-            Some(node) if Some(node) == source_node && self.is_up(node) && can_return() => match given {
-                Some(_) => Ok(node),
-                None => fits(node).map_err(|why| {
-                    let node = self.state.node_name(node);
-                    format!(
-                        "{why}\n       restore it there, and move it back: rswarm volume restore --node {node} {name}"
-                    )
-                }),
-            },
-            Some(node) if Some(node) == source_node && self.is_up(node) && !is_new => fits(node).map_err(|why| {
+            Some(node) if is_new || can_deliver => fits(node),
+            Some(node) if Some(node) == source_node && self.is_up(node) => fits(node).map_err(|why| {
                 let node = self.state.node_name(node);
                 format!(
                     "only node {node} can read that data, but {why}\n       \
@@ -130,11 +127,16 @@ impl Planner<'_> {
         let paths = self.backed_up_paths(if is_new { std::slice::from_ref(&self.wish.request.name) } else { &volumes });
         if let RestoreSource::Snapshot(source) = &mut source {
             source.volumes = volumes;
+            source.reader = source_node.filter(|node| *node != to);
         }
         if owner != Some(to) {
             self.note(format!("volume {name} will be on {}", self.state.node_name(to)));
         }
         if let Some(owner) = owner.filter(|owner| *owner != to) {
+            if can_deliver && given.is_none() {
+                let node = self.state.node_name(owner);
+                self.note(format!("warning: volume {name} leaves {node}; a restore with --node {node} keeps it there"));
+            }
             for folder in self.state.folders_in_place(&group) {
                 let (path, volume, node) = (&folder.path, &folder.volume, self.state.node_name(owner));
                 self.note(format!(
@@ -142,7 +144,6 @@ impl Planner<'_> {
                 ));
             }
         }
-        let has_data = snapshots::has_data(&group);
         if let Some((node, copy)) = group.newest_copy().filter(|_| !has_data) {
             let fate = if self.state.level() >= DATA_LEVEL { "stay as a kept copy" } else { "be overwritten" };
             let (node, time) = (self.state.node_name(node), time(copy.wall));
@@ -166,6 +167,14 @@ impl Planner<'_> {
             self.note(format!("the present data of volume {name} will stay as a kept copy"));
         }
         Ok(step(&group, Step::BeginRestore { to, source }))
+    }
+
+    /// Returns whether a group has a project's folders, or belongs to a stack with a backup target.
+    fn is_protected_by_stack(&self, group: &VolumeGroup) -> bool {
+        let state = &self.state;
+        !state.folders_in_place(group).is_empty()
+            || state.stack_backup(&group.volumes).is_some()
+            || removed::of_volume(state, &group.name).is_some_and(|(stack, _)| !stack.backup.is_empty())
     }
 
     /// Returns the group's volumes that get new data, and tells the user about them and their source.
@@ -297,7 +306,7 @@ impl Planner<'_> {
         if let Some(backup) = &self.wish.seen.backup {
             let paths = wanted.paths.iter().map(|path| inner_path(path)).collect::<Result<_, _>>()?;
             let (repository, id) = (backup.repository.clone(), backup.id.clone());
-            let source = SnapshotSource { target, repository, id, volumes: Vec::new(), volume, paths };
+            let source = SnapshotSource { target, repository, id, volumes: Vec::new(), volume, paths, reader: None };
             return Ok((RestoreSource::Snapshot(source), record.node));
         }
         // The dashboard also sends the time of its snapshot, which older nodes understand.

@@ -3,7 +3,8 @@ use rswarm_api::pb::change_volume_request as asked;
 use rswarm_types::command::{StackChange, StackService};
 use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::volume::{
-    BackupSettings, BackupTarget, DrainPolicy, FailoverSettings, StandbySettings, VolumeReport, VolumeSettings,
+    BackupSettings, BackupTarget, DrainPolicy, FailoverSettings, RestoreSource, StandbySettings, VolumeReport,
+    VolumeSettings,
 };
 use rswarm_types::{KeptId, ServiceId};
 
@@ -221,8 +222,21 @@ fn a_restore_is_refused_while_another_node_than_the_lost_owner_has_the_newest_da
     assert!(text.contains("--confirm"), "{text}");
 }
 
+/// Returns the node on which a backup from the target "far" is restored, and the node that delivers its data.
+fn restoring_nodes(lab: &Lab, name: &str, wanted: asked::Restore) -> Result<(NodeId, Option<NodeId>), String> {
+    let backup = pb::StoredBackup { volumes: vec![name.into()], paths: vec![name.into()], ..Default::default() };
+    let seen = Seen { backup: Some(backup), ..Seen::default() };
+    let wanted = asked::Restore { target: "far".into(), ..wanted };
+    match planned(&lab.state, name, Action::Restore(wanted), &seen)?.change {
+        Some(VolumeChange::Step {
+            step: Step::BeginRestore { to, source: RestoreSource::Snapshot(source) }, ..
+        }) => Ok((to, source.reader)),
+        other => panic!("{other:?}"),
+    }
+}
+
 #[test]
-fn a_backup_is_restored_on_a_node_that_cannot_run_its_tasks_only_if_the_caller_names_it() {
+fn a_plain_volume_goes_to_the_node_with_its_backups_unless_the_caller_or_its_tasks_keep_it() {
     let (mut lab, home, other) = with_database();
     let target =
         BackupTarget { name: "far".into(), url: "/backups".into(), node: Some(other), ..BackupTarget::default() };
@@ -230,13 +244,15 @@ fn a_backup_is_restored_on_a_node_that_cannot_run_its_tasks_only_if_the_caller_n
     for change in [VolumeChange::SetTarget(Box::new(target)), adoption] {
         lab.run(Body::Volume(Box::new(change))).unwrap();
     }
+    let on = |node: NodeId| asked::Restore { node: node.to_string(), ..Default::default() };
+    let (plain, keeping) = (asked::Restore::default(), asked::Restore { keeps_node: true, ..Default::default() });
+    assert_eq!(restoring_nodes(&lab, "pgdata", plain.clone()), Ok((other, None)));
+    for wanted in [on(home), keeping] {
+        assert_eq!(restoring_nodes(&lab, "pgdata", wanted), Ok((home, Some(other))));
+    }
     lab.avail(other, rswarm_types::spec::Availability::Pause);
-    let restore = |node: String| {
-        let wanted = asked::Restore { target: "far".into(), node, ..Default::default() };
-        planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen::default())
-    };
-    assert!(restore(String::new()).unwrap_err().contains("--node"));
-    restore(other.to_string()).unwrap();
+    assert_eq!(restoring_nodes(&lab, "pgdata", plain), Ok((home, Some(other))));
+    assert!(restoring_nodes(&lab, "pgdata", on(other)).is_err());
 }
 
 #[test]
@@ -296,9 +312,11 @@ fn a_restore_on_another_node_says_that_folders_become_volumes() {
 }
 
 #[test]
-fn a_service_with_a_host_path_is_restored_on_another_node_because_its_data_can_return() {
-    let lab = with_project(&["/srv/media"]);
-    restore_on_target(&lab).unwrap();
-    let away = planned(&lab.state, "shop_folder.data", move_to(NodeId(3)), &Seen::default());
-    assert!(away.unwrap_err().contains("cannot run service shop_web"));
+fn a_projects_folder_is_restored_on_its_home_unless_that_node_is_lost() {
+    let (name, home, holder) = ("shop_folder.data", NodeId(2), NodeId(3));
+    let mut lab = with_project(&["/srv/media"]);
+    assert_eq!(restoring_nodes(&lab, name, asked::Restore::default()), Ok((home, Some(holder))));
+    lab.lose(home);
+    lab.run(Body::RemoveNode { node: home, force: true }).unwrap();
+    assert_eq!(restoring_nodes(&lab, name, asked::Restore::default()), Ok((holder, None)));
 }

@@ -145,9 +145,11 @@ pub fn obstacle(state: &State, group: &VolumeGroup) -> Option<String> {
                 format!("only {count} of {wanted} standbys have a node; add an active node that meets the constraints")
             })
         }
-        (_, Some(_)) => group.target().filter(|to| !is_ready(state, *to)).map(|to| {
-            format!("node {} is unreachable; start it, or cancel: rswarm volume move --cancel {name}", names(&[to]))
-        }),
+        (_, Some(_)) => {
+            group.target().into_iter().chain(group.restore_sender()).find(|to| !is_ready(state, *to)).map(|to| {
+                format!("node {} is unreachable; start it, or cancel: rswarm volume move --cancel {name}", names(&[to]))
+            })
+        }
     }
 }
 
@@ -257,12 +259,15 @@ impl Moment<'_> {
     }
 
     fn restoring(self, restore: &Restore) -> Next {
+        if let Some(sender) = restore.sender().filter(|node| !is_ready(self.state, *node)) {
+            return self.wait_for(sender);
+        }
         let is_stopped = restore.is_sealed || self.group.owner.is_none();
         match is_ready(self.state, restore.to) {
             true if restore.is_filled && is_stopped => Next::Take(Step::Switch),
             _ if restore.is_filled => self.stopping(restore.to),
             true if self.group.progress == Progress::default() => {
-                let node = self.state.node_name(restore.to);
+                let node = self.state.node_name(restore.working_node());
                 let what = format!("node {node} has not begun within {}", format_duration(PATIENCE));
                 self.at(self.progressed().after(PATIENCE), self.give_up(&what, restore.to))
             }

@@ -78,8 +78,8 @@ records! {
     Mark { group, name, volumes, role, entry, sent, needs_lease; cluster;; in_place }
     FolderInPlace { volume, path, is_file }
     Move { to, began, limit, is_drain, is_drafted, has_images }
-    Restore { to, began, source, is_filled, is_sealed, problem }
-    SnapshotSource { target, repository, id, volumes, volume, paths }
+    Restore { to, began, source, is_filled, is_sealed, problem;; is_delivered }
+    SnapshotSource { target, repository, id, volumes, volume, paths; reader }
     Replica { node, purpose, copy, problem }
     CopyId { owned_since, number }
     CopyLabel { id, at, wall, seal, backup, is_unpaused }

@@ -24,7 +24,7 @@ use rswarm_types::image_fetch::NextImage;
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::volume::{
-    BackupResult, BackupSettings, KeptCopy, Mark, MarkRole, Progress, Restore, RestoreSource, VolumeOrders,
+    BackupResult, BackupSettings, EntryId, KeptCopy, Mark, MarkRole, Progress, Restore, RestoreSource, VolumeOrders,
 };
 use rswarm_types::{Bytes, GroupId, KeptId, NodeId, TaskId};
 use tokio::sync::{mpsc, watch};
@@ -237,6 +237,40 @@ impl RealHost {
         changed.await
     }
 
+    /// Empties the folder of a restore, and fills it from the restore's source.
+    async fn fill(
+        &self,
+        orders: &VolumeOrders,
+        restore: &Restore,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let (group, volumes) = (orders.group.id, volumes_of(orders, restore));
+        let is_backup = matches!(restore.source, RestoreSource::Backup { .. } | RestoreSource::Snapshot(_));
+        let emptied = self.managed.work(move |folders| {
+            folders.remove_restore(group)?;
+            let root = folders.restore(group);
+            make_folder(&root)?;
+            if is_backup {
+                make_folder(&root.join("volumes")).and_then(|()| make_folder(&root.join("metadata")))?;
+                let create = |name: &String| rswarm_copier::create_folder(&root.join("volumes").join(name));
+                volumes.iter().try_for_each(create).map_err(io::Error::other)?;
+            }
+            Ok(root)
+        });
+        let root = emptied.await.map_err(TransferError::Failed)?;
+        match &restore.source {
+            RestoreSource::Backup { .. } | RestoreSource::Snapshot(_) => {
+                self.run_restore(orders, restore, &root, progress).await
+            }
+            RestoreSource::Kept { id, volume } => self.copy_kept(orders, (*id, volume), progress).await,
+            RestoreSource::Folder { .. } => Ok(()),
+        }
+    }
+
+    async fn finish_restore(&self, group: GroupId, began: EntryId) -> Result<(), TransferError> {
+        self.managed.work(move |folders| folders.finish_restore(group, began)).await.map_err(TransferError::Failed)
+    }
+
     /// Fills the folder of a restore from a kept copy.
     async fn copy_kept(
         &self,
@@ -248,7 +282,7 @@ impl RealHost {
         let kept = kept.ok_or_else(|| TransferError::Failed(format!("this node has no kept copy {}", id.short())))?;
         let (group, names, only) = (orders.group.id, orders.group.volumes.clone(), only.clone());
         let (runtime, into) = (self.runtime.clone(), self.managed.folders.restore(group));
-        let state = into.join(transfer::STATE_OF_KEPT);
+        let state = into.join(transfer::STATE_OF_RESTORE);
         let opening = self.managed.work(move |folders| {
             let (mut sources, mut journals) = (in_place::Sources::default(), Vec::new());
             for name in names {
@@ -452,6 +486,21 @@ impl VolumeHost for RealHost {
         self.save_in_place(orders, restore, progress).await
     }
 
+    async fn deliver(
+        &self,
+        orders: &VolumeOrders,
+        restore: &Restore,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let group = orders.group.id;
+        let restored = self.managed.work(move |folders| folders.restored(group)).await;
+        if restored.map_err(TransferError::Failed)? != Some(restore.began) {
+            self.fill(orders, restore, progress.clone()).await?;
+            self.finish_restore(group, restore.began).await?;
+        }
+        self.send_restore(group, restore, progress).await
+    }
+
     async fn restore(
         &self,
         orders: Arc<VolumeOrders>,
@@ -459,35 +508,26 @@ impl VolumeHost for RealHost {
         progress: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
         let (group, began) = (orders.group.id, restore.began);
-        let is_backup = matches!(restore.source, RestoreSource::Backup { .. } | RestoreSource::Snapshot(_));
-        let volumes = match &restore.source {
-            RestoreSource::Snapshot(source) => source.volumes.clone(),
-            RestoreSource::Folder { volume } => vec![volume.clone()],
-            _ => orders.group.volumes.clone(),
-        };
         if orders.group.owner == Some(self.node) {
+            let volumes = volumes_of(&orders, &restore);
             self.check_journals(&volumes, journals::LOG).await.map_err(TransferError::Failed)?;
         }
-        let emptied = self.managed.work(move |folders| {
-            folders.remove_restore(group)?;
-            let root = folders.restore(group);
-            make_folder(&root)?;
-            if is_backup {
-                make_folder(&root.join("volumes")).and_then(|()| make_folder(&root.join("metadata")))?;
-                let create = |name: &String| rswarm_copier::create_folder(&root.join("volumes").join(name));
-                volumes.iter().try_for_each(create).map_err(io::Error::other)?;
-            }
-            Ok(root)
-        });
-        let root = emptied.await.map_err(TransferError::Failed)?;
-        match &restore.source {
-            RestoreSource::Backup { .. } | RestoreSource::Snapshot(_) => {
-                self.run_restore(&orders, &restore, &root, progress.clone()).await?
-            }
-            RestoreSource::Kept { id, volume } => self.copy_kept(&orders, (*id, volume), progress.clone()).await?,
-            RestoreSource::Folder { .. } => {}
+        if restore.is_delivered {
+            let taken = self.managed.work(move |folders| folders.take_delivered(group, began)).await;
+            taken.map_err(TransferError::Failed)?;
+        } else {
+            self.fill(&orders, &restore, progress.clone()).await?;
         }
         self.save_in_place(&orders, &restore, progress).await?;
-        self.managed.work(move |folders| folders.finish_restore(group, began)).await.map_err(TransferError::Failed)
+        self.finish_restore(group, began).await
+    }
+}
+
+/// Returns the volumes that a restore concerns.
+fn volumes_of(orders: &VolumeOrders, restore: &Restore) -> Vec<String> {
+    match &restore.source {
+        RestoreSource::Snapshot(source) => source.volumes.clone(),
+        RestoreSource::Folder { volume } => vec![volume.clone()],
+        _ => orders.group.volumes.clone(),
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the copier: sends a group with its pause and hooks, receives one, and copies a kept copy.
+//! Runs the copier: sends a group with its pause and hooks, receives one, delivers restored data, and copies a kept copy.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use async_trait::async_trait;
 use prost::Message as _;
 use rswarm_api::pb::enter_message::{Message, Started};
 use rswarm_api::{Wire, pb};
-use rswarm_copier::{Kind, Order, Pause, Stage, Volume};
+use rswarm_copier::{Kind, Order, Pause, Sent, Stage, Volume};
 use rswarm_runtime::volume::{VolumeFolder, check_quotas, size_limit};
 use rswarm_runtime::{Frozen, Journal, Runtime, uptime};
-use rswarm_types::volume::{CopyId, CopyLabel, Progress};
+use rswarm_types::volume::{CopyId, CopyLabel, EntryId, Progress, Restore};
 use rswarm_types::{Bytes, GroupId, NodeId};
 use tokio::process::Command;
 use tokio::sync::watch;
@@ -27,8 +27,8 @@ use crate::volumes::{Offer, Transfer, TransferError, TransferKind};
 
 /// Size of the buffer between the two ends of a copy within this node.
 const LOCAL_BUFFER_BYTES: usize = 1 << 20;
-/// Folder for the sender's state during a restore from a kept copy, inside the folder of that restore.
-pub(super) const STATE_OF_KEPT: &str = "sent";
+/// Folder for the sender's state during a delivery or a restore from a kept copy, inside the folder of that restore.
+pub(super) const STATE_OF_RESTORE: &str = "sent";
 
 fn copier(exe: &Path) -> Command {
     let mut command = Command::new(exe);
@@ -101,7 +101,13 @@ impl RealHost {
             self.check_journals(&transfer.volumes, LOG).await.map_err(TransferError::Failed)?;
         }
         let is_local = transfer.to == self.node;
-        let (mut caller, sending) = self.connect(&transfer, &volumes).await?;
+        let offer = pb::ReceiveVolumesOrder {
+            copy: Some(transfer.label.id.to_pb()),
+            needs_quota: transfer.label.backup.is_none()
+                && volumes.iter().any(|volume| size_limit(&volume.metadata).is_some()),
+            ..self.offer_to(transfer.to, transfer.group)
+        };
+        let connection = self.connect(transfer.to, offer).await?;
         let order = Order {
             volumes,
             state,
@@ -115,34 +121,31 @@ impl RealHost {
             is_compressed: !is_local,
         };
         let mut writers = Writers::new(self, &transfer, &order, began).await?;
-        let mut end = None;
-        let stream = link::bytes(&mut caller, &mut end);
-        let sent = rswarm_copier::send(copier(&managed.exe), &order, stream, &mut writers, |p| show(&progress, &p));
-        let error = match direct::with(sending, sent).await {
-            Ok(sent) => {
-                let (group, to, bytes, pause) = (transfer.group, transfer.to, sent.sent_bytes, sent.pause);
-                tracing::debug!(%group, node.id = %to, bytes, ?pause, last_pass = ?sent.last_pass, "volumes copied");
-                let total = Bytes(sent.total_bytes);
-                let last_pass = Some(if matches!(transfer.kind, TransferKind::Draft | TransferKind::Still) {
-                    sent.last_pass
-                } else {
-                    pause
-                });
-                progress.send_modify(|shown| *shown = Progress { done: total, total, last_pass, ..*shown });
-                return Ok(writers.after_error);
-            }
-            Err(error) => error,
-        };
-        if let Some(why) = writers.refusal {
-            return Err(TransferError::Failed(why));
-        }
-        if end.is_none()
-            && matches!(error, rswarm_copier::Error::Peer(_))
-            && let Some(Message::End(last)) = link::answer(&mut caller).await
-        {
-            end = Some(last);
-        }
-        Err(end.filter(|end| !end.error.is_empty()).map_or_else(|| link::judged(&error), |end| link::error_of(&end)))
+        let sent = managed.send_over(connection, &order, &mut writers, &progress).await;
+        let sent = sent.map_err(|error| writers.refusal.take().map_or(error, TransferError::Failed))?;
+        let (group, to, bytes, pause) = (transfer.group, transfer.to, sent.sent_bytes, sent.pause);
+        tracing::debug!(%group, node.id = %to, bytes, ?pause, last_pass = ?sent.last_pass, "volumes copied");
+        let total = Bytes(sent.total_bytes);
+        let is_move = matches!(transfer.kind, TransferKind::Draft | TransferKind::Still);
+        let last_pass = Some(if is_move { sent.last_pass } else { pause });
+        progress.send_modify(|shown| *shown = Progress { done: total, total, last_pass, ..*shown });
+        Ok(writers.after_error)
+    }
+
+    /// Sends the complete folder of a restore to the restoring node.
+    pub(super) async fn send_restore(
+        &self,
+        group: GroupId,
+        restore: &Restore,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), TransferError> {
+        let volumes = self.managed.work(move |all| all.restored_volumes(group)).await.map_err(TransferError::Failed)?;
+        let state = self.managed.folders.restore(group).join(STATE_OF_RESTORE);
+        let order = Order { volumes, state, kind: Kind::Still, limit_bytes_per_s: None, is_compressed: true };
+        let offer =
+            pb::ReceiveVolumesOrder { restore: Some(restore.began.to_pb()), ..self.offer_to(restore.to, group) };
+        let connection = self.connect(restore.to, offer).await?;
+        self.managed.send_over(connection, &order, &mut Nobody, &progress).await.map(drop)
     }
 
     /// Copies folders in place into the folder of a restore. Without `is_still`, it sends drafts beside the containers.
@@ -179,19 +182,16 @@ impl RealHost {
         tokio::join!(self.managed.offer(order, caller), sending);
     }
 
+    /// Returns the first message of a transfer from this node.
+    fn offer_to(&self, to: NodeId, group: GroupId) -> pb::ReceiveVolumesOrder {
+        let (group, from, to) = (group.to_pb(), self.node.to_pb(), to.to_pb());
+        pb::ReceiveVolumesOrder { group, from, to, copy: Some(CopyId::default().to_pb()), ..Default::default() }
+    }
+
     /// Returns a connection to a receiver that has accepted the transfer.
-    async fn connect(&self, transfer: &Transfer, volumes: &[Volume]) -> Result<(Caller, Sending), TransferError> {
-        let order = pb::ReceiveVolumesOrder {
-            group: transfer.group.to_pb(),
-            from: self.node.to_pb(),
-            to: transfer.to.to_pb(),
-            copy: Some(transfer.label.id.to_pb()),
-            needs_quota: transfer.label.backup.is_none()
-                && volumes.iter().any(|volume| size_limit(&volume.metadata).is_some()),
-            direct_address: String::new(),
-        };
+    async fn connect(&self, to: NodeId, order: pb::ReceiveVolumesOrder) -> Result<(Caller, Sending), TransferError> {
         let (caller, sending, answer) = match (&self.credentials, self.managers.get()) {
-            (Some(credentials), Some(managers)) if transfer.to != self.node => {
+            (Some(credentials), Some(managers)) if to != self.node => {
                 let managers = managers.borrow().clone();
                 direct::open((&self.handover, credentials), link::dial(credentials, managers, order).await?).await
             }
@@ -349,7 +349,7 @@ impl Managed {
         if volumes.is_empty() {
             return Err(TransferError::Failed("the kept copy has no such volume".to_owned()));
         }
-        let (state, folder) = (into.join(STATE_OF_KEPT), into.join("copy"));
+        let (state, folder) = (into.join(STATE_OF_RESTORE), into.join("copy"));
         let order = Order { volumes, state, kind: Kind::Still, limit_bytes_per_s: None, is_compressed: false };
         self.copy_within(&order, &folder, &mut Nobody, &progress).await?;
         let moved = blocking(move || {
@@ -358,6 +358,30 @@ impl Managed {
             ["volumes", "metadata"].iter().try_for_each(|part| std::fs::rename(copy.root().join(part), into.join(part)))
         });
         moved.await.map_err(TransferError::Failed)
+    }
+
+    /// Runs the sending end of a transfer. If the receiver has said why it failed, that is the error.
+    async fn send_over(
+        &self,
+        (mut caller, sending): (Caller, Sending),
+        order: &Order,
+        writers: &mut impl Pause,
+        progress: &watch::Sender<Progress>,
+    ) -> Result<Sent, TransferError> {
+        let mut end = None;
+        let stream = link::bytes(&mut caller, &mut end);
+        let sent = rswarm_copier::send(copier(&self.exe), order, stream, writers, |now| show(progress, &now));
+        let error = match direct::with(sending, sent).await {
+            Ok(sent) => return Ok(sent),
+            Err(error) => error,
+        };
+        if end.is_none()
+            && matches!(error, rswarm_copier::Error::Peer(_))
+            && let Some(Message::End(last)) = link::answer(&mut caller).await
+        {
+            end = Some(last);
+        }
+        Err(end.filter(|end| !end.error.is_empty()).map_or_else(|| link::judged(&error), |end| link::error_of(&end)))
     }
 
     /// Runs both ends of a transfer into the copy in `folder`.
@@ -380,17 +404,21 @@ impl Managed {
 
     /// Passes a transfer on to the code that decides whether to accept it.
     pub async fn offer(&self, order: pb::ReceiveVolumesOrder, caller: Caller) {
-        let read = || -> io::Result<(GroupId, NodeId, CopyId)> {
-            Ok((decoded(Some(order.group))?, decoded(Some(order.from))?, decoded(order.copy)?))
+        let read = || -> io::Result<(GroupId, NodeId, CopyId, Option<EntryId>)> {
+            let restore = order.restore.map(|began| decoded(Some(began))).transpose()?;
+            Ok((decoded(Some(order.group))?, decoded(Some(order.from))?, decoded(order.copy)?, restore))
         };
-        let (group, from, copy) = match read() {
+        let (group, from, copy, restore) = match read() {
             Ok(ids) => ids,
             Err(error) => return link::close(caller, &Err(TransferError::Failed(error.to_string()))).await,
         };
         let lacks_quotas = order.needs_quota.then(|| check_quotas(&self.folders.0).err()).flatten();
-        let (folder, exe) = (self.folders.copy_folder(group), self.exe.clone());
-        let offer =
-            Incoming { group, from, copy, caller, folder, exe, lacks_quotas: lacks_quotas.map(|e| e.to_string()) };
+        let folder = match restore {
+            Some(began) => self.folders.delivered(group, began),
+            None => self.folders.copy_folder(group),
+        };
+        let (exe, lacks_quotas) = (self.exe.clone(), lacks_quotas.map(|error| error.to_string()));
+        let offer = Incoming { group, from, copy, restore, caller, folder, exe, lacks_quotas };
         // If the queue is full, the connection closes and the sender tries again.
         let _ = self.offers.0.try_send(offer);
     }
@@ -401,6 +429,7 @@ pub struct Incoming {
     group: GroupId,
     from: NodeId,
     copy: CopyId,
+    restore: Option<EntryId>,
     caller: Caller,
     folder: PathBuf,
     exe: PathBuf,
@@ -434,6 +463,10 @@ impl Offer for Incoming {
 
     fn copy(&self) -> CopyId {
         self.copy
+    }
+
+    fn restore(&self) -> Option<EntryId> {
+        self.restore
     }
 
     async fn accept(mut self: Box<Self>) -> Result<(), TransferError> {

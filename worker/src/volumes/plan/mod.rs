@@ -72,6 +72,14 @@ pub(super) enum Job {
     Restore {
         began: EntryId,
     },
+    /// Reads the backup of a restore, and sends its data to the restoring node.
+    Deliver {
+        began: EntryId,
+    },
+    /// Receives what [`Job::Deliver`] sends.
+    ReceiveRestore {
+        began: EntryId,
+    },
     /// Copies the last changes of the folders in place that a restore replaces or converts.
     SaveFolders {
         began: EntryId,
@@ -307,6 +315,10 @@ fn other_jobs(node: NodeId, group: &VolumeGroup) -> Vec<Job> {
         jobs.push(Job::RemoveCopy);
     }
     match &group.phase {
+        Phase::Restoring(restore) if restore.sender() == Some(node) => jobs.push(Job::Deliver { began: restore.began }),
+        Phase::Restoring(restore) if restore.to == node && restore.sender().is_some() => {
+            jobs.push(Job::ReceiveRestore { began: restore.began });
+        }
         Phase::Restoring(restore) if restore.to == node => jobs.push(Job::Restore { began: restore.began }),
         Phase::Copying(moving) if moving.to == node => jobs.push(Job::Pull { began: moving.began }),
         Phase::Ready => jobs.push(Job::RemoveRestore),

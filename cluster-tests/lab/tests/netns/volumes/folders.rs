@@ -23,6 +23,7 @@ fn a_projects_folders_are_backed_up_and_restored_in_place_until_they_move() {
     let (files, cluster) = (tempfile::tempdir().unwrap(), Cluster::new(1, 1));
     let shop = Shop::create(&cluster, files.path().to_str().unwrap());
     shop.a_restore_writes_back_and_keeps_the_present_content();
+    shop.backups_on_another_node_return_to_the_folders_without_a_client(files.path().to_str().unwrap());
     shop.a_missing_folder_fails_the_backup_and_is_restored();
     shop.data_that_no_copy_would_have_stops_no_task();
     shop.a_restore_needs_space();
@@ -59,6 +60,28 @@ impl<'a> Shop<'a> {
         assert_eq!(tree(self.cluster.host("m1"), &format!("{}/data", self.project)), self.tree);
         self.cluster.run(&format!("volume restore --kept {} {DATA}", kept(self.cluster, DATA, "m1")));
         self.expect("second");
+    }
+
+    fn backups_on_another_node_return_to_the_folders_without_a_client(&self, files: &str) {
+        let w1 = self.cluster.host("w1");
+        sh(w1, &format!("ln -sf {} /run/lab/bin/restic; mkdir {files}/far", restic().unwrap().display()));
+        self.cluster.run(&format!("backup-target create --node w1 far {files}/far"));
+        self.write("far");
+        self.cluster.run(&self.up("--backup far"));
+        self.cluster.run("stack backup shop");
+        for restore in ["stack restore --detach shop".to_owned(), format!("volume restore --detach {DATA}")] {
+            self.write("damaged");
+            self.cluster.run(&restore);
+            let state = "volume ls --cluster --format '{{.State}}'";
+            self.cluster.until("the restore ends", || self.cluster.run(state).lines().all(|own| own == "ready"));
+            let notes = "cat data/note photos/note app.db 2>&1 || true";
+            self.cluster.until("the folders have the data", || self.on_host(notes) == "far\n".repeat(3));
+            self.expect("far");
+        }
+        self.on_host("test ! -e data/.rswarm-moved");
+        let leftovers = format!("find {VOLUMES} -maxdepth 3 -name restore -o -name delivered");
+        self.cluster.until("nothing is left", || sh(w1, &leftovers).is_empty() && self.on_host(&leftovers).is_empty());
+        self.cluster.run(&self.up("--backup spare"));
     }
 
     fn a_missing_folder_fails_the_backup_and_is_restored(&self) {

@@ -290,6 +290,61 @@ fn a_restore_without_an_owner_protects_the_newest_copy() {
     assert!(world.group().owner == Some(B) && world.group().protects(copy));
 }
 
+/// Returns a world in which `A` has begun to restore a backup that only `B` can read.
+fn awaiting_delivery() -> World {
+    use rswarm_types::volume::{BackupTarget, RestoreSource, SnapshotSource};
+
+    let mut world = World::new(VolumeSettings::default());
+    let target = BackupTarget { name: "far".into(), url: "/backups".into(), node: Some(B), ..BackupTarget::default() };
+    world.change(VolumeChange::SetTarget(Box::new(target))).unwrap();
+    let source = SnapshotSource { target: "far".into(), reader: Some(B), ..SnapshotSource::default() };
+    world.step(Step::BeginRestore { to: A, source: RestoreSource::Snapshot(source) }).unwrap();
+    world
+}
+
+#[test]
+fn a_delivered_restore_stops_the_tasks_only_when_the_owner_has_the_data() {
+    let mut world = awaiting_delivery();
+    let began = world.group().entry;
+    let work = Some((began, Work::Done(Progress::default())));
+    world.report(A, VolumeReport { work: work.clone(), ..world.marked(1) });
+    assert!(world.group().may_start() && world.group().nodes().contains(&B));
+    for _ in 0..2 {
+        world.report(B, VolumeReport { work: work.clone(), ..world.plain() });
+        assert!(world.group().may_start() && world.group().restore_sender().is_none());
+    }
+    world.lose(B);
+    world.report(A, VolumeReport { work, ..world.marked(1) });
+    let mark = Some(Mark { role: MarkRole::Sealed, entry: world.group().entry, ..Mark::default() });
+    world.report(A, VolumeReport { mark, ..world.plain() });
+    let group = world.group();
+    assert_eq!((group.owner, group.origin), (Some(A), rswarm_types::volume::Origin::Restored { entry: began }));
+}
+
+#[test]
+fn a_restore_fails_with_its_sender() {
+    let faults: [fn(&mut World); 3] = [
+        |world| {
+            let work = Some((world.group().entry, Work::Failed("damaged".into())));
+            world.report(B, VolumeReport { work, ..world.plain() });
+        },
+        |world| {
+            let work = Some((world.group().entry, Work::Running(Progress { pass: 1, ..Progress::default() })));
+            world.report(B, VolumeReport { work, ..world.plain() });
+            world.lose(B);
+            world.pass(TRANSFER_PATIENCE_MS);
+        },
+        |world| drop(world.lab.run(Body::RemoveNode { node: B, force: true }).unwrap()),
+    ];
+    for fault in faults {
+        let mut world = awaiting_delivery();
+        fault(&mut world);
+        let group = world.group();
+        assert_eq!((group.owner, &group.phase), (Some(A), &Phase::Ready));
+        assert!(group.outcome.is_some_and(|outcome| !outcome.is_success));
+    }
+}
+
 #[test]
 fn a_volume_that_leaves_its_group_stays_managed_on_its_node() {
     let mut world = World::new(VolumeSettings::default());

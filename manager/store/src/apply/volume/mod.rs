@@ -61,7 +61,7 @@ impl Draft {
             if group.backup.running.as_ref().is_some_and(|run| run.node == node || group.owner == Some(node)) {
                 self.fail_backup(&mut group, &reason);
             }
-            if group.target() == Some(node) {
+            if group.target() == Some(node) || group.restore_sender() == Some(node) {
                 self.cancel(&mut group, &reason);
             }
             if group.owner == Some(node) {

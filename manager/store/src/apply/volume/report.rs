@@ -31,7 +31,7 @@ impl Draft {
             self.note_copies(&mut group, node, report, is_new);
             self.note_backup(&mut group, node, report);
             if let Phase::Restoring(restore) = &mut group.phase
-                && restore.to == node
+                && restore.working_node() == node
             {
                 restore.problem.clone_from(&report.problem);
             }
@@ -173,8 +173,8 @@ impl Draft {
     /// Notes the node's part in the current phase.
     fn note_work(&self, group: &mut VolumeGroup, node: NodeId, report: &VolumeReport) {
         let (is_owner, is_target) = (group.owner == Some(node), group.target() == Some(node));
-        let began = group.began();
-        let work = report.work.as_ref().filter(|(entry, _)| Some(*entry) == began && (is_owner || is_target));
+        let (began, is_involved) = (group.began(), is_owner || is_target || group.restore_sender() == Some(node));
+        let work = report.work.as_ref().filter(|(entry, _)| Some(*entry) == began && is_involved);
         let (progress, is_done) = match work.map(|(_, work)| work) {
             Some(Work::Failed(why)) => {
                 return self.cancel(group, &format!("node {}: {why}", self.state.node_name(node)));
@@ -200,7 +200,15 @@ impl Draft {
                 }
                 restore.is_sealed |= is_owner && is_sealed && (is_done || !has_last_pass);
             }
-            Phase::Restoring(restore) if is_target => {
+            Phase::Restoring(restore) if restore.sender() == Some(node) => {
+                advance(group, progress, self.at);
+                if is_done {
+                    restore.is_delivered = true;
+                    // The leader now waits for the restoring node to begin.
+                    (group.progress, group.progressed) = (Progress::default(), self.at);
+                }
+            }
+            Phase::Restoring(restore) if restore.working_node() == node => {
                 advance(group, progress, self.at);
                 if is_done {
                     restore.is_filled = true;

@@ -258,6 +258,9 @@ impl Draft {
         group.progress = Progress::default();
         group.holders.push(to);
         let restore = Restore { to, began: self.entry(), source: source.clone(), ..Restore::default() };
+        if let Some(reader) = restore.reader() {
+            group.holders.push(self.node(reader)?.id);
+        }
         group.enter(Phase::Restoring(restore), self.entry(), self.at);
         Ok(())
     }

@@ -9,6 +9,7 @@
 //! _groups/ID/sent/NODE/   what the node has sent to another one
 //! _groups/ID/restore/     the new folders of a restore; `restored` exists when they are complete
 //! _groups/ID/restore/saved/   the content of the folders in place that the restore replaces or converts
+//! _groups/ID/delivered/ENTRY/ the data that another node has read for a restore, until it becomes `restore/`
 //! _groups/ID/kept/ID/     a kept copy: the former folders of the volumes, and `.about`
 //! _groups/ID/kept/ID/.places/NAME   the path of a folder in place that belongs to the kept copy
 //! _groups/ID/hook         an `after` hook that has not run yet
@@ -42,6 +43,7 @@ const GROUPS: &str = "_groups";
 const MARK: &str = "mark";
 const CHANGE: &str = "change";
 const RESTORED: &str = "restored";
+const DELIVERED: &str = "delivered";
 const ABOUT: &str = ".about";
 
 /// The folder of a node's volumes, and the access to its folders in place.
@@ -79,6 +81,11 @@ impl Folders {
     /// Returns the folder of a restore. It has the same layout as a copy's root.
     pub fn restore(&self, group: GroupId) -> PathBuf {
         self.of(group).join("restore")
+    }
+
+    /// Returns the folder of the copy that receives the data of the restore that began with this entry.
+    pub fn delivered(&self, group: GroupId, began: EntryId) -> PathBuf {
+        self.of(group).join(DELIVERED).join(format!("{}-{}", began.era, began.index))
     }
 
     pub fn kept(&self, group: GroupId, id: KeptId) -> PathBuf {
@@ -151,12 +158,11 @@ impl Folders {
         // A damaged copy must not hide the mark: an owner without a mark kills its containers.
         let label = self.copy(group).label().map_err(io::Error::other);
         let copy = unless_damaged(group, label.and_then(|label| label.as_deref().map(label_of).transpose()))?;
-        let restored = read::<pb::EntryId>(&self.of(group).join(RESTORED))?;
         Ok(Holding {
             mark: marked.filter(|_| invalid_mark.is_none()).map(|marked| marked.mark),
             invalid_mark,
             copy,
-            restored: restored.map(|entry| decoded(Some(entry))).transpose()?,
+            restored: self.restored(group)?,
             kept: self.kept_copies(group)?,
             stuck: None,
         })
@@ -381,8 +387,41 @@ impl Folders {
         write(&self.of(group).join(RESTORED), &entry.to_pb().encode_to_vec())
     }
 
+    /// Returns the restore whose folder is complete.
+    pub fn restored(&self, group: GroupId) -> io::Result<Option<EntryId>> {
+        read::<pb::EntryId>(&self.of(group).join(RESTORED))?.map(|entry| decoded(Some(entry))).transpose()
+    }
+
+    /// Returns the volumes in the folder of a restore, as the copier needs them.
+    pub fn restored_volumes(&self, group: GroupId) -> io::Result<Vec<rswarm_copier::Volume>> {
+        let (root, mut volumes) = (self.restore(group), Vec::new());
+        for name in names(&root.join("volumes"))? {
+            let metadata = found(fs::read(root.join("metadata").join(&name)))?.unwrap_or_default();
+            volumes.push(rswarm_copier::Volume { folder: self.restored_data(group, &name), name, metadata });
+        }
+        Ok(volumes)
+    }
+
+    /// Makes the delivered data the folder of its restore. This can be repeated after a crash.
+    pub fn take_delivered(&self, group: GroupId, began: EntryId) -> io::Result<()> {
+        let copy = Copy::new(self.delivered(group, began));
+        let is_complete = copy.label().map_err(io::Error::other)?.is_some();
+        if is_complete && copy.root().try_exists()? {
+            copy.take().map_err(io::Error::other)?;
+            self.remove_file(group, RESTORED)?;
+            remove_folder(&self.restore(group)).map_err(io::Error::other)?;
+            rename(&copy.root(), &self.restore(group))?;
+        }
+        // A restore without data would succeed, and change nothing.
+        if !is_complete || self.restored_volumes(group)?.is_empty() {
+            return Err(io::Error::other("the delivered data is gone"));
+        }
+        Ok(())
+    }
+
     pub fn remove_restore(&self, group: GroupId) -> io::Result<()> {
         self.remove_file(group, RESTORED)?;
+        remove_folder(&self.of(group).join(DELIVERED)).map_err(io::Error::other)?;
         remove_folder(&self.restore(group)).map_err(io::Error::other)
     }
 
