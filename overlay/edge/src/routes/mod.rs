@@ -232,7 +232,8 @@ impl Route {
     }
 
     fn is_guarded(&self) -> bool {
-        self.is_protected || self.is_refused()
+        let has_lan_names = self.spec.backend.as_ref().is_some_and(|backend| !backend.lan_names.is_empty());
+        self.is_protected || has_lan_names || self.is_refused()
     }
 
     fn serves(&self, is_secure: bool) -> bool {
