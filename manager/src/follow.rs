@@ -3,7 +3,7 @@
 
 use rswarm_store::State;
 use rswarm_types::finding::Code;
-use rswarm_types::follow::{DEPLOY_TIME_MAX, Follow, GitOption, set_command, short_commit};
+use rswarm_types::follow::{DEPLOY_TIME_MAX, Follow, GitOption, SetWith, short_commit};
 use rswarm_types::history::{Deploy, DeployState, Origin};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, UpdateState};
@@ -118,7 +118,7 @@ pub(crate) fn undone_variables(state: &State, stack: &str) -> Option<String> {
         format!(
             "the next sync brings back the values of {} that the rollback has undone; to deploy others: {}",
             names.join(", "),
-            set_command(stack, &names)
+            SetWith::Sync.advice(stack, &names)
         )
     })
 }

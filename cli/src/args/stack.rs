@@ -49,6 +49,7 @@ pub struct Scope {
     pub builds_only_missing: bool,
     /// The command waits only until the containers have started.
     pub is_start_enough: bool,
+    pub takeover: Option<rswarm_types::stack::TakeoverFacts>,
 }
 
 /// Flags for reading compose files.
@@ -127,6 +128,9 @@ pub struct GitFlags {
     /// Give the first commit the variables of the last deploy
     #[arg(long, hide = true, requires = "checkout")]
     pub inherit_variables: bool,
+    /// Deploy the commit for a user who waits in stack deploy --git
+    #[arg(long, hide = true, requires = "checkout")]
+    pub set_up: bool,
     /// Refuse a commit that overrides this variable
     #[arg(long, hide = true, requires = "checkout", value_name = "NAME")]
     pub new_variable: Vec<String>,

@@ -10,10 +10,11 @@ use rswarm_client::shell;
 use rswarm_stack::Stack;
 use rswarm_types::spec::{Mount, MountKind, STACK_LABEL, ServiceSpec, path_name};
 use rswarm_types::task::Slot;
+use tonic::Code;
 
 use super::docker_state::{Container, Docker, Origin, State};
 use super::stack_home::{PROJECT_LABEL, local_node};
-use super::takeover::has_copied;
+use super::takeover::last_change_ns;
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
 use crate::host::Host;
@@ -57,10 +58,6 @@ pub async fn objections(client: &Client, arrival: &Arrival<'_>) -> Result<Vec<St
     if !is_local || !client.daemon().is_limited() && node.is_none() {
         return Ok(Vec::new());
     }
-    // Only root can read the records of takeovers. Without them, the objection stands.
-    let is_outdated = |volume: &str| {
-        node.as_ref().is_some_and(|node| has_copied(Path::new(&node.data_dir), arrival.stack, volume).unwrap_or(false))
-    };
     let mut docker = Docker::on_this_host().await;
     docker.containers.retain(|container| arrival.owns(container));
     // Nobody should copy a volume that Docker still writes, so this objection comes alone.
@@ -84,11 +81,10 @@ pub async fn objections(client: &Client, arrival: &Arrival<'_>) -> Result<Vec<St
                     "the managers do not know volume {} yet, so its service could start on another node; try again",
                     volume.name
                 )),
-                (OwnData::Missing, Some(_)) if is_outdated(volume.of_docker) => warn(&[format!(
-                    "volume {} starts empty; Docker's volume {} has only the data from before the takeover",
-                    volume.name, volume.of_docker
-                )]),
-                (OwnData::Missing, Some(data)) => all.push(arrival.left_behind(spec, &volume, data)),
+                (OwnData::Missing, Some(data)) => match why_outdated(client, spec, volume.of_docker, data).await? {
+                    Some(why) => warn(&[format!("volume {} starts empty; {why}", volume.name)]),
+                    None => all.push(arrival.left_behind(spec, &volume, data)),
+                },
                 (OwnData::Missing, None) => unchecked.push(arrival.consent(spec, volume.target)),
             }
         }
@@ -223,6 +219,27 @@ impl Arrival<'_> {
         }
         text
     }
+}
+
+/// Returns why nobody should copy one of Docker's volumes, if a takeover has copied it, and it shows no later write.
+async fn why_outdated(client: &Client, spec: &ServiceSpec, volume: &str, folder: &Path) -> Result<Option<String>> {
+    let Some(stack) = spec.stack() else { return Ok(None) };
+    let record = match client.daemon().read(reference(stack), |mut c, r| c.get_stack_home(r)).await {
+        Ok(home) => home.record.unwrap_or_default(),
+        // Managers before 0.5.0 know no takeover, and a caller without the role cannot deploy at all.
+        Err(error) if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) => return Ok(None),
+        Err(error) => return Err(client.explain(error)),
+    };
+    let Some(copied) = record.copied_volumes.iter().find(|copied| copied.docker_name == volume) else {
+        return Ok(None);
+    };
+    Ok(match last_change_ns(folder) {
+        Ok(last) if last > copied.last_change_ns => None,
+        Ok(_) => Some(format!("Docker's volume {volume} has only the data from before the takeover")),
+        Err(_) => Some(format!(
+            "the takeover has already copied Docker's volume {volume}, in which only root can look for later writes"
+        )),
+    })
 }
 
 /// Names the containers that run or would run again, with the commands that stop them. `docker compose down` would

@@ -79,7 +79,6 @@ mod stack_home;
 mod stack_prepare;
 mod stack_restore;
 mod stack_source;
-mod stack_unsaved;
 mod status;
 mod swarm_import;
 mod takeover;

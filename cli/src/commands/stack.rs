@@ -13,7 +13,7 @@ use rswarm_client::project_files;
 use rswarm_stack::{Compose, ComposeFile, Home, Input, StackError};
 use rswarm_types::ServiceId;
 use rswarm_types::command::Fate;
-use rswarm_types::follow::SET_PREFIX;
+use rswarm_types::follow::{SET_PREFIX, SetWith};
 use rswarm_types::node::Node;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::CollectExt;
@@ -195,6 +195,7 @@ pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Re
         lacks_consent: args.git.without_consent,
         inherits_variables: args.git.inherit_variables,
         new_variables: args.git.new_variable.clone(),
+        set_with: if args.git.set_up { SetWith::SetUp } else { SetWith::Sync },
         rolls_back_on_failure: args.rollback_on_failure,
         can_ask: !args.dry_run && can_ask(),
         ..stack_prepare::options(&args.wanted)

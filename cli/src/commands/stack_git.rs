@@ -7,9 +7,7 @@ use rswarm_api::Wire as _;
 use rswarm_api::pb;
 use rswarm_client::deploy::{Meaning, meaning};
 use rswarm_client::source::Following;
-use rswarm_types::follow::{
-    EVERY_DEFAULT, Follow, FollowChange, FollowVerb, GitOption, GitSpec, OneDeploy, short_commit,
-};
+use rswarm_types::follow::{EVERY_DEFAULT, FollowChange, FollowVerb, GitOption, GitSpec, OneDeploy, short_commit};
 use rswarm_types::level::{RECORD_LEVEL, SOURCES_LEVEL};
 use rswarm_types::parse::format_duration;
 use tokio::time::Instant;
@@ -135,7 +133,7 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
         let follow = record(client, stack).await?.record;
         own_version = own_version.or(Some(follow.version));
         if !follow.is_asked() || !follow.pause.is_empty() {
-            break with_advice_for(verb, follow);
+            break follow;
         }
         if flags.timeout.is_some_and(|timeout| began.elapsed() > timeout) {
             return Err(Error::Failed(format!(
@@ -192,18 +190,6 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
     super::stack_data::after_deploy(client, stack, &specs, protects, flags).await
 }
 
-/// Fits the leader's advice to the user's command. A refused `stack deploy --git` stores no repository, so `stack sync`
-/// would fail, or deploy the former one.
-fn with_advice_for(verb: FollowVerb, mut follow: Follow) -> Follow {
-    if verb == FollowVerb::Start {
-        let end = format!("=VALUE {}", follow.stack);
-        for why in [&mut follow.refusal, &mut follow.rejection] {
-            *why = why.replace("rswarm stack sync --set ", "repeat this command with --set ").replace(&end, "=VALUE");
-        }
-    }
-    follow
-}
-
 /// Returns the error of a `stack sync` whose new variables the cluster has dropped.
 fn unchanged_variables(stack: &str, why: &str) -> Error {
     let start = format!("cannot deploy the newest commit; the variables of stack {stack} stay as they were");
@@ -244,21 +230,4 @@ pub async fn find_files(client: &Client, args: &Deploy) -> Result<Vec<PathBuf>> 
         ));
     }
     Ok(vec![file])
-}
-
-#[cfg(test)]
-mod tests {
-    use rswarm_types::follow::set_command;
-
-    use super::*;
-
-    #[test]
-    fn a_refused_set_up_advises_its_own_flag_instead_of_a_sync() {
-        let why = format!("set it: {}; or allow it", set_command("shop", &["A", "B"]));
-        let follow = Follow { stack: "shop".into(), refusal: why.clone(), rejection: why.clone(), ..Follow::default() };
-        assert_eq!(with_advice_for(FollowVerb::Sync, follow.clone()).refusal, why);
-        let first = with_advice_for(FollowVerb::Start, follow);
-        assert_eq!(first.refusal, "set it: repeat this command with --set A=VALUE --set B=VALUE; or allow it");
-        assert_eq!(first.rejection, first.refusal);
-    }
 }

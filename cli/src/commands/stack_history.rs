@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::stack::tell;
 use super::stack_restore::Restores;
-use super::{edge, services_of_stack, stack_diff, stack_unsaved};
+use super::{edge, services_of_stack, stack_diff};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{History, Rollback};
 use crate::client::{Client, reference};
@@ -41,11 +41,17 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     let mut restores =
         if args.with_data { Some(Restores::of_deploy(client, &args.stack, args.to).await?) } else { None };
     let to = restores.as_ref().map_or(args.to.unwrap_or(0), |restores| restores.point.deploy);
-    let accept_data = args.consent.accept_data.clone();
-    let request = StackRollback { name: args.stack.clone(), to, basis: String::new(), accept_data };
+    let request = StackRollback {
+        name: args.stack.clone(),
+        to,
+        basis: String::new(),
+        accept_data: args.consent.accept_data.clone(),
+        with_data: args.with_data,
+        skipped_volumes: args.skip_volume.clone(),
+    };
     if let Some(restores) = &mut restores {
-        let plan = client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
-        stack_unsaved::check(client, &restores.data, &restores.point, plan, &args).await?;
+        // A refusal must come before any task is held.
+        client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
         restores.check(client, args.dry_run).await?;
     }
     if args.dry_run {

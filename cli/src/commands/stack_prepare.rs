@@ -48,6 +48,7 @@ pub fn options(args: &Wanted) -> Options {
             (false, false) => Starting::All,
         },
         selection: args.scope.selection.clone(),
+        takeover: args.scope.takeover.clone(),
         ..Options::default()
     }
 }

@@ -3694,6 +3694,8 @@ pub struct StackChange {
     pub starting: i32,
     #[prost(message, repeated, tag = "6006")]
     pub others: ::prost::alloc::vec::Vec<ListedService>,
+    #[prost(message, optional, tag = "6007")]
+    pub takeover: ::core::option::Option<TakeoverFacts>,
 }
 /// Nested message and enum types in `StackChange`.
 pub mod stack_change {
@@ -3748,6 +3750,10 @@ pub struct StackRollback {
     pub basis: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "6000")]
     pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6001")]
+    pub with_data: bool,
+    #[prost(string, repeated, tag = "6002")]
+    pub skipped_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The records of stacks and of the data of services, since 0.6.0. `common/types/src/` explains their fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3782,6 +3788,10 @@ pub struct StackRecord {
     pub left_ports: ::prost::alloc::vec::Vec<LeftAccess>,
     #[prost(message, repeated, tag = "20")]
     pub removed: ::prost::alloc::vec::Vec<RemovedGroup>,
+    #[prost(message, repeated, tag = "15")]
+    pub last_backups: ::prost::alloc::vec::Vec<SavedGroup>,
+    #[prost(message, repeated, tag = "16")]
+    pub copied_volumes: ::prost::alloc::vec::Vec<CopiedVolume>,
 }
 /// Nested message and enum types in `StackRecord`.
 pub mod stack_record {
@@ -3941,6 +3951,20 @@ pub struct ProjectFacts {
     #[prost(string, repeated, tag = "6")]
     pub port_sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakeoverFacts {
+    #[prost(string, repeated, tag = "1")]
+    pub stopped_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "2")]
+    pub copied_volumes: ::prost::alloc::vec::Vec<CopiedVolume>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopiedVolume {
+    #[prost(string, tag = "1")]
+    pub docker_name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub last_change_ns: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StackEdit {
     #[prost(string, tag = "1")]
@@ -3977,7 +4001,6 @@ pub mod stack_edit {
         Stop = 5,
         Start = 6,
         Restart = 7,
-        TakeOverData = 8,
     }
     impl Verb {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -3994,7 +4017,6 @@ pub mod stack_edit {
                 Self::Stop => "VERB_STOP",
                 Self::Start => "VERB_START",
                 Self::Restart => "VERB_RESTART",
-                Self::TakeOverData => "VERB_TAKE_OVER_DATA",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4008,7 +4030,6 @@ pub mod stack_edit {
                 "VERB_STOP" => Some(Self::Stop),
                 "VERB_START" => Some(Self::Start),
                 "VERB_RESTART" => Some(Self::Restart),
-                "VERB_TAKE_OVER_DATA" => Some(Self::TakeOverData),
                 _ => None,
             }
         }
@@ -4399,6 +4420,8 @@ pub struct Follow {
     >,
     #[prost(bool, tag = "6004")]
     pub inherits_variables: bool,
+    #[prost(bool, tag = "6005")]
+    pub is_set_up: bool,
 }
 /// Since 0.6.0.
 #[derive(Clone, PartialEq, ::prost::Message)]

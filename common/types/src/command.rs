@@ -327,6 +327,8 @@ pub struct StackChange {
     pub starting: crate::stack::Starting,
     /// The services in the files that this deploy leaves as they are.
     pub others: Vec<crate::stack::ListedService>,
+    /// Present if the services come from Docker on the same host, with their data.
+    pub takeover: Option<crate::stack::TakeoverFacts>,
 }
 
 impl StackChange {

@@ -139,6 +139,8 @@ pub struct Follow {
     pub variables: BTreeMap<String, String>,
     /// No commit has been accepted since the stack began to follow. The first one gets the variables of the last deploy.
     pub inherits_variables: bool,
+    /// The last command of a user was a set-up, and not a sync.
+    pub is_set_up: bool,
 }
 
 /// The flags that a user gives for one deploy from a repository.
@@ -177,6 +179,12 @@ impl Follow {
         self.answered < self.version
     }
 
+    /// Returns the command with which the user can set variables after a refusal of the next deploy.
+    #[must_use]
+    pub fn set_with(&self) -> SetWith {
+        if self.is_set_up && self.is_asked() { SetWith::SetUp } else { SetWith::Sync }
+    }
+
     #[must_use]
     pub fn is_dry_run(&self) -> bool {
         self.once.as_ref().is_some_and(|once| once.is_dry_run)
@@ -207,10 +215,25 @@ pub fn short_commit(commit: &str) -> &str {
     commit.get(..7).unwrap_or(commit)
 }
 
-/// Returns the command that sets these variables. It needs all of them, because a refused command stores none.
-#[must_use]
-pub fn set_command(stack: &str, names: &[&str]) -> String {
-    format!("rswarm stack sync --set {}=VALUE {stack}", names.join("=VALUE --set "))
+/// The command that gives a followed stack its variables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SetWith {
+    #[default]
+    Sync,
+    /// A refused set-up stores no repository, so `stack sync` would fail, or deploy the former one.
+    SetUp,
+}
+
+impl SetWith {
+    /// Tells the user how to set these variables. The command needs all of them, because a refused one stores none.
+    #[must_use]
+    pub fn advice(self, stack: &str, names: &[&str]) -> String {
+        let flags = format!("--set {}=VALUE", names.join("=VALUE --set "));
+        match self {
+            Self::Sync => format!("rswarm stack sync {flags} {stack}"),
+            Self::SetUp => format!("repeat stack deploy --git with {flags}"),
+        }
+    }
 }
 
 /// Adds a commit or a digest to those that are not tried again.

@@ -87,6 +87,10 @@ pub struct StackRollback {
     pub basis: String,
     /// The values of `--accept-data`.
     pub accept_data: Vec<String>,
+    /// The client also restores the entry's save point.
+    pub with_data: bool,
+    /// The removed volumes that this save point may lack.
+    pub skipped_volumes: Vec<String>,
 }
 
 impl Deploy {

@@ -293,6 +293,7 @@ impl Body {
             Self::Volume(change) if matches!(&**change, VolumeChange::SetTarget(own) if own.is_default) => RECORD_LEVEL,
             Self::UpdateService { accept_data, .. } if !accept_data.is_empty() => RECORD_LEVEL,
             Self::RollBackStack(rollback) if !rollback.accept_data.is_empty() => RECORD_LEVEL,
+            Self::RollBackStack(rollback) if rollback.with_data || !rollback.skipped_volumes.is_empty() => RECORD_LEVEL,
             Self::Reconcile(changes) if changes.iter().any(|c| matches!(c, Change::RemoveOneOff { .. })) => {
                 COMMANDS_LEVEL
             }
@@ -374,10 +375,11 @@ impl StackChange {
             looked_up,
             starting,
             others,
+            takeover,
         } = self;
         let of_others = match payloads.is_empty() {
             _ if *starting != crate::stack::Starting::Keep || !others.is_empty() => COMMANDS_LEVEL,
-            _ if project.is_some() || !accept_data.is_empty() => RECORD_LEVEL,
+            _ if project.is_some() || takeover.is_some() || !accept_data.is_empty() => RECORD_LEVEL,
             _ if !backup.is_empty() || !without_backup.is_empty() => RECORD_LEVEL,
             _ if source.as_ref().is_some_and(|source| !source.edited.is_empty()) => RECORD_LEVEL,
             _ if !looked_up.is_empty() => TAGS_LEVEL,

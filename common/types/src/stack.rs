@@ -45,6 +45,10 @@ pub struct StackRecord {
     pub port_sites: Vec<String>,
     /// The ports of removed services that had lists or sites. The next service with such a port gets them.
     pub left_ports: Vec<crate::spec::port_access::LeftAccess>,
+    /// The last backup of each removed group, oldest first. It outlives deploys, whose save points may lack its volumes.
+    pub last_backups: Vec<SavedGroup>,
+    /// Docker's volumes that a takeover has copied. Their files are outdated since.
+    pub copied_volumes: Vec<CopiedVolume>,
     /// The volumes with backups that were deleted since the last deploy. A restore of the stack brings them back.
     pub removed: Vec<RemovedGroup>,
 }
@@ -148,12 +152,28 @@ pub struct ProjectFacts {
     pub port_sites: Vec<String>,
 }
 
+/// The facts that only a takeover from Docker knows. They are part of its deploy, so no interruption can lose them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TakeoverFacts {
+    /// The paths at which stopped services have data, as `SERVICE:/PATH`.
+    pub stopped_data: Vec<String>,
+    pub copied_volumes: Vec<CopiedVolume>,
+}
+
+/// One of Docker's volumes, as a takeover has copied it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CopiedVolume {
+    pub docker_name: String,
+    /// The latest `ctime` of its files, in nanoseconds since the Unix epoch.
+    pub last_change_ns: u64,
+}
+
 /// A change of a stack's record without a deploy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StackEdit {
     pub stack: String,
     pub verb: StackVerb,
-    /// Paths for `ManageFolders` and `TakeOverData`, volumes for `AwaitRestores`, and otherwise services.
+    /// Paths for `ManageFolders`, volumes for `AwaitRestores`, and otherwise services.
     pub names: Vec<String>,
     /// The node for `SetHome`.
     pub node: Option<NodeId>,
@@ -179,8 +199,6 @@ pub enum StackVerb {
     Start,
     /// Gives these services new containers that keep their files.
     Restart,
-    /// Records the data that stopped services bring from Docker. The names have the form `SERVICE:/PATH`.
-    TakeOverData,
 }
 
 impl StackVerb {

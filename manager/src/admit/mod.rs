@@ -4,6 +4,7 @@
 mod project;
 #[cfg(test)]
 mod tests;
+mod unsaved;
 
 use std::time::Duration;
 
@@ -50,6 +51,9 @@ pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Re
             if let Body::DeployStack(change) = &body {
                 project::check_new_folders(&before, &after, change)?;
                 project::check_outer_folders(&before, &after, change)?;
+            }
+            if let Body::RollBackStack(rollback) = &body {
+                unsaved::check(&before, &after, rollback)?;
             }
         }
     }

@@ -117,9 +117,14 @@ impl State {
         let is_behind =
             |path: &DataPath| path.kind != DataKind::Foreign && is_instance_of(path.mount.volume_source(), volume);
         self.stacks().filter(|stack| !stack.backup.is_empty()).find(|stack| {
-            !stack.without_backup.iter().any(|name| is_instance_of(name, volume))
+            !Self::is_without_backup(stack, volume)
                 && self.data_of_stack(&stack.name).iter().flat_map(|data| &data.paths).any(is_behind)
         })
+    }
+
+    /// Returns whether a stack's files exclude a volume from backups.
+    pub fn is_without_backup(stack: &StackRecord, volume: &str) -> bool {
+        stack.without_backup.iter().any(|name| is_instance_of(name, volume))
     }
 
     /// Returns whether a volume is the data of other stacks only. A group can span stacks, and a volume can pass from a

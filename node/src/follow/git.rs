@@ -9,7 +9,7 @@ use rswarm_manager::consensus::Consensus;
 use rswarm_stack::source::FOLDER;
 use rswarm_types::access::audit::printable;
 use rswarm_types::command::Body;
-use rswarm_types::follow::{Attempt, Follow, FollowReport, SET_PREFIX, short_commit};
+use rswarm_types::follow::{Attempt, Follow, FollowReport, SET_PREFIX, SetWith, short_commit};
 use rswarm_types::level::COMMITS_LEVEL;
 use rswarm_types::{TokenId, backoff};
 use tokio::time::{Instant, timeout};
@@ -161,6 +161,7 @@ fn arguments(follow: &Follow, checkout: [&Path; 2], has_consent: bool) -> Vec<St
     arguments.extend((!follow.is_asked()).then(|| "--unattended".to_owned()));
     arguments.extend((!has_consent).then(|| "--without-consent".to_owned()));
     arguments.extend(follow.inherits_variables.then(|| "--inherit-variables".to_owned()));
+    arguments.extend((follow.set_with() == SetWith::SetUp).then(|| "--set-up".to_owned()));
     arguments.extend(follow.is_dry_run().then(|| "--dry-run".to_owned()));
     if let Some(once) = &follow.once {
         // After an interrupted attempt, the branch may have a commit that the user has not seen.

@@ -28,6 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::docker::Docker;
 use self::plan::Plan;
 use self::record::{Record, Records, Step};
+pub use self::volumes::last_change_ns;
 use super::check_nodes;
 use super::stack_home::{PROJECT_LABEL, local_node};
 use crate::args::service_flags::WaitFlags;
@@ -52,16 +53,6 @@ pub async fn run(client: &Client, args: &Takeover) -> Result<()> {
     match args.undo {
         true => Box::pin(go_back(client, &mut records, args)).await,
         false => Box::pin(take_over(client, &mut records, args)).await,
-    }
-}
-
-/// Returns whether a finished takeover of a project has copied this volume of Docker, and nothing has written to it since.
-pub fn has_copied(data_dir: &Path, project: &str, docker_volume: &str) -> Result<bool> {
-    let all = Records::read(data_dir)?;
-    let done = all.iter().filter(|record| record.step == Step::Done && record.has_project(project));
-    match done.flat_map(|record| &record.volumes).find(|volume| volume.docker_name == docker_volume) {
-        Some(volume) => Ok(!volume.has_changed_in_docker()?),
-        None => Ok(false),
     }
 }
 
@@ -209,11 +200,12 @@ async fn carry_out(
     init(client, address).await?;
 
     records.begin(record, Step::Starting)?;
+    let copied = Vec::from_iter(record.volumes.iter().map(volumes::Volume::as_copied));
     if let Some(swarm) = plan.swarm {
-        swarm.create(client).await?;
+        swarm.create(client, &copied).await?;
     }
     for project in &plan.projects {
-        Box::pin(project.deploy(client)).await?;
+        Box::pin(project.deploy(client, &copied)).await?;
     }
     await_services(client, records, record, args).await?;
     note(&format!("The services were healthy again after {}\n", duration(stopped_at.elapsed()).to_lowercase()));

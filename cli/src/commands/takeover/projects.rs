@@ -9,7 +9,7 @@ use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::spec::{
     DOCKER_SOCKETS, Ipam, MountKind, NetworkSpec, ServiceMode, ServiceSpec, SubnetSpec, path_name,
 };
-use rswarm_types::stack::StackVerb;
+use rswarm_types::stack::{CopiedVolume, TakeoverFacts};
 use rswarm_types::task::Slot;
 
 use super::differences::differences;
@@ -24,7 +24,7 @@ use crate::commands::docker_call::{find, get};
 use crate::commands::docker_project::{FOLDER_LABEL, ONE_OFF_LABEL, SERVICE_LABEL, is_same_file, may_have_data};
 use crate::commands::docker_state::{Mounted, items, text};
 use crate::commands::stack_home::PROJECT_LABEL;
-use crate::commands::{compose, networks, stack_data};
+use crate::commands::{compose, networks};
 use crate::errors::{Error, Result};
 
 const FILES_LABEL: &str = "com.docker.compose.project.config_files";
@@ -62,7 +62,7 @@ impl Project {
     }
 
     /// Creates the services, and starts those that ran under Docker. Does not wait for their tasks.
-    pub async fn deploy(&self, client: &Client) -> Result<()> {
+    pub async fn deploy(&self, client: &Client, copied: &[CopiedVolume]) -> Result<()> {
         let present = networks(client).await?;
         for spec in self.external_networks.iter().filter(|spec| present.values().all(|own| own.spec.name != spec.name))
         {
@@ -83,11 +83,10 @@ impl Project {
             };
             let mut wanted = project.wanted(&flags, ProgressFlag { progress: None })?;
             wanted.scope.is_only_created = is_only_created;
+            let stopped_data = if is_only_created { self.stopped_data.clone() } else { Vec::new() };
+            wanted.scope.takeover = Some(TakeoverFacts { stopped_data, copied_volumes: copied.to_vec() });
             let wait = WaitFlags { detach: true, quiet: true, ..WaitFlags::default() };
             compose::deploy(client, &project, &flags, (wanted, wait), false).await?;
-            if is_only_created && !self.stopped_data.is_empty() {
-                stack_data::edit(client, &self.name, StackVerb::TakeOverData, self.stopped_data.clone()).await?;
-            }
         }
         Ok(())
     }

@@ -118,8 +118,7 @@ impl Records {
         Ok(Self { folder, all: Self::read(data_dir)?, _lock: lock })
     }
 
-    /// Reads the records without waiting for a running takeover.
-    pub fn read(data_dir: &Path) -> Result<Vec<Record>> {
+    fn read(data_dir: &Path) -> Result<Vec<Record>> {
         let path = data_dir.join(FOLDER).join("records.json");
         let stored = match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Stored::default(),

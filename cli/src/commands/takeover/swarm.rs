@@ -9,7 +9,7 @@ use rswarm_types::PayloadId;
 use rswarm_types::command::NewPayload;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::{Mount, MountKind, ServiceMode, ServiceSpec, path_name};
-use rswarm_types::stack::Starting;
+use rswarm_types::stack::{CopiedVolume, Starting, TakeoverFacts};
 use serde_json::{Value, json};
 
 use super::docker::{Container, Docker};
@@ -202,7 +202,7 @@ impl Swarm {
     }
 
     /// Creates all objects in the new cluster, and does not wait for the tasks.
-    pub async fn create(mut self, client: &Client) -> Result<()> {
+    pub async fn create(mut self, client: &Client, copied: &[CopiedVolume]) -> Result<()> {
         let node = nodes(client).await?.into_iter().find(|view| view.is_self);
         let mut node = node.ok_or_else(|| Error::Failed("the new cluster does not list this node".into()))?.node;
         let labels = self.node["Spec"]["Labels"].as_object().into_iter().flatten();
@@ -232,7 +232,9 @@ impl Swarm {
                 && self.objects.networks.is_empty()
                 && self.objects.configs.is_empty())
             {
-                let change = pb::StackChange { starting: starting.to_pb(), ..change_of(&self.objects)? };
+                let takeover =
+                    Some(TakeoverFacts { copied_volumes: copied.to_vec(), ..TakeoverFacts::default() }.to_pb());
+                let change = pb::StackChange { starting: starting.to_pb(), takeover, ..change_of(&self.objects)? };
                 stack::tell(&client.change(change, async |mut c, r| c.deploy_stack(r).await).await?)?;
             }
             (self.objects.networks, self.objects.configs) = (Vec::new(), Vec::new());

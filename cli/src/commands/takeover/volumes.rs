@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use rswarm_api::pb;
 use rswarm_client::human::size;
 use rswarm_types::spec::{ANONYMOUS_LABEL, STACK_LABEL};
+use rswarm_types::stack::CopiedVolume;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -67,6 +68,11 @@ impl Volume {
         }
     }
 
+    /// Returns what the cluster records about the volume. Call this after [`fill`].
+    pub fn as_copied(&self) -> CopiedVolume {
+        CopiedVolume { docker_name: self.docker_name.clone(), last_change_ns: in_nanoseconds(self.last_change) }
+    }
+
     /// Returns whether something has written to Docker's volume since the takeover.
     pub fn has_changed_in_docker(&self) -> Result<bool> {
         Ok(last_change(&self.docker_folder)? != self.last_change)
@@ -94,6 +100,15 @@ pub fn last_change(folder: &Path) -> Result<(i64, i64)> {
         }
     }
     Ok(latest)
+}
+
+/// Returns the [`last_change`] of a folder in the form of [`CopiedVolume::last_change_ns`].
+pub fn last_change_ns(folder: &Path) -> Result<u64> {
+    last_change(folder).map(in_nanoseconds)
+}
+
+fn in_nanoseconds((seconds, nanoseconds): (i64, i64)) -> u64 {
+    u64::try_from(seconds.saturating_mul(1_000_000_000).saturating_add(nanoseconds)).unwrap_or_default()
 }
 
 /// Returns a problem if the disk of a folder lacks room for this many bytes.

@@ -149,6 +149,9 @@ fn a_commit_needs_consent_for_other_data(ops: &Ops) {
     }
     ops.push("mail", "volumes: ['./two:/rows'], environment: ['PW=${PW:-default}']");
     assert_eq!(ops.sh("rswarm stack sync -q mail >/dev/null 2>&1; rswarm exec mail_web sh -c 'echo $PW'"), "default\n");
+    ops.push("mail", "volumes: ['./two:/rows'], environment: ['PW=$UNSET']");
+    let set_up = "rswarm stack deploy -q --pull never --git https://$SERVER/mail.git#main --git-secret mail mail";
+    ops.fails(set_up, "repeat stack deploy --git with --set UNSET=VALUE");
     ops.sh("rswarm stack rm mail");
 }
 

@@ -27,6 +27,7 @@ fn a_project_keeps_its_data_through_every_entrance() {
     });
     one_flag_protects_a_project(&cluster);
     a_rollback_misses_a_removed_volume(&cluster);
+    a_stopped_project_returns_to_its_earlier_volume(&cluster);
     a_restore_brings_removed_volumes_back(&cluster);
 }
 
@@ -177,4 +178,12 @@ fn a_restore_brings_removed_volumes_back(cluster: &Cluster) {
     atlas.says("rswarm up -q; rswarm exec atlas_web touch /db/a /files/a /site/a; rswarm up -q --backup spare", "");
     atlas.says("rswarm down -v; rswarm stack restore atlas", "using backup");
     atlas.says("rswarm up -q; rswarm exec atlas_web ls /db/a /files/a /site/a", "");
+}
+
+fn a_stopped_project_returns_to_its_earlier_volume(cluster: &Cluster) {
+    let keys = "image: 'localhost:5999/app:${V}', volumes: ['db${V}:/db']";
+    let diary = Project::new(cluster, "diary", keys, "volumes: {db1: {}, db2: {}}");
+    diary.says("V=1 rswarm up -q --backup spare; V=2 rswarm up -q; rswarm stack stop diary", "");
+    diary.says("rswarm stack rollback -q --with-data --accept-data /db diary", "");
+    assert_eq!(diary.says("rswarm stack data -q diary | LC_ALL=C sort", ""), "db1\nweb:/site\n");
 }

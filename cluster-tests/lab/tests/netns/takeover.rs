@@ -45,7 +45,10 @@ fn projects_and_a_swarm_move_in_and_back_with_their_data() {
         "one\ntwo\none\ntwo\none\ntwo",
     );
     let with_new_volume = "sed s/rows:/new:/ compose.yml >new.yml; rswarm up --dry-run -f new.yml";
+    // Most users cannot read the takeover's own record.
+    shop.says("mv /var/lib/rswarm/takeover/records.json .", "");
     shop.says(with_new_volume, "has only the data from before the takeover");
+    shop.says("mv records.json /var/lib/rswarm/takeover/", "");
     shop.says("touch $(docker volume inspect -f '{{.Mountpoint}}' shop_rows)/stray", "");
     shop.says(with_new_volume, "Docker has its data in volume shop_rows");
     shop.refuses("rswarm takeover --undo --yes", "--data rswarm");

@@ -17,7 +17,7 @@ wire_struct!(Deploy => pb::Deploy {
     stack, number, index, started, at, author, origin, restores, state, reason, services, networks, changes,
     source, commit, is_auto_update
 });
-wire_struct!(StackRollback => pb::StackRollback { name, to, basis, accept_data });
+wire_struct!(StackRollback => pb::StackRollback { name, to, basis, accept_data, with_data, skipped_volumes });
 wire_struct!(StackSource => pb::StackSource {
     folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home, edited, tracked
 });
@@ -26,7 +26,7 @@ wire_struct!(GitSpec => pb::GitSpec { url, every, credentials, webhook, files, e
 wire_struct!(Attempt => pb::FollowAttempt { commit, token });
 wire_struct!(Follow => pb::Follow {
     stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
-    answered, replaced, rejection, once, reference, plan, variables, inherits_variables; spec
+    answered, replaced, rejection, once, reference, plan, variables, inherits_variables, is_set_up; spec
 });
 wire_enum!(FollowVerb { Start = 0, Sync = 1, Stop = 2, Poll = 3 });
 wire_struct!(FollowChange => pb::FollowChange { stack, verb, spec, once });

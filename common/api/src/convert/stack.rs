@@ -2,8 +2,8 @@
 
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
 use rswarm_types::stack::{
-    FolderState, ListedService, Meaning, ProjectFacts, ProjectFolder, ProjectOrigin, RemovedGroup, SavePoint,
-    SavedGroup, StackEdit, StackRecord, StackVerb, Starting,
+    CopiedVolume, FolderState, ListedService, Meaning, ProjectFacts, ProjectFolder, ProjectOrigin, RemovedGroup,
+    SavePoint, SavedGroup, StackEdit, StackRecord, StackVerb, Starting, TakeoverFacts,
 };
 
 use crate::wire::{wire_enum, wire_struct};
@@ -12,13 +12,12 @@ use crate::{Wire, WireError, pb};
 wire_enum!(Meaning { Swarm = 0, Compose = 1 });
 wire_enum!(FolderState { Plain = 0, InPlace = 1, Volume = 2 });
 wire_enum!(StackVerb {
-    ManageFolders = 0, SetHome = 1, AwaitRestores = 2, SkipSavePoint = 3, Forget = 4, Stop = 5, Start = 6, Restart = 7,
-    TakeOverData = 8
+    ManageFolders = 0, SetHome = 1, AwaitRestores = 2, SkipSavePoint = 3, Forget = 4, Stop = 5, Start = 6, Restart = 7
 });
 wire_enum!(Starting { Keep = 0, All = 1, None = 2 });
 wire_struct!(StackRecord => pb::StackRecord {
     name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,
-    port_sites, left_ports, removed
+    port_sites, left_ports, last_backups, copied_volumes, removed
 });
 wire_struct!(RemovedGroup => pb::RemovedGroup { volumes, target, repository, node });
 wire_struct!(ProjectOrigin => pb::ProjectOrigin { host, folder, identity });
@@ -27,6 +26,8 @@ wire_struct!(ProjectFolder => pb::ProjectFolder { path, source, is_file, is_writ
 wire_struct!(SavePoint => pb::SavePoint { deploy, holds_from, asked, backups });
 wire_struct!(SavedGroup => pb::SavedGroup { volumes, target, snapshot, wall });
 wire_struct!(ProjectFacts => pb::ProjectFacts { is_named, vanished, relocates, files, port_sites; origin });
+wire_struct!(TakeoverFacts => pb::TakeoverFacts { stopped_data, copied_volumes });
+wire_struct!(CopiedVolume => pb::CopiedVolume { docker_name, last_change_ns });
 
 /// Only the verbs that stop tasks need an order.
 impl Wire for StackEdit {

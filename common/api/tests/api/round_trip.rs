@@ -438,6 +438,8 @@ fn commands_survive() {
             to: 3,
             basis: "0f".into(),
             accept_data: Vec::new(),
+            with_data: true,
+            skipped_volumes: vec!["cache".into()],
         }),
         Body::EndDeploy { stack: "s".into(), number: 4, index: 9, failure: "why".into() },
         Body::CreatePayload(Box::new(new_payload())),

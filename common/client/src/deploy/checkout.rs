@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use flate2::read::GzDecoder;
 use ring::digest::{SHA256, digest};
 use rswarm_stack::{Home, Stack, source};
-use rswarm_types::follow::set_command;
 use rswarm_types::service_data::accepted_paths;
 use rswarm_types::source::{StackSource, TrackedPath};
 use rswarm_types::spec::{Mount, ServiceSpec, file_volume, folder_volume};
@@ -106,15 +105,17 @@ pub(super) fn check_variables(
     kept: &Opened,
     home: Option<Home>,
     given: &BTreeMap<String, String>,
-    lacks_consent: bool,
+    options: &Options,
 ) -> Result<(), Status> {
     let load = |home| source::load(&stack.name, &kept.source, home);
     let old = load(home).or_else(|_| load(None)).map(|(old, _)| old).unwrap_or_default();
     let refuse = |problem: String, advice: String| Err(Status::invalid_argument(format!("{problem}\n       {advice}")));
     let unset: Vec<&str> = stack.unset.difference(&old.unset).map(String::as_str).collect();
     if let Some(name) = unset.first() {
-        let advice =
-            format!("set it: {}; or allow an empty value with ${{{name}:-}}", set_command(&stack.name, &unset));
+        let advice = format!(
+            "set it: {}; or allow an empty value with ${{{name}:-}}",
+            options.set_with.advice(&stack.name, &unset)
+        );
         return refuse(format!("variable {name} is not set, and would be empty"), advice);
     }
     let of_files = (source::all_variables(&kept.source), source.map(source::all_variables).unwrap_or_default());
@@ -132,7 +133,7 @@ pub(super) fn check_variables(
     };
     for (is_of_service, (old, new)) in of_services.map(|pair| (true, pair)).chain([(false, of_files)]) {
         for name in old.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name) {
-            if lacks_consent && new.get(name).is_some_and(String::is_empty) {
+            if options.lacks_consent && new.get(name).is_some_and(String::is_empty) {
                 let advice = format!("to deploy this commit anyway: rswarm stack sync {}", stack.name);
                 return refuse(format!("variable {name} would become empty"), advice);
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rswarm_api::{Wire, WireError, pb};
 use rswarm_stack::source::{self, hiding};
 use rswarm_stack::{Home, Stack};
-use rswarm_types::follow::set_command;
+use rswarm_types::follow::SetWith;
 use rswarm_types::service::Service;
 use rswarm_types::source::{HIDDEN, StackSource};
 use rswarm_types::spec::ServiceSpec;
@@ -134,6 +134,7 @@ pub(super) fn keep(
     unedited: &Stack,
     present: &[ServiceView],
     outside_git: &BTreeMap<String, String>,
+    set_with: SetWith,
 ) -> Result<(), Status> {
     let stack_name = stack.name.clone();
     let refusal = |what: &str, text: &str| {
@@ -141,7 +142,7 @@ pub(super) fn keep(
         let names: Vec<&str> = lacking.map(|(name, _)| name.as_str()).collect();
         let advice = match names.is_empty() {
             true => "write that value in its place".to_owned(),
-            false => format!("set it: {}", set_command(&stack_name, &names)),
+            false => format!("set it: {}", set_with.advice(&stack_name, &names)),
         };
         Status::invalid_argument(format!("{what} is new or changed, and needs the value behind {HIDDEN}…); {advice}"))
     };
@@ -210,10 +211,15 @@ mod tests {
     #[test]
     fn the_advice_for_a_commit_keeps_the_value_out_of_git() {
         let services = vec![with_password("rswarm-hidden(key)")];
-        let mut stack = Stack { name: "shop".into(), services, ..Stack::default() };
+        let stack = Stack { name: "shop".into(), services, ..Stack::default() };
         let all = [("OTHER", "rswarm-hidden(other)"), ("PW", "rswarm-hidden(key)"), ("SPEED", "fast")];
         let outside_git = BTreeMap::from(all.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        let refusal = keep(&mut stack, &Stack::default(), &[], &outside_git).unwrap_err();
-        assert!(refusal.message().ends_with("rswarm stack sync --set PW=VALUE shop"), "{refusal}");
+        for (set_with, advice) in [
+            (SetWith::Sync, "rswarm stack sync --set PW=VALUE shop"),
+            (SetWith::SetUp, "repeat stack deploy --git with --set PW=VALUE"),
+        ] {
+            let refusal = keep(&mut stack.clone(), &Stack::default(), &[], &outside_git, set_with).unwrap_err();
+            assert!(refusal.message().ends_with(advice), "{refusal}");
+        }
     }
 }

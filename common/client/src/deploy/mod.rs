@@ -183,6 +183,7 @@ pub fn request(
         looked_up: Vec::new(),
         starting: options.starting.to_pb(),
         others: Vec::new(),
+        takeover: options.takeover.to_pb(),
     })
 }
 
@@ -225,19 +226,13 @@ impl<C: Caller> Preparation<'_, C> {
 
         if let Project::Folder(folder @ Folder { is_checkout: true, .. }) = self.project {
             if let Some(kept) = &kept {
-                checkout::check_variables(
-                    (&stack, source.as_ref()),
-                    kept,
-                    home.clone(),
-                    &folder.env,
-                    options.lacks_consent,
-                )?;
+                checkout::check_variables((&stack, source.as_ref()), kept, home.clone(), &folder.env, options)?;
             }
             source.iter_mut().for_each(|source| checkout::track(&stack, source, kept.as_ref(), options, self.caller));
         }
 
         let unedited = hidden::placeholders(&options.stack, kept.as_ref().map(|kept| &kept.source), home.clone());
-        hidden::keep(&mut stack, &unedited, &present, &outside_git)?;
+        hidden::keep(&mut stack, &unedited, &present, &outside_git, options.set_with)?;
         let hidden = Hidden::of([unedited, hidden::placeholders(&options.stack, source.as_ref(), home)]);
 
         // A commit changes only what it names, so `pull_policy: always` counts only for a new image.

@@ -72,6 +72,8 @@ pub struct Options {
     pub inherits_variables: bool,
     /// Names of the variables that the user has set for this commit.
     pub new_variables: Vec<String>,
+    /// The command that a refusal advises for the variables that the commit lacks.
+    pub set_with: rswarm_types::follow::SetWith,
     pub force_recreate: bool,
     /// [`Caller::locate`] chooses a new home, so the old one may be gone.
     pub replaces_home: bool,
@@ -90,6 +92,7 @@ pub struct Options {
     pub is_run: bool,
     /// `None` = the whole project.
     pub selection: Option<super::Selection>,
+    pub takeover: Option<rswarm_types::stack::TakeoverFacts>,
 }
 
 /// The steps of a deploy that depend on the caller's machine. By default, a caller has no files and no logins, is not

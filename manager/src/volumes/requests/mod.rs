@@ -177,7 +177,7 @@ fn find_kept<'a>(state: &'a State, text: &str) -> Result<(&'a VolumeGroup, &'a K
 }
 
 /// Formats a wall time in UTC, rounded down to a second.
-pub(super) fn time(wall: TimestampMs) -> String {
+pub(crate) fn time(wall: TimestampMs) -> String {
     let time = i64::try_from(wall.0 / 1_000).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
     time.map_or_else(|| wall.0.to_string(), |time| time.to_string())
 }

@@ -108,7 +108,8 @@ impl<'a> Compared<'a> {
             Body::PromoteService { id, .. } => self.service("service.promote", *id)?,
             Body::RemoveService { id } => self.service("service.remove", *id)?,
             Body::DeployStack(stack) => {
-                let mut entry = self.stack("stack.deploy", &stack.name, outcomes);
+                let action = if stack.takeover.is_some() { "stack.takeover" } else { "stack.deploy" };
+                let mut entry = self.stack(action, &stack.name, outcomes);
                 let [old, new] = [self.before, self.after]
                     .map(|state| state.follow(&stack.name).map_or("", |follow| &follow.commit));
                 entry.changes.splice(..0, (old != new).then(|| field("Commit", "", new)));
@@ -126,7 +127,6 @@ impl<'a> Compared<'a> {
                     StackVerb::Stop => "stack.stop",
                     StackVerb::Start => "stack.start",
                     StackVerb::Restart => "stack.restart",
-                    StackVerb::TakeOverData => "stack.takeover",
                 };
                 let home = edit.node.map(|node| field("Home", "", &self.after.node_name(node)));
                 let kind = if edit.verb.switches_services() { "Service" } else { "Data" };

@@ -9,7 +9,7 @@ use rswarm_types::access::{Holder, Token};
 use rswarm_types::command::Answer;
 use rswarm_types::follow::{
     DEPLOY_TIME_MAX, Follow, FollowChange, FollowReport, FollowVerb, ImageReport, OneDeploy, POSTPONEMENTS_MAX,
-    VARIABLES_BYTES_MAX, remember, set_command, short_commit,
+    VARIABLES_BYTES_MAX, remember, short_commit,
 };
 use rswarm_types::history::{Deploy, DeployState};
 use rswarm_types::level::{COMMITS_LEVEL, TAGS_LEVEL};
@@ -160,6 +160,7 @@ impl Draft {
                 ..Follow::default()
             };
             (follow.version, follow.once) = (self.index, once.clone());
+            follow.is_set_up = *verb == FollowVerb::Start && self.state.level() >= COMMITS_LEVEL;
         }
         if *verb == FollowVerb::Poll && self.state.level() >= COMMITS_LEVEL {
             follow.replaced.iter_mut().for_each(|old| old.asked = self.index);
@@ -302,7 +303,7 @@ impl Draft {
         let Some(name) = names.first() else { return Ok(()) };
         Err(Refusal::Conflict(format!(
             "variable {name} would lose its value from the last deploy by hand\n       choose the value: {}",
-            set_command(stack, &names)
+            follow.set_with().advice(stack, &names)
         )))
     }
 

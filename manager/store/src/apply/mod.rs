@@ -298,6 +298,9 @@ impl Draft {
                 let answer = self.update_service(*id, *version, wanted, auth.as_ref())?;
                 if let Some(spec) = self.state.service(*id).map(|service| Arc::clone(&service.spec)) {
                     self.accept_data(&spec.name, accept_data, has_new_mounts);
+                    if *rollback {
+                        self.follow_rollback(&spec.name);
+                    }
                 }
                 Ok(answer)
             }

@@ -78,6 +78,10 @@ impl Draft {
         }
         let mut service = self.service(id)?;
         (service.run_state.is_stopped, service.run_state.order) = (true, order.clone());
+        // The stop may have overtaken the first start after a rollback.
+        if service.is_rollback() {
+            self.record_returned_data(&service.spec);
+        }
         self.put_service(service);
         Ok(())
     }

@@ -13,6 +13,8 @@ use crate::State;
 
 /// Number of save points that a stack keeps without their deploys. Users try several versions before they restore one.
 const WITHOUT_DEPLOY_MAX: usize = 5;
+/// Number of removed groups of volumes that a stack remembers.
+const REMOVED_MAX: usize = 100;
 
 impl Draft {
     /// Opens a save point in each stack in which a command has changed an image. A rollback needs one only if it
@@ -150,6 +152,22 @@ impl Draft {
             }
             point.deploy > 0 || later < WITHOUT_DEPLOY_MAX
         });
+    }
+
+    /// Notes the last backup of a group that ends, in each stack with its volumes. The upgrade of a database may demand
+    /// their removal, and its save point then lacks them.
+    pub(super) fn remember_last_backup(&mut self, group: &VolumeGroup) {
+        let state = self.state.clone();
+        for old in state.stacks().filter(|stack| !stack.backup.is_empty()) {
+            if state.groups_of_stack(&old.name).iter().all(|own| own.id != group.id) {
+                continue;
+            }
+            let Some(last) = self.saved(&old.name, group) else { continue };
+            let mut stack = old.clone();
+            stack.last_backups.push(last);
+            stack.last_backups.drain(..stack.last_backups.len().saturating_sub(REMOVED_MAX));
+            self.put_stack(stack);
+        }
     }
 
     fn saved(&self, stack: &str, group: &VolumeGroup) -> Option<SavedGroup> {

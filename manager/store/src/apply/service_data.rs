@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData, accepted_paths};
-use rswarm_types::spec::{Healthcheck, Mount, STACK_LABEL, ServiceSpec};
+use rswarm_types::spec::{Healthcheck, Mount, STACK_LABEL, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Task, TaskStatus};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::VolumeLocation;
@@ -105,6 +105,66 @@ impl Draft {
             let image_volumes = paths.into_iter().map(str::to_owned).collect();
             let status = TaskStatus { image_volumes, ..TaskStatus::default() };
             self.record_start(&Task { spec: Arc::new(spec), status, ..Task::default() });
+        }
+    }
+
+    /// Records the data of a service that this entry has rolled back, if no task will start to do so. Call this after
+    /// [`Self::accept_data`].
+    pub(super) fn follow_rollback(&mut self, name: &str) {
+        let Some(service) = self.state.service_named(name).cloned() else { return };
+        let is_idle = service.is_stopped() || service.spec.mode == ServiceMode::Replicated { replicas: 0 };
+        if is_idle && service.spec_version == self.index {
+            self.record_returned_data(&service.spec);
+        }
+    }
+
+    /// Records the earlier data to which a rollback has returned a service. Otherwise, backups, moves and save points
+    /// would follow the abandoned data until the next start.
+    pub(super) fn record_returned_data(&mut self, spec: &Arc<ServiceSpec>) {
+        let Some(mut data) = self.state.data_of(spec).cloned() else { return };
+        let returned = self.returned_paths(spec, &data);
+        // The record must keep the data that nobody has agreed to leave, because the gate reads it.
+        if returned.is_empty() || !self.state.other_data(spec).is_empty() {
+            return;
+        }
+        data.paths.retain(|path| path.kind == DataKind::Temporary || spec.mount_at(&path.mount.target).is_some());
+        for new in returned {
+            data.left.retain(|left| left.mount != new.mount);
+            match data.paths.iter_mut().find(|known| known.mount.is_at(&new.mount.target)) {
+                // Only a start shows the `VOLUME`s of the image.
+                Some(known) => *known = DataPath { is_declared: known.is_declared, ..new },
+                None => data.paths.push(new),
+            }
+        }
+        self.put_service_data(data);
+    }
+
+    /// Returns the paths at which a spec mounts existing data that is not on record. A save point would wait forever
+    /// for the backup of missing data.
+    fn returned_paths(&self, spec: &Arc<ServiceSpec>, data: &ServiceData) -> Vec<DataPath> {
+        let mut others = paths_of(&Task { spec: Arc::clone(spec), ..Task::default() }, data);
+        others
+            .retain(|new| data.at(&new.mount.target).is_none_or(|old| old.mount.data_name() != new.mount.data_name()));
+        let (mut returned, missing): (Vec<_>, Vec<_>) = others.into_iter().partition(|path| self.was_used(spec, path));
+        // The gate would take data inside a recorded path for a new mount.
+        returned.retain(|outer| {
+            missing.iter().all(|inner| !std::path::Path::new(&inner.mount.target).starts_with(&outer.mount.target))
+        });
+        returned
+    }
+
+    /// Returns whether the data behind a path may be there from an earlier task.
+    fn was_used(&self, spec: &ServiceSpec, path: &DataPath) -> bool {
+        match path.kind {
+            DataKind::Temporary => false,
+            DataKind::Host | DataKind::Foreign => true,
+            DataKind::Project if !path.mount.is_named_volume() => {
+                let mut folders = self.state.stack_of(spec).into_iter().flat_map(|stack| &stack.folders);
+                folders.any(|folder| folder.is_written && folder.path == path.mount.bind.project_path)
+            }
+            DataKind::Named | DataKind::Unnamed | DataKind::Project => {
+                self.state.volumes_behind(path).iter().any(|name| self.state.has_data_in(name))
+            }
         }
     }
 

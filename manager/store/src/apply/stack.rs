@@ -44,6 +44,7 @@ impl Draft {
         for new in &stack.services {
             self.accept_data(&new.spec.name, &stack.accept_data, true);
         }
+        self.record_takeover(stack);
         self.record_look_ups(stack);
         self.reconnect_history(&stack.name);
         self.touch_stack(&stack.name);

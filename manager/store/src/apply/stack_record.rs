@@ -82,6 +82,18 @@ impl Draft {
         Ok(())
     }
 
+    /// Records what a takeover says about its data. Call this after its services have changed. The services of a swarm
+    /// belong to several stacks.
+    pub(super) fn record_takeover(&mut self, change: &StackChange) {
+        let Some(takeover) = &change.takeover else { return };
+        for name in change.services.iter().filter_map(|new| new.spec.stack()) {
+            self.put_stack(StackRecord { copied_volumes: takeover.copied_volumes.clone(), ..self.own_stack(name) });
+        }
+        if !takeover.stopped_data.is_empty() {
+            self.record_taken_over(&change.name, &takeover.stopped_data);
+        }
+    }
+
     /// Makes a node the home, to which the user has copied the project's folders.
     fn relocate(&mut self, stack: &mut StackRecord, home: NodeId) -> Result<(), Refusal> {
         if stack.home.replace(home).is_none_or(|old| old == home) {
@@ -110,10 +122,6 @@ impl Draft {
         let name = &edit.stack;
         let mut stack = self.state.stack(name).cloned().ok_or_else(|| Refusal::not_found("stack", name))?;
         match edit.verb {
-            StackVerb::TakeOverData => {
-                self.record_taken_over(name, &edit.names);
-                return Ok(Answer::Done);
-            }
             StackVerb::ManageFolders => self.manage_folders(&mut stack, &edit.names)?,
             StackVerb::SetHome => stack.home = Some(self.node(edit.node.unwrap_or_default())?.id),
             StackVerb::AwaitRestores => stack.restoring.clone_from(&edit.names),
@@ -365,6 +373,7 @@ impl Draft {
             || !stack.port_sites.is_empty()
             || !stack.left_ports.is_empty()
             || stack.removed.iter().any(|group| self.state.backup_target(&group.target).is_some())
+            || !stack.copied_volumes.is_empty()
             || !self.state.data_of_stack(&stack.name).is_empty()
             || self.state.services_labelled_with_stack(&stack.name).next().is_some()
             || stack.meaning == Meaning::Compose && volumes.next().is_some()

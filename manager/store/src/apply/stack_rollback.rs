@@ -20,7 +20,7 @@ use super::{Draft, later_changes};
 
 impl Draft {
     pub(super) fn roll_back_stack(&mut self, rollback: &StackRollback) -> Result<Answer, Refusal> {
-        let StackRollback { name, to, basis, accept_data } = rollback;
+        let StackRollback { name, to, basis, accept_data, .. } = rollback;
         self.check_basis(name, basis)?;
         let (mut before, unproven) = (self.present_entry(name), self.unproven_services(name));
         if before.services.is_empty() {
@@ -40,6 +40,7 @@ impl Draft {
         let outcomes = self.restore_entry(&target, &format!("rollback of the stack to deploy {}", target.number))?;
         for spec in target.specs() {
             self.accept_data(&spec.name, accept_data, false);
+            self.follow_rollback(&spec.name);
         }
         self.abandon_before(&mut before, &unproven);
         self.record(before, Cause::Rollback(target.number), (target.source, target.commit))?;

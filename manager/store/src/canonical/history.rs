@@ -25,7 +25,7 @@ records! {
     Attempt { commit, token }
     Follow {
         stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
-        answered, spec, replaced, rejection; once; inherits_variables; reference, plan, variables
+        answered, spec, replaced, rejection; once; inherits_variables, is_set_up; reference, plan, variables
     }
     OneDeploy { accept_data, backup;; is_dry_run, has_consent; variables, removed }
     ImageWatch { rejected, spec_version, checked, available, error }

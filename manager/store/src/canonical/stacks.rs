@@ -2,7 +2,8 @@
 
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
 use rswarm_types::stack::{
-    FolderState, ListedService, Meaning, ProjectFolder, ProjectOrigin, RemovedGroup, SavePoint, SavedGroup, StackRecord,
+    CopiedVolume, FolderState, ListedService, Meaning, ProjectFolder, ProjectOrigin, RemovedGroup, SavePoint,
+    SavedGroup, StackRecord,
 };
 
 use super::Canonical;
@@ -17,7 +18,7 @@ unit_enums! {
 records! {
     StackRecord {
         name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;;
-        stays_together; port_sites, left_ports, removed
+        stays_together; port_sites, left_ports, last_backups, copied_volumes, removed
     }
     RemovedGroup { volumes, target, repository, node }
     ProjectOrigin { host, folder, identity }
@@ -25,6 +26,7 @@ records! {
     ProjectFolder { path, source, is_file, is_written, state }
     SavePoint { deploy, holds_from, asked, backups }
     SavedGroup { volumes, target, snapshot, wall }
+    CopiedVolume { docker_name, last_change_ns }
     ServiceData { service, stack, image, program, paths, left, consents }
     DataPath { kind, mount, is_declared }
     Consent { path, risk, subject }

@@ -294,6 +294,9 @@ impl Deployer<'_> {
         {
             findings.refuse(&object, "the deploy changes its backups", "let an admin deploy that change");
         }
+        if change.takeover.is_some() {
+            findings.refuse(&object, "the deploy takes data over from Docker", "let an admin run the takeover");
+        }
         if !old.backup.is_empty() {
             findings.changed_backups(before, &old.backup);
         }

@@ -143,10 +143,14 @@ fn only_a_plain_sync_or_its_own_set_undoes_a_value_from_a_deploy_by_hand() {
         by_hand(&mut cell, "new");
         let advice = format!("rswarm stack sync --set {name}=VALUE shop");
         assert!(commit(&mut cell, "b").ends_with(&advice));
-        for (verb, once) in [(FollowVerb::Sync, set(&[("TAG", "2")])), (FollowVerb::Start, None)] {
+        let of_set_up = format!("repeat stack deploy --git with --set {name}=VALUE");
+        for (verb, once, advice) in
+            [(FollowVerb::Sync, set(&[("TAG", "2")]), &advice), (FollowVerb::Start, None, &of_set_up)]
+        {
             ask(&mut cell, verb, once);
-            assert!(commit(&mut cell, "b").ends_with(&advice), "{name}, {verb:?}");
+            assert!(commit(&mut cell, "b").ends_with(advice), "{name}, {verb:?}");
         }
+        assert!(commit(&mut cell, "c").ends_with(&advice), "no user waits for this commit");
         for once in [set(&[(name, "chosen")]), None] {
             ask(&mut cell, FollowVerb::Sync, once);
             assert_eq!(commit(&mut cell, "b"), "");

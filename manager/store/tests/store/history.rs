@@ -63,12 +63,7 @@ fn deploy_secret(cell: &mut Cell, text: &str) {
 }
 
 fn roll_back(cell: &mut Cell, to: u64) -> Result<Answer, Refusal> {
-    cell.run(Body::RollBackStack(StackRollback {
-        name: "shop".into(),
-        to,
-        basis: String::new(),
-        accept_data: Vec::new(),
-    }))
+    cell.run(Body::RollBackStack(StackRollback { name: "shop".into(), to, ..StackRollback::default() }))
 }
 
 fn end(cell: &mut Cell, number: u64, failure: &str) {
@@ -166,7 +161,7 @@ fn a_rollback_that_is_refused_changes_nothing() {
     assert!(roll_back(&mut cell, 0).unwrap_err().to_string().contains("no earlier deploy"));
     deploy(&mut cell, "web:2");
     assert!(roll_back(&mut cell, 7).unwrap_err().to_string().contains("no deploy 7; its history has 1, 2"));
-    let outdated = StackRollback { name: "shop".into(), to: 1, basis: "0f".into(), accept_data: Vec::new() };
+    let outdated = StackRollback { name: "shop".into(), to: 1, basis: "0f".into(), ..StackRollback::default() };
     assert!(cell.refused(Body::RollBackStack(outdated)).contains("has changed since this plan"));
     cell.service(5, publishing(spec("other")));
     assert!(roll_back(&mut cell, 1).unwrap_err().to_string().contains("8080"));

@@ -409,9 +409,8 @@ fn a_secret_that_others_use_cannot_be_changed() {
 #[test]
 fn no_rollback_of_a_stack_gives_a_deployer_what_an_admin_has_taken_away() {
     let mut cell = cluster();
-    let roll_back = |name: &str, to| {
-        Body::RollBackStack(StackRollback { name: name.into(), to, basis: String::new(), accept_data: Vec::new() })
-    };
+    let roll_back =
+        |name: &str, to| Body::RollBackStack(StackRollback { name: name.into(), to, ..StackRollback::default() });
     let with_image = |image: &str| stack(web(|spec| spec.task.container.image = pinned(image)));
     cell.run(deploy(stack(web(bind_root)))).unwrap();
     cell.run(deploy(StackChange { rolls_back_on_failure: true, ..with_image("web:2") })).unwrap();

@@ -4,6 +4,7 @@ use rswarm_types::command::{NewPayload, StackChange, StackService};
 use rswarm_types::history::StackRollback;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::{COMPOSE_LABEL, FileRef, Mount, MountKind, Original, STACK_LABEL, ServiceSpec};
+use rswarm_types::stack::{CopiedVolume, TakeoverFacts};
 use rswarm_types::stack::{ProjectOrigin, StackEdit, StackRecord, StackVerb, Starting};
 use rswarm_types::volume::{BackupResult, BackupTarget, BackupWork, HeldVolume};
 use rswarm_types::{PayloadId, ServiceId};
@@ -62,12 +63,129 @@ fn waits_for_backup(lab: &Lab) -> bool {
     awaited_backup(&lab.state, lab.service(DB)).is_some()
 }
 
+fn edit(lab: &mut Lab, verb: StackVerb, names: &[&str]) {
+    let names = names.iter().map(|name| (*name).to_owned()).collect();
+    lab.run(Body::EditStack(StackEdit { stack: "shop".into(), verb, names, ..StackEdit::default() })).unwrap();
+}
+
+/// Lets `A` back a group up.
+fn back_up(world: &mut World, id: GroupId, snapshot: &str) {
+    let group = |world: &World| VolumeGroup::clone(world.lab.state.volume_group(id).unwrap());
+    let marked = |world: &World| {
+        let sent = CopyId { owned_since: group(world).owned_since, number: 1 };
+        let mark = Some(Mark { role: MarkRole::Owner, sent, ..Mark::default() });
+        VolumeReport { group: id, seen: group(world).entry, mark, ..VolumeReport::default() }
+    };
+    world.report(A, marked(world));
+    if group(world).backup.running.is_none() {
+        let step = Step::StartBackup { node: A, maintains: false };
+        world.change(VolumeChange::Step { group: id, after: group(world).entry, step }).unwrap();
+    }
+    let ended = BackupWork::Ended(BackupResult { snapshot: snapshot.into(), ..BackupResult::default() });
+    let backup = Some((group(world).backup.running.unwrap().entry, ended));
+    world.report(A, VolumeReport { backup, ..marked(world) });
+}
+
+fn listed_volumes(lab: &Lab) -> Vec<String> {
+    stack_list::rows(&lab.state, lab.state.stack("shop").unwrap()).into_iter().map(|row| row.volume).collect()
+}
+
+#[test]
+fn the_backups_of_a_stopped_service_follow_its_rollback_to_the_earlier_volume() {
+    for (path, stops_first) in [("/data", true), ("/new", true), ("/data", false)] {
+        let mut lab = protected_shop().lab;
+        let to = lab.state.deploys_of("shop").pop().unwrap().number;
+        let mut upgrade = StackChange { accept_data: vec!["/data".into()], ..up("db:2", "") };
+        let mut spec = service("shop_db", "db:2", "shop_new");
+        spec.task.container.mounts[0].target = path.into();
+        upgrade.services[0].spec = spec.into();
+        deploy(&mut lab, upgrade);
+        edit(&mut lab, StackVerb::SkipSavePoint, &[]);
+        lab.run_for(Duration::from_secs(60));
+        assert_eq!(listed_volumes(&lab), ["shop_new"]);
+
+        if stops_first {
+            edit(&mut lab, StackVerb::Stop, &["shop_db"]);
+            lab.run_for(Duration::from_secs(30));
+        }
+        let rollback = StackRollback { name: "shop".into(), to, accept_data: vec![path.into()], ..Default::default() };
+        lab.run(Body::RollBackStack(rollback)).unwrap();
+        if !stops_first {
+            edit(&mut lab, StackVerb::Stop, &["shop_db"]);
+        }
+        assert_eq!(listed_volumes(&lab), [ROWS], "{path}");
+        assert!(lab.state.protector_of(ROWS).is_some() && lab.state.protector_of("shop_new").is_none());
+        assert!(lab.state.obstacles(lab.service(DB)).is_empty());
+        deploy(&mut lab, StackChange { starting: Starting::All, ..up("db:3", "") });
+        let awaited = lab.state.unsaved_groups(lab.state.stack("shop").unwrap());
+        assert_eq!(Vec::from_iter(awaited.iter().map(|group| group.id)), [GROUP]);
+    }
+}
+
+#[test]
+fn no_client_rolls_back_with_data_that_lacks_a_removed_volume() {
+    const FILES: GroupId = GroupId(2);
+    let with_web = |image: &str| {
+        let (mut change, spec) = (up(image, "far"), service("shop_web", "web:1", "shop_files").into());
+        change.services.push(StackService { id: ServiceId(51), spec, auth: Default::default() });
+        change
+    };
+    let mut world = protected_shop();
+    deploy(&mut world.lab, with_web("db:1"));
+    edit(&mut world.lab, StackVerb::SkipSavePoint, &[]);
+    world.lab.run_for(Duration::from_secs(30));
+    let files = world.lab.state.group_of_volume("shop_files").map(|group| group.id);
+    if files.is_none() {
+        world.change(VolumeChange::Adopt { id: FILES, volumes: vec!["shop_files".into()], owner: Some(A) }).unwrap();
+    }
+    back_up(&mut world, GROUP, "0ld");
+    world.lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
+    world.lab.run_for(Duration::from_secs(30));
+    world.step(Step::Release { removes_data: true }).unwrap();
+    world.report(A, world.plain());
+    deploy(&mut world.lab, with_web("db:2"));
+    back_up(&mut world, files.unwrap_or(FILES), "f11e5");
+
+    let lab = &mut world.lab;
+    let to = lab.state.stack("shop").unwrap().save_points.last().unwrap().deploy;
+    let refusal = |lab: &Lab, with_data: bool, skipped: &[&str]| {
+        let skipped_volumes = skipped.iter().map(|name| (*name).to_owned()).collect();
+        let rollback = StackRollback { name: "shop".into(), to, with_data, skipped_volumes, ..Default::default() };
+        let admitted = crate::admit(&lab.state, Body::RollBackStack(rollback), TimestampMs(lab.now));
+        admitted.err().map(|refusal| refusal.to_string()).unwrap_or_default()
+    };
+    let restore = "rswarm volume restore --target far --snapshot 0ld shop_rows";
+    assert!(refusal(lab, true, &[]).contains(restore), "{}", refusal(lab, true, &[]));
+    assert!(refusal(lab, true, &[ROWS, "shop_files"]).contains("has a backup of this volume"));
+    assert!(refusal(lab, true, &["shop_typo"]).contains("does not write this volume"));
+    assert_eq!([refusal(lab, true, &[ROWS]), refusal(lab, false, &[])], ["", ""]);
+    // The dashboard knows no rollback with data, but may follow another client's restore.
+    edit(lab, StackVerb::AwaitRestores, &["shop_files"]);
+    assert!(refusal(lab, false, &[]).contains(restore));
+    deploy(lab, StackChange { without_backup: vec![ROWS.into()], ..with_web("db:2") });
+    assert_eq!(refusal(lab, true, &[]), "", "the user wants no backups of that volume");
+}
+
+#[test]
+fn a_stack_knows_the_volumes_of_its_takeover_until_it_is_forgotten() {
+    let mut lab = lab_with_target();
+    let copied = vec![CopiedVolume { docker_name: ROWS.into(), last_change_ns: 7 }];
+    let takeover = Some(TakeoverFacts { copied_volumes: copied.clone(), ..TakeoverFacts::default() });
+    let mut change = StackChange { takeover, starting: Starting::None, ..up("db:1", "") };
+    std::sync::Arc::make_mut(&mut change.services[0].spec).task.placement.constraints.clear();
+    deploy(&mut lab, change);
+    lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
+    lab.run_for(Duration::from_secs(30));
+    assert_eq!(lab.state.stack("shop").unwrap().copied_volumes, copied);
+    edit(&mut lab, StackVerb::Forget, &[]);
+    assert_eq!(lab.state.stack("shop"), None);
+}
+
 #[test]
 fn only_a_rollback_to_a_later_image_waits_for_a_backup() {
     let mut lab = protected_shop().lab;
     deploy(&mut lab, up("db:2", ""));
-    let skip = StackEdit { stack: "shop".into(), verb: StackVerb::SkipSavePoint, ..StackEdit::default() };
-    lab.run(Body::EditStack(skip)).unwrap();
+    edit(&mut lab, StackVerb::SkipSavePoint, &[]);
     let numbers: Vec<u64> = lab.state.deploys_of("shop").iter().map(|entry| entry.number).collect();
     let (old, new) = (numbers[0], numbers[numbers.len() - 1]);
     for (to, waits) in [(old, false), (new, true), (old, false)] {
@@ -102,6 +220,13 @@ fn a_stack_remembers_a_deleted_volume_until_a_deploy_or_another_service_takes_it
     let mut lab = world.lab;
     let (_, group) = removed::of_volume(&lab.state, ROWS).unwrap();
     assert_eq!((group.target.as_str(), group.node), ("far", Some(A)));
+
+    edit(&mut lab, StackVerb::AwaitRestores, &[ROWS]);
+    deploy(&mut lab, up("db:1", ""));
+    assert!(removed::of_volume(&lab.state, ROWS).is_some(), "a deploy during the restore only waits for it");
+    edit(&mut lab, StackVerb::AwaitRestores, &[]);
+    lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
+    lab.run_for(Duration::from_secs(30));
 
     let mut stranger = service("stranger", "db:1", ROWS);
     stranger.labels.clear();
@@ -183,15 +308,16 @@ fn the_folder_and_unnamed_volume_of_a_stopped_service_are_saved_only_after_a_tak
     };
     for is_taken_over in [true, false] {
         let mut lab = lab_with_target();
-        deploy(&mut lab, with_folder("db:1", "", Starting::None));
+        let stopped_data = vec!["shop_db:/data".into(), "shop_db:/rows".into()];
+        let takeover = is_taken_over.then_some(TakeoverFacts { stopped_data, ..TakeoverFacts::default() });
+        // The takeover may end right after this one command.
+        deploy(&mut lab, StackChange { takeover, ..with_folder("db:1", "", Starting::None) });
         if is_taken_over {
             let mut description = Box::new(lab.node(A).description.clone());
             description.volumes = Some([HeldVolume { name: unnamed.into(), ..HeldVolume::default() }].into());
             let (boot_id, sandboxes) = ("boot".into(), Default::default());
             let body = Body::OpenSession { node: A, boot_id, description, address: None, raft_lost: false, sandboxes };
             lab.run(body).unwrap();
-            let (verb, names) = (StackVerb::TakeOverData, vec!["shop_db:/data".into(), "shop_db:/rows".into()]);
-            lab.run(Body::EditStack(StackEdit { stack: "shop".into(), verb, names, ..StackEdit::default() })).unwrap();
         }
         deploy(&mut lab, with_folder("db:2", "far", Starting::All));
         assert_eq!(waits_for_backup(&lab), is_taken_over);

@@ -381,6 +381,8 @@ impl Draft {
             )));
         }
         group.protected = None;
+        // Do this while the group still has its own target.
+        self.remember_last_backup(group);
         if removes_data {
             self.remember_removed(group);
         } else {

@@ -65,15 +65,14 @@ async fn roll_back(context: &Context, dialog: &mut Dialog) -> Result<Run, Status
     dialog.ask(format!("Roll the stack {name} back?"), "Roll back");
     dialog.command = history::command(&name, to);
     check_role(&mirror, &name)?;
-    let plan = daemon
-        .plan_stack_rollback(&StackRollback { name: name.clone(), to, basis: String::new(), accept_data: Vec::new() })
-        .await?;
+    let plan =
+        daemon.plan_stack_rollback(&StackRollback { name: name.clone(), to, ..StackRollback::default() }).await?;
     let to = plan.restores;
     dialog.title = format!("Roll the stack {name} back to deploy {to}?");
     dialog.warnings.extend(plan.warnings.iter().map(|warning| capital(warning)));
     describe_entries(words::entries(&plan, &network_names(&mirror)).map_err(status::from_wire)?, dialog);
     dialog.basis = format!("{to} {}", plan.basis);
-    let rollback = StackRollback { name, to, basis: plan.basis, accept_data: Vec::new() };
+    let rollback = StackRollback { name, to, basis: plan.basis, ..StackRollback::default() };
     Ok(Box::pin(async move {
         let answer = daemon.roll_back_stack(&rollback).await?;
         Ok(Done::new(format!("Rolling {} back to deploy {to}", rollback.name)).with_warnings(answer.warnings))
