@@ -139,7 +139,7 @@ pub struct Follow {
     pub variables: BTreeMap<String, String>,
     /// No commit has been accepted since the stack began to follow. The first one gets the variables of the last deploy.
     pub inherits_variables: bool,
-    /// The last command of a user was a set-up, and not a sync.
+    /// Set if the user last ran `stack deploy --git` instead of `stack sync`. A refusal advises that command again.
     pub is_set_up: bool,
 }
 

@@ -45,7 +45,7 @@ pub struct StackRecord {
     pub port_sites: Vec<String>,
     /// The ports of removed services that had lists or sites. The next service with such a port gets them.
     pub left_ports: Vec<crate::spec::port_access::LeftAccess>,
-    /// The last backup of each removed group, oldest first. It outlives deploys, whose save points may lack its volumes.
+    /// Each removed group's last backup, oldest first. Deploys keep this list, because a rollback's check reads it.
     pub last_backups: Vec<SavedGroup>,
     /// Docker's volumes that a takeover has copied. Their files are outdated since.
     pub copied_volumes: Vec<CopiedVolume>,
@@ -53,7 +53,7 @@ pub struct StackRecord {
     pub removed: Vec<RemovedGroup>,
 }
 
-/// What a restore needs to know about a deleted group of volumes.
+/// A deleted group of volumes, with the location of its backups and its former node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemovedGroup {
     /// Sorted, and never empty. Folders in place are not listed, because nothing deletes them.

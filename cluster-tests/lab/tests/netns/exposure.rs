@@ -182,7 +182,7 @@ fn a_name_for_local_networks_refuses_the_internet(world: &World) {
     }
     world.shows("client", &(from(stranger) + " -H 'X-Forwarded-For: 192.168.7.11'"), "[403]");
     world.shows("w3", &get("admin.home.arpa", "192.168.7.11", "192.168.7.10"), "[200]");
-    // This client is in the server's own IPv6 subnet, like a laptop at home.
+    // The edge admits clients in its own IPv6 subnet, because laptops at home have public addresses.
     world.shows("client", &get("admin.home.arpa", VERSIONS[1][2], VERSIONS[1][0]), "[200]");
     world.shows("m1", "rswarm edge ls", "only local networks reach admin.home.arpa");
 

@@ -151,7 +151,7 @@ pub struct Restore {
     pub is_filled: bool,
     /// The owner has stopped its tasks and sealed its folders.
     pub is_sealed: bool,
-    /// Why the node whose turn it is cannot do its work; empty = no problem.
+    /// The error that blocks [`Self::working_node`]; empty = no problem.
     pub problem: String,
 }
 
@@ -177,7 +177,7 @@ impl Restore {
         if self.is_delivered { None } else { self.reader() }
     }
 
-    /// Returns the node whose turn it is.
+    /// Returns the reader until it has delivered the data, and then the restoring node.
     pub fn working_node(&self) -> NodeId {
         self.sender().unwrap_or(self.to)
     }

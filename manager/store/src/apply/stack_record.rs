@@ -222,7 +222,7 @@ impl Draft {
         }
     }
 
-    /// Tells the stacks with data in a group that is about to be deleted where its backups are.
+    /// Records a group's backups in its stacks before its deletion, so that `stack restore` finds them.
     pub(super) fn remember_removed(&mut self, group: &VolumeGroup) {
         let state = self.state.clone();
         let Some(backup) = state.volume_settings(group).backup else { return };

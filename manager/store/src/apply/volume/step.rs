@@ -381,7 +381,7 @@ impl Draft {
             )));
         }
         group.protected = None;
-        // Do this while the group still has its own target.
+        // `replace_policies` deletes the group's own target, so record the last backup first.
         self.remember_last_backup(group);
         if removes_data {
             self.remember_removed(group);
