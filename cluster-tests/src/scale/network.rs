@@ -21,6 +21,11 @@ echo 4096 65536 131072 > /proc/sys/net/ipv4/tcp_rmem
 
 /// Gives the workers' addresses to the client host, and routes them through its own address.
 pub fn route(cluster: &Cluster) -> Result<()> {
+    // These addresses count as public, so each real node would keep a tunnel to each hollow worker and ping it.
+    // The benchmark also runs older releases, which lack this setting.
+    if cluster.run("swarm update --help").contains("--encrypt-public") {
+        cluster.run("swarm update --encrypt-public=false");
+    }
     let client = cluster.lab.client();
     client.exec(&["sh", "-e", "-c", SETTINGS])?.text()?;
     client.exec(&["ip", "route", "add", "local", SUBNET, "dev", "lo"])?.text()?;
