@@ -142,7 +142,7 @@ impl Package {
         write(&stage.join("usr/share/doc/rswarm/copyright"), &licence)?;
         put(&root.join("CHANGELOG.md"), &stage.join("usr/share/doc/rswarm/changelog"), 0o644)?;
         // Errors name pages of the manual, and a host in trouble may have no internet.
-        for page in sh::files(&root.join("docs"), &[".md"])? {
+        for page in sh::files(&root.join("docs"), &[".md"])?.into_iter().chain([root.join("README.md")]) {
             put(&page, &stage.join("usr/share/doc/rswarm").join(page.strip_prefix(&root)?), 0o644)?;
         }
         for (shell, place) in [

@@ -50,6 +50,7 @@ echo "completed: ${COMPREPLY[*]}"
 zcat /usr/share/man/man1/rswarm-service-scale.1.gz | grep -c '^\.SH'
 page=$(rswarm uninstall 2>&1 | grep -o 'docs/[a-z/]*.md')
 dpkg -L rswarm | grep -qx "/usr/share/doc/rswarm/$page" || echo "the package lacks $page"
+dpkg -L rswarm | grep -qx /usr/share/doc/rswarm/README.md || echo "the package lacks the quick start"
 echo 'log-level = "debug"' >> /etc/rswarm/config.toml
 dpkg -i /packages/*.deb > /dev/null
 asked again
