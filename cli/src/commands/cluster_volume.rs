@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
-use rswarm_types::level::{DATA_LEVEL, VOLUMES_LEVEL};
+use rswarm_types::level::{DATA_LEVEL, SEPARATE_LEVEL, VOLUMES_LEVEL};
 use rswarm_types::parse::parse_bytes;
 use rswarm_types::volume::{Phase, VolumeGroup, VolumeSettings};
 
@@ -43,7 +43,7 @@ pub async fn warn_if_elsewhere(client: &Client, names: &[String]) {
     }
 }
 
-async fn all(client: &Client, skips_nodes: bool) -> Result<Vec<ClusterVolume>> {
+pub(super) async fn all(client: &Client, skips_nodes: bool) -> Result<Vec<ClusterVolume>> {
     check_nodes(client, VOLUMES_LEVEL).await?;
     let question = pb::ListClusterVolumesRequest { skips_nodes };
     let list = client.read(question, async |mut c, r| c.list_cluster_volumes(r).await).await?;
@@ -347,13 +347,30 @@ pub async fn failover(client: &Client, args: Failover) -> Result<()> {
     follow(client, &args.volume, Goal::Failover, &before, &args.wait).await
 }
 
-/// Removes a managed volume from all nodes, and returns the volumes of its group. `named` are all volumes that the
-/// command removes.
+/// Removes a managed volume from all nodes, and returns the removed volumes of its group. `named` are all volumes that
+/// the command removes.
 pub async fn remove(client: &Client, name: &str, named: &[String]) -> Result<Vec<String>> {
+    separate(client, name, named).await?;
     let before = record(client, name).await?;
     begin(client, name, Action::Remove(request::Remove { named: named.to_vec() })).await?;
     until(client, name, &Goal::Released, &before, false).await?;
     Ok(before.volumes)
+}
+
+/// Takes the volumes that must stay out of a volume's group, and waits until its owner knows the members. A group without
+/// a confirmed owner cannot split, so the managers remove it only as a whole.
+async fn separate(client: &Client, name: &str, named: &[String]) -> Result<()> {
+    let group = record(client, name).await?;
+    if group.owner.is_none() || matches!(group.phase, Phase::Unconfirmed { .. } | Phase::Releasing { .. }) {
+        return Ok(());
+    }
+    until(client, name, &Goal::Owned, &group, false).await?;
+    if group.volumes.iter().all(|volume| named.contains(volume)) {
+        return Ok(());
+    }
+    check_nodes(client, SEPARATE_LEVEL).await?;
+    begin(client, name, Action::Separate(request::Remove { named: named.to_vec() })).await?;
+    until(client, name, &Goal::Running, &group, false).await.map(drop)
 }
 
 /// Ends the management of a group. Its data stays on its owner.

@@ -338,16 +338,25 @@ pub async fn backups_of(client: &Client, volume: &str, target: &str) -> Result<V
 /// Fails if the latest backups are the first ones of a volume that was created again. They usually lack the wanted data.
 async fn check_not_replaced(client: &Client, data: &StackData) -> Result<()> {
     let mut errors = Vec::new();
-    let present = data.protected().into_iter().map(|row| (&row.name, &row.volume));
+    let last_of_removed = |volume: &String| data.record.last_backups.iter().rfind(|last| last.volumes.contains(volume));
+    // A new volume can join a group that has outlived its predecessor, so one row of each group is not enough.
+    let firsts = data.protected();
+    let rows = data.rows.iter().filter(|row| row.no_backup.is_empty());
+    let rows = rows.filter(|row| firsts.contains(row) || last_of_removed(&row.volume).is_some());
+    let present = rows.map(|row| (&row.name, &row.volume));
     for (name, volume) in present.chain(data.removed.iter().map(|volume| (volume, volume))) {
         let group = cluster_volume::record(client, volume).await?;
         let saved = group.backup.last_success.as_ref().map(|last| last.entry);
+        let removed = last_of_removed(volume).map(|last| last.snapshot.as_str());
         // The data of such a group continues that of the earlier backups.
-        if group.former.is_some() || matches!(group.origin, Origin::Restored { entry } if saved > Some(entry)) {
+        if group.former.is_some() && removed.is_none()
+            || matches!(group.origin, Origin::Restored { entry } if saved > Some(entry))
+        {
             continue;
         }
         let all = backups_of(client, volume, "").await?;
-        let Some((earlier, latest)) = before_replacement(&all) else { continue };
+        let found = removed.and_then(|last| before_removal(&all, last)).or_else(|| before_replacement(&all));
+        let Some((earlier, latest)) = found else { continue };
         let [old, new] = [earlier, latest]
             .map(|backup| format!("{} from {}", size(backup.size), crate::human::rfc3339(TimestampMs(backup.at))));
         let whose = if earlier.is_foreign { "another cluster" } else { "an earlier volume of that name" };
@@ -369,6 +378,13 @@ fn before_replacement(all: &[pb::StoredBackup]) -> Option<(&pb::StoredBackup, &p
     let earlier = all.iter().rfind(|backup| backup.group != latest.group)?;
     let is_predecessor = !earlier.group.is_empty() && earlier.repository == latest.repository && earlier.at <= first.at;
     (is_predecessor && latest.at.saturating_sub(first.at) < NEW_VOLUME_MS).then_some((earlier, latest))
+}
+
+/// Like [`before_replacement`], if the stack knows the `last` backup of the predecessor.
+fn before_removal<'a>(all: &'a [pb::StoredBackup], last: &str) -> Option<(&'a pb::StoredBackup, &'a pb::StoredBackup)> {
+    let mut since = all.iter().skip_while(|backup| backup.id != last);
+    let (earlier, first, latest) = (since.next()?, since.next()?, all.last()?);
+    (latest.at.saturating_sub(first.at) < NEW_VOLUME_MS).then_some((earlier, latest))
 }
 
 /// Returns the bytes that a restore writes; 0 = unknown.

@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn a_row_shows_the_ages_of_backup_and_standby_and_what_is_left_on_other_nodes() {
         let mut volume = ClusterVolume::default();
-        volume.view.leftovers = vec![pb::LeftoverVolume { node: "n1".into(), size: Some(2_000) }];
+        volume.view.leftovers = vec![pb::LeftoverVolume { node: "n1".into(), size: Some(2_000), node_id: None }];
         assert_eq!(row(volume.clone()), "unmanaged|N/A|-|-|folder on n1 (2kB)\n");
 
         volume.view = pb::VolumeView { now: 50_000, wall: 7_200_000, size: Some(1_000), ..pb::VolumeView::default() };

@@ -3838,8 +3838,8 @@ pub struct RemovedGroup {
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "2")]
     pub target: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub repository: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub repositories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub node: ::core::option::Option<::prost::bytes::Bytes>,
 }
@@ -10639,6 +10639,9 @@ pub struct VolumeView {
     /// Why the group is stuck, with the way out; empty = it is not.
     #[prost(string, tag = "17")]
     pub obstacle: ::prost::alloc::string::String,
+    /// Since 0.6.0: the id of `node`. A host that has joined again shares its name with its former node.
+    #[prost(bytes = "bytes", optional, tag = "18")]
+    pub node_id: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeftoverVolume {
@@ -10646,6 +10649,8 @@ pub struct LeftoverVolume {
     pub node: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "2")]
     pub size: ::core::option::Option<u64>,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub node_id: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// name: the volume. For remove_kept, the id of a kept copy, or a unique prefix of it.
 /// is_dry_run: check the change and return the notes, but change nothing.
@@ -10657,7 +10662,7 @@ pub struct ChangeVolumeRequest {
     pub is_dry_run: bool,
     #[prost(
         oneof = "change_volume_request::Action",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 60"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 60, 61"
     )]
     pub action: ::core::option::Option<change_volume_request::Action>,
 }
@@ -10752,6 +10757,9 @@ pub mod change_volume_request {
         /// Since level 6: turns a project's folder or data file into a real volume on its node.
         #[prost(message, tag = "60")]
         Convert(Plain),
+        /// Since level 6: gives the named volumes a group of their own, so that their removal spares the others.
+        #[prost(message, tag = "61")]
+        Separate(Remove),
     }
 }
 /// notes: consequences that the user should know.

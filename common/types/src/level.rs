@@ -68,6 +68,8 @@ pub const IN_PLACE_LEVEL: u32 = 6;
 pub const MARK_CLUSTER_LEVEL: u32 = 6;
 /// Level from which the node with a backup delivers its data to another node that restores it.
 pub const DELIVERY_LEVEL: u32 = 6;
+/// Level from which a part of a group of volumes can be removed, and a group that splits off knows its last backup.
+pub const SEPARATE_LEVEL: u32 = 6;
 
 /// Level from which the cluster has users, tokens, roles and the audit log.
 pub const ACCESS_LEVEL: u32 = 4;

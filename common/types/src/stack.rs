@@ -59,8 +59,8 @@ pub struct RemovedGroup {
     /// Sorted, and never empty. Folders in place are not listed, because nothing deletes them.
     pub volumes: Vec<String>,
     pub target: String,
-    /// The group's name, which also names its repository.
-    pub repository: String,
+    /// The repositories of the group, and of the groups to which its volumes belonged before.
+    pub repositories: Vec<String>,
     /// The node that had the data. It may have been removed.
     pub node: Option<NodeId>,
 }

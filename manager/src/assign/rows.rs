@@ -163,7 +163,7 @@ pub fn volume(state: &State, group: &VolumeGroup, node: NodeId, mounted: &BTreeS
         }
     }
     let exclusive = group.volumes.iter().filter(|name| state.writers(name) == Some(Writers::One)).cloned().collect();
-    let (in_place, pinned) = (state.folders_in_place(group), state.pinned_backups(group));
+    let (in_place, pinned) = (state.folders_in_place(group), state.backups_to_keep(group));
     Some(VolumeOrders {
         in_place,
         pinned,

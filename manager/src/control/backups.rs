@@ -137,10 +137,10 @@ impl ControlService {
         let (group, own) = (state.group_of_volume(volume), of_volume(state, volume).1);
         let mut names = vec![own.clone()];
         names.extend_from_slice(group.map_or(&[], |group| group.former_repositories()));
-        if let Some((_, gone)) = removed::of_volume(state, volume)
-            && !names.contains(&gone.repository)
-        {
-            names.push(gone.repository.clone());
+        for repository in removed::of_volume(state, volume).into_iter().flat_map(|(_, gone)| &gone.repositories) {
+            if !names.contains(repository) {
+                names.push(repository.clone());
+            }
         }
         // The volume may have been alone before the cluster recorded former groups.
         if names.iter().all(|name| name != volume) {

@@ -31,8 +31,7 @@ pub(super) fn due<'a>(state: &'a State, survey: &Survey<'_>) -> Vec<(&'a VolumeG
             [&staying, &leaving].iter().all(|part| part.iter().any(|name| names.contains(name)))
         });
         // A volume in use must not silently lose the protection that it has from another volume's settings.
-        let suffers =
-            |part: &[String]| part.iter().any(is_used) && protection(state, part) != protection(state, &group.volumes);
+        let suffers = |part: &[String]| part.iter().any(is_used) && loses_protection(state, group, part);
         (!is_shared && !suffers(&staying) && !suffers(&leaving)).then_some((group, leaving))
     };
     groups.into_iter().filter_map(split).collect()
@@ -45,6 +44,11 @@ fn is_idle(state: &State, group: &VolumeGroup) -> bool {
         && group.is_marked
         && group.problem.is_empty()
         && group.backup.running.is_none()
+}
+
+/// Returns whether a part of a group has some protection only from the settings of the other volumes.
+pub(super) fn loses_protection(state: &State, group: &VolumeGroup, part: &[String]) -> bool {
+    protection(state, part) != protection(state, &group.volumes)
 }
 
 /// Returns whether a group of these volumes has backups, standbys and automatic failover.

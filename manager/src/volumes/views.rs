@@ -87,8 +87,13 @@ pub(crate) fn all(state: &State, seen: &Seen, call: Call) -> Vec<pb::VolumeView>
             }
         }
         let left = folders.iter().filter(|(node, _)| !rows.contains(*node));
-        let mut leftovers: Vec<pb::LeftoverVolume> =
-            left.map(|(node, folder)| pb::LeftoverVolume { node: state.node_name(*node), size: folder.size }).collect();
+        let mut leftovers: Vec<pb::LeftoverVolume> = left
+            .map(|(node, folder)| pb::LeftoverVolume {
+                node: state.node_name(*node),
+                size: folder.size,
+                node_id: Some(node.to_pb()),
+            })
+            .collect();
         for node in rows.iter().copied().map(Some).chain(rows.is_empty().then_some(None)) {
             let mut view = view(state, name, node, call);
             if node.is_some_and(|node| !homes.is_empty() && !homes.contains(&node)) {
@@ -118,6 +123,7 @@ fn view(state: &State, name: &str, node: Option<NodeId>, call: Call) -> pb::Volu
         settings: own.clone(),
         own_settings: own,
         node: node.map(|node| state.node_name(node)).unwrap_or_default(),
+        node_id: node.to_pb(),
         is_node_down: node.is_some_and(|id| state.node(id).is_none_or(|node| node.is_lost())),
         is_here: node == Some(call.node),
         users: usage::services(state, &[name.to_owned()]).iter().map(|service| service.spec.name.clone()).collect(),
@@ -236,6 +242,14 @@ pub(crate) mod tests {
         let stop = StackEdit { stack: "shop".into(), verb: StackVerb::Stop, names, ..StackEdit::default() };
         lab.run(Body::EditStack(stop)).unwrap();
         assert_eq!(starting(&lab.state, &group), None);
+    }
+
+    #[test]
+    fn a_view_has_the_ids_of_its_nodes_because_hosts_can_share_a_name() {
+        let (lab, home, other) = with_database();
+        let seen = seen(&[(home, "pgdata", 7, &[]), (other, "pgdata", 3, &[])]);
+        let view = all(&lab.state, &seen, Call::default()).remove(0);
+        assert_eq!([view.node_id, view.leftovers[0].node_id.clone()], [home, other].map(|id| Some(id.to_pb())));
     }
 
     #[test]

@@ -173,6 +173,19 @@ impl State {
         own.map(|saved| saved.snapshot.clone()).collect()
     }
 
+    /// Returns the backups that a group's retention must keep. Its repository may also have the save points and the last
+    /// backups of volumes that were removed from it.
+    pub fn backups_to_keep(&self, group: &VolumeGroup) -> Vec<String> {
+        let mut kept = self.pinned_backups(group);
+        let Some(stack) = self.protector_of(&group.name) else { return kept };
+        for saved in stack.save_points.iter().flat_map(|point| &point.backups).chain(&stack.last_backups) {
+            if !kept.contains(&saved.snapshot) {
+                kept.push(saved.snapshot.clone());
+            }
+        }
+        kept
+    }
+
     /// Returns the groups whose backups a stack's open save point still lacks.
     pub fn unsaved_groups(&self, stack: &StackRecord) -> Vec<&Arc<VolumeGroup>> {
         let Some(point) = stack.open_save_point() else { return Vec::new() };

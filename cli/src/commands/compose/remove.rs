@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use rswarm_api::pb::stack_outcome::{Named, Outcome};
 use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_api::{Wire, pb};
+use rswarm_types::NodeId;
 use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::stack::StackVerb;
@@ -19,6 +20,7 @@ use crate::commands::{check_nodes, cluster_volume, stack};
 use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
+use crate::render::cluster_volume::ClusterVolume;
 
 pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Result<()> {
     if args.volumes {
@@ -131,15 +133,14 @@ pub async fn remove_quietly(client: &Client, services: &[(rswarm_types::ServiceI
 async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services: &[&str]) -> Result<()> {
     let is_unnamed = |name: &str| {
         let slot = services.iter().find_map(|service| name.strip_prefix(service)?.strip_prefix('.')?.split_once('.'));
-        slot.is_some_and(|(slot, _)| slot.parse::<u64>().is_ok() || slot.parse::<rswarm_types::NodeId>().is_ok())
+        slot.is_some_and(|(slot, _)| slot.parse::<u64>().is_ok() || slot.parse::<NodeId>().is_ok())
     };
-    let list = client.read(pb::ListClusterVolumesRequest::default(), async |mut c, r| c.list_cluster_volumes(r).await);
-    let mut views = list.await?.volumes;
-    views.retain(|view| names.contains(&view.name) || is_unnamed(&view.name));
-    let named: Vec<String> = views.iter().map(|view| view.name.clone()).collect();
+    let mut volumes = cluster_volume::all(client, false).await?;
+    volumes.retain(|volume| names.contains(&volume.view.name) || is_unnamed(&volume.view.name));
+    let named: Vec<String> = volumes.iter().map(|volume| volume.view.name.clone()).collect();
     let (mut gone, mut failed) = (BTreeSet::new(), Vec::new());
-    for view in views {
-        if view.is_node_down && view.group.is_none() {
+    for ClusterVolume { view, group, .. } in volumes {
+        if view.is_node_down && group.is_none() {
             failed.push(Error::Conflict(format!(
                 "cannot remove volume {}: node {} is down; repeat this command when it is back",
                 view.name, view.node
@@ -147,9 +148,9 @@ async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services: &[&
             continue;
         }
         line(&format!("Removing volume {}", view.name))?;
-        if view.group.is_some() && !gone.contains(&view.name) {
+        if group.is_some() && !gone.contains(&view.name) {
             match cluster_volume::remove(client, &view.name, &named).await {
-                Ok(group) => gone.extend(group),
+                Ok(removed) => gone.extend(removed),
                 Err(error) => {
                     failed.push(error);
                     continue;
@@ -157,8 +158,10 @@ async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services: &[&
             }
         }
         // The next `up` would take a copy on another node for the volume's data.
-        let own = Some(view.node).filter(|node| view.group.is_none() && !node.is_empty());
-        for node in own.into_iter().chain(view.leftovers.into_iter().map(|copy| copy.node)) {
+        let own = (group.is_none() && !view.node.is_empty()).then_some((view.node_id, view.node));
+        for (id, name) in own.into_iter().chain(view.leftovers.into_iter().map(|copy| (copy.node_id, copy.node))) {
+            // Older managers send only the name.
+            let node = Option::<NodeId>::from_pb(id)?.map_or(name, |id| id.to_string());
             let order = pb::UpkeepOrder { node, verb: Verb::RemoveVolume.into(), container: view.name.clone() };
             failed.extend(remove_when_unused(client, order).await.err());
         }

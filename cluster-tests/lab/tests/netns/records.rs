@@ -29,6 +29,7 @@ fn a_project_keeps_its_data_through_every_entrance() {
     a_rollback_misses_a_removed_volume(&cluster);
     a_stopped_project_returns_to_its_earlier_volume(&cluster);
     a_restore_brings_removed_volumes_back(&cluster);
+    down_spares_a_folder_in_the_group_of_a_volume(&cluster);
 }
 
 fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
@@ -178,6 +179,25 @@ fn a_restore_brings_removed_volumes_back(cluster: &Cluster) {
     atlas.says("rswarm up -q; rswarm exec atlas_web touch /db/a /files/a /site/a; rswarm up -q --backup spare", "");
     atlas.says("rswarm down -v; rswarm stack restore atlas", "using backup");
     atlas.says("rswarm up -q; rswarm exec atlas_web ls /db/a /files/a /site/a", "");
+}
+
+fn down_spares_a_folder_in_the_group_of_a_volume(cluster: &Cluster) {
+    // The first name in a group is the group's own: `album_db` in one project, and `press_folder.media` in the other.
+    for (name, volume, moves) in [("album", "db", true), ("press", "rows", false)] {
+        let keys = format!("volumes: ['./media:/media', '{volume}:/db']");
+        let project = Project::new(cluster, name, &keys, &format!("volumes: {{{volume}: {{}}}}"));
+        let touch = format!("rswarm exec {name}_web touch /db/a /media/a");
+        project.says(&format!("rswarm up -q; {touch}; rswarm up -q --backup spare"), "");
+        let (next, files) = match moves {
+            true => (format!("rswarm stack move -q {name} w1; rswarm down -v"), "/media/a\n"),
+            false => (format!("rswarm down -v; ls media/a; rswarm stack restore {name}"), "/db/a\n/media/a\n"),
+        };
+        project.says(&format!("{next}; rswarm up -q"), "");
+        assert_eq!(project.says(&format!("rswarm exec {name}_web find /db /media -type f"), ""), files);
+        if moves {
+            project.refuses(&format!("rswarm up -q --backup spare; rswarm stack restore {name}"), "only just begun");
+        }
+    }
 }
 
 fn a_stopped_project_returns_to_its_earlier_volume(cluster: &Cluster) {

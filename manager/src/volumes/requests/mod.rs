@@ -71,6 +71,7 @@ pub(crate) fn plan(state: &State, wish: Wish<'_>) -> Result<Plan, Refusal> {
         }
         Some(Action::Unmanage(_)) => Some(planner.unmanage()?),
         Some(Action::Remove(wanted)) => Some(planner.remove(&wanted.named)?),
+        Some(Action::Separate(wanted)) => planner.separate(&wanted.named)?,
         Some(Action::RemoveKept(_)) => {
             let (group, kept) = find_kept(state, planner.name)?;
             planner.plan.answer.volume = group.volumes.first().cloned().unwrap_or_default();
@@ -89,7 +90,7 @@ pub(crate) fn question(state: &State, request: &pb::ChangeVolumeRequest) -> Opti
     let name = match request.action.as_ref()? {
         Action::Restore(wanted) if !wanted.new_name.is_empty() => &wanted.new_name,
         Action::BeginMove(_) | Action::Restore(_) | Action::Failover(_) | Action::Remove(_) => &request.name,
-        Action::Convert(_) => &request.name,
+        Action::Convert(_) | Action::Separate(_) => &request.name,
         Action::Update(_) if group.is_none() => &request.name,
         _ => return None,
     };
@@ -292,4 +293,4 @@ impl Planner<'_> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

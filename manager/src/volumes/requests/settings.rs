@@ -3,11 +3,11 @@
 use rswarm_api::pb::change_volume_request as asked;
 use rswarm_api::{Wire, pb};
 use rswarm_types::command::Body;
-use rswarm_types::volume::{Step, VolumeChange, VolumePolicy, VolumeSettings};
+use rswarm_types::volume::{Mark, Step, VolumeChange, VolumeGroup, VolumePolicy, VolumeSettings};
 use rswarm_types::{NodeId, Refusal};
 
 use super::{Planner, step, try_out, violations};
-use crate::volumes::{adopt, usage};
+use crate::volumes::{adopt, split, usage};
 
 impl Planner<'_> {
     pub(super) fn update(&mut self, wanted: &asked::Update) -> Result<VolumeChange, Refusal> {
@@ -108,14 +108,75 @@ impl Planner<'_> {
         adopt::cause(&after, volumes, on).map_or(Ok(change), |why| Err(self.cannot("stop managing", &why)))
     }
 
+    /// Splits a group into the volumes that a command removes and the others.
+    pub(super) fn separate(&mut self, named: &[String]) -> Result<Option<VolumeChange>, Refusal> {
+        let group = self.managed()?;
+        let (removed, spared): (Vec<_>, Vec<_>) = group.volumes.iter().cloned().partition(|name| named.contains(name));
+        if spared.is_empty() {
+            return Ok(None);
+        }
+        self.check_removal(&VolumeGroup { volumes: removed.clone(), ..VolumeGroup::clone(&group) })?;
+        if split::loses_protection(&self.state, &group, &spared)
+            && let Some(service) = usage::services(&self.state, &spared).first()
+        {
+            let (service, spared) = (&service.spec.name, spared.join(", "));
+            let why = format!(
+                "its settings also protect {spared}, which service {service} uses\n       \
+                 give that data the same settings first: rswarm volume update"
+            );
+            return Err(self.cannot("remove", &why));
+        }
+        // The volume that names a group never leaves it.
+        let volumes = if removed.contains(&group.name) {
+            self.check_copies(&group, &spared.join(", "))?;
+            spared
+        } else {
+            removed
+        };
+        Ok(Some(step(&group, Step::Split { id: self.wish.new_group, volumes })))
+    }
+
+    /// Checks the copies that end with a group, although they also contain the `spared` volumes that leave it.
+    fn check_copies(&mut self, group: &VolumeGroup, spared: &str) -> Result<(), Refusal> {
+        if let Some(kept) = group.kept.iter().find(|kept| !kept.is_removing) {
+            let why = format!(
+                "a kept copy may contain data of {} that exists nowhere else\n       \
+                 if you no longer need that copy: rswarm volume rm --kept {}",
+                kept.volumes.join(", "),
+                kept.id.short()
+            );
+            return Err(self.cannot("remove", &why));
+        }
+        if let Some(replica) = group.replicas.iter().find(|replica| group.protects(replica.copy)) {
+            let why = format!(
+                "its copy on node {} also has data of {spared} that may exist nowhere else\n       \
+                 wait until that node has turned it into a kept copy, or remove the node",
+                self.state.node_name(replica.node)
+            );
+            return Err(self.cannot("remove", &why));
+        }
+        if self.state.volume_settings(group).standby.is_some() {
+            self.note(format!("warning: the standby copies end too, so a failover of {spared} needs a new one"));
+        }
+        Ok(())
+    }
+
     pub(super) fn remove(&mut self, named: &[String]) -> Result<VolumeChange, Refusal> {
         let group = self.managed()?;
         if group.volumes.iter().any(|name| !named.contains(name)) {
             let all = group.volumes.join(" ");
-            let why =
-                format!("it is managed together with others\n       remove them all: rswarm volume rm --cluster {all}");
+            let why = format!(
+                "it is managed together with others\n       \
+                 only if you need the data of none of them: rswarm volume rm --cluster {all}"
+            );
             return Err(self.cannot("remove", &why));
         }
+        self.check_removal(&group)?;
+        Ok(step(&group, Step::Release { removes_data: true }))
+    }
+
+    /// Refuses the removal of volumes that are in use, or whose owner cannot delete exactly these.
+    fn check_removal(&mut self, group: &VolumeGroup) -> Result<(), Refusal> {
         let service = usage::services(&self.state, &group.volumes).first().map(|service| service.spec.name.clone());
         let task =
             group.volumes.iter().flat_map(|name| usage::users(&self.state, name)).next().map(|task| task.short_name());
@@ -126,7 +187,20 @@ impl Planner<'_> {
             (Some(_), _, Some(task)) => return Err(self.cannot("remove", &format!("task {task} has not stopped yet"))),
             _ => {}
         }
-        self.check_owner("remove", &group)?;
-        Ok(step(&group, Step::Release { removes_data: true }))
+        self.check_owner("remove", group)?;
+        if let Some(owner) = group.owner.filter(|owner| may_have_old_mark(group, *owner)) {
+            let node = self.state.node_name(owner);
+            let why = format!("node {node} has not confirmed the last change of its group; try again");
+            return Err(self.cannot("remove", &why));
+        }
+        Ok(())
     }
+}
+
+/// Returns whether an owner's mark may be from before the group's volumes changed. It deletes the volumes in its mark.
+fn may_have_old_mark(group: &VolumeGroup, owner: NodeId) -> bool {
+    let is_harmless = |mark: &Mark| mark.volumes.iter().all(|name| group.volumes.contains(name));
+    // Only an unconfirmed group has answers. Its owner writes no new mark.
+    let has_harmless_answer = group.answer(owner).is_some_and(|answer| answer.mark.as_ref().is_none_or(is_harmless));
+    group.extended == group.owned_since && !group.is_marked && !has_harmless_answer
 }

@@ -12,7 +12,7 @@ use super::*;
 use crate::orchestrate::harness::{Lab, database};
 use crate::volumes::views::tests::{seen, with_database};
 
-fn planned(state: &State, name: &str, action: Action, seen: &Seen) -> Result<Plan, String> {
+pub(crate) fn planned(state: &State, name: &str, action: Action, seen: &Seen) -> Result<Plan, String> {
     let request = pb::ChangeVolumeRequest { name: name.into(), is_dry_run: false, action: Some(action) };
     let wish = Wish { request: &request, seen, call: Call::default(), new_group: GroupId(9) };
     plan(state, wish).map_err(|refusal| refusal.to_string())

@@ -226,7 +226,9 @@ impl Draft {
     pub(super) fn remember_removed(&mut self, group: &VolumeGroup) {
         let state = self.state.clone();
         let Some(backup) = state.volume_settings(group).backup else { return };
-        if !group.backup.repositories.contains(&backup.target) {
+        let mut repositories = group.former_repositories().to_vec();
+        repositories.extend(group.backup.repositories.contains(&backup.target).then(|| group.name.clone()));
+        if repositories.is_empty() {
             return;
         }
         let folders = state.folders_in_place(group);
@@ -242,8 +244,8 @@ impl Draft {
             }
             let mut stack = old.clone();
             stack.removed.retain(|earlier| earlier.volumes.iter().all(|name| !volumes.contains(name)));
-            let (target, repository) = (backup.target.clone(), group.name.clone());
-            stack.removed.push(RemovedGroup { volumes, target, repository, node: group.owner });
+            let (target, repositories) = (backup.target.clone(), repositories.clone());
+            stack.removed.push(RemovedGroup { volumes, target, repositories, node: group.owner });
             self.put_stack(stack);
         }
     }
@@ -308,7 +310,8 @@ impl Draft {
             return;
         }
         let concerns_volumes = (&old.backup, &old.without_backup, &old.folders, &old.save_points, &old.restoring)
-            != (&stack.backup, &stack.without_backup, &stack.folders, &stack.save_points, &stack.restoring);
+            != (&stack.backup, &stack.without_backup, &stack.folders, &stack.save_points, &stack.restoring)
+            || old.last_backups != stack.last_backups;
         // Waiting services may go on now. A plan lists the changed services, so a new wait marks none.
         let is_saved = old.open_save_point().is_some() && stack.open_save_point().is_none();
         if is_saved || !old.restoring.is_empty() && stack.restoring.is_empty() {

@@ -1,5 +1,6 @@
 //! Tests of the data that a stack's backups and save points cover.
 
+use rswarm_api::pb::change_volume_request::{Action, Remove};
 use rswarm_types::command::{NewPayload, StackChange, StackService};
 use rswarm_types::history::StackRollback;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
@@ -12,6 +13,7 @@ use rswarm_types::{PayloadId, ServiceId};
 use super::*;
 use crate::orchestrate::gate::awaited_backup;
 use crate::orchestrate::harness::replicated;
+use crate::volumes::requests::tests::planned;
 use crate::volumes::{adopt, removed, stack_list};
 
 const DB: ServiceId = ServiceId(50);
@@ -68,22 +70,30 @@ fn edit(lab: &mut Lab, verb: StackVerb, names: &[&str]) {
     lab.run(Body::EditStack(StackEdit { stack: "shop".into(), verb, names, ..StackEdit::default() })).unwrap();
 }
 
+fn owners_report(world: &World, id: GroupId) -> VolumeReport {
+    let group = world.lab.state.volume_group(id).unwrap();
+    let sent = CopyId { owned_since: group.owned_since, number: 1 };
+    let mark = Some(Mark { role: MarkRole::Owner, sent, ..Mark::default() });
+    VolumeReport { group: id, seen: group.entry, mark, ..VolumeReport::default() }
+}
+
+/// Lets `A` report its mark for a group's present volumes.
+fn confirm_members(world: &mut World, id: GroupId) {
+    world.report(A, owners_report(world, id));
+}
+
 /// Lets `A` back a group up.
 fn back_up(world: &mut World, id: GroupId, snapshot: &str) {
     let group = |world: &World| VolumeGroup::clone(world.lab.state.volume_group(id).unwrap());
-    let marked = |world: &World| {
-        let sent = CopyId { owned_since: group(world).owned_since, number: 1 };
-        let mark = Some(Mark { role: MarkRole::Owner, sent, ..Mark::default() });
-        VolumeReport { group: id, seen: group(world).entry, mark, ..VolumeReport::default() }
-    };
-    world.report(A, marked(world));
+    confirm_members(world, id);
     if group(world).backup.running.is_none() {
         let step = Step::StartBackup { node: A, maintains: false };
         world.change(VolumeChange::Step { group: id, after: group(world).entry, step }).unwrap();
     }
-    let ended = BackupWork::Ended(BackupResult { snapshot: snapshot.into(), ..BackupResult::default() });
+    let ended =
+        BackupWork::Ended(BackupResult { snapshot: snapshot.into(), has_repository: true, ..BackupResult::default() });
     let backup = Some((group(world).backup.running.unwrap().entry, ended));
-    world.report(A, VolumeReport { backup, ..marked(world) });
+    world.report(A, VolumeReport { backup, ..owners_report(world, id) });
 }
 
 fn listed_volumes(lab: &Lab) -> Vec<String> {
@@ -234,6 +244,44 @@ fn a_stack_remembers_a_deleted_volume_until_a_deploy_or_another_service_takes_it
     assert_eq!(removed::of_volume(&lab.state, ROWS), None);
     deploy(&mut lab, up("db:1", ""));
     assert_eq!(lab.state.stack("shop").unwrap().removed, []);
+}
+
+#[test]
+fn a_removal_spares_the_rest_of_a_group_and_remembers_the_common_backups() {
+    const FILES: &str = "shop_files";
+    for (unwanted, spared) in [(ROWS, FILES), (FILES, ROWS)] {
+        let (mut world, mut change) = (protected_shop(), up("db:1", ""));
+        let mounts = &mut std::sync::Arc::make_mut(&mut change.services[0].spec).task.container.mounts;
+        mounts.push(Mount { source: FILES.into(), target: "/files".into(), ..mounts[0].clone() });
+        world.step(Step::Extend { volumes: vec![FILES.into()] }).unwrap();
+        confirm_members(&mut world, GROUP);
+        deploy(&mut world.lab, change);
+        world.lab.run_for(Duration::from_secs(60));
+        back_up(&mut world, GROUP, "b07h");
+        let ask = |world: &mut World, action: fn(Remove) -> Action| {
+            let action = action(Remove { named: vec![unwanted.into()] });
+            let plan = planned(&world.lab.state, unwanted, action, &Default::default())?;
+            world.change(plan.change.unwrap()).unwrap();
+            Ok::<(), String>(())
+        };
+        assert!(ask(&mut world, Action::Separate).unwrap_err().ends_with("service shop_db uses it"));
+        world.lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
+        world.lab.run_for(Duration::from_secs(30));
+
+        ask(&mut world, Action::Separate).unwrap();
+        let id = world.lab.state.group_of_volume(unwanted).unwrap().id;
+        assert!(ask(&mut world, Action::Remove).unwrap_err().contains("has not confirmed"));
+        confirm_members(&mut world, id);
+        ask(&mut world, Action::Remove).unwrap();
+
+        let state = &world.lab.state;
+        let rest = state.group_of_volume(spared).unwrap();
+        assert_eq!(rest.phase, Phase::Ready);
+        assert_eq!(state.backups_to_keep(rest), ["b07h"]);
+        let (stack, gone) = removed::of_volume(state, unwanted).unwrap();
+        assert_eq!([&gone.volumes[..], &gone.repositories[..]], [[unwanted], [ROWS]]);
+        assert!(stack.last_backups.iter().any(|last| last.volumes.contains(&unwanted.into())));
+    }
 }
 
 #[test]

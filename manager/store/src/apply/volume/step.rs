@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rswarm_types::level::DATA_LEVEL;
+use rswarm_types::level::{DATA_LEVEL, SEPARATE_LEVEL};
 use rswarm_types::limits::{FENCING_MS, VOLUME_GROUPS_MAX};
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
@@ -161,6 +161,10 @@ impl Draft {
         new.enter(Phase::Ready, self.entry(), self.at);
         new.backup.scheduled_from = group.backup.scheduled_from;
         self.inherit_backups(&mut new, group);
+        // The new group may be removed before its first backup, and its stack must then remember the common one.
+        if self.state.level() >= SEPARATE_LEVEL {
+            (new.extended, new.backup.last_success) = (self.entry(), group.backup.last_success.clone());
+        }
         group.volumes = rest;
         self.mark_again(group, "a volume has left the group");
         // The old record must free the names first.
