@@ -31,6 +31,8 @@ pub type LastState = Arc<std::sync::Mutex<Option<Snapshot>>>;
 pub struct OwnManager {
     pub manager: Manager,
     pub member: MemberId,
+    /// The credentials with which the manager calls the other managers.
+    pub credentials: Credentials,
     /// Bound before the manager starts, so that a port in use is noticed before anything changes.
     listener: Option<TcpListener>,
     server: Option<Server>,
@@ -79,6 +81,7 @@ impl OwnManager {
         Ok(Self {
             manager: Manager::start(config).await?,
             member,
+            credentials: credentials.clone(),
             listener: Some(listener),
             server: None,
             last_state,

@@ -157,6 +157,16 @@ impl Owner {
         });
     }
 
+    fn open_identity(&mut self) -> Result<(), MembershipError> {
+        let mut identity = Identity::open(&self.daemon, &mut self.address_trouble)?;
+        // `init` starts its manager before the node has an identity. Renewed certificates must reach that manager too.
+        if let Some(own) = &self.manager {
+            identity.credentials = own.credentials.clone();
+        }
+        self.identity = Some(identity);
+        Ok(())
+    }
+
     async fn write(&mut self, ticket: Ticket) -> Result<(), MembershipError> {
         let Some(call) = self.calls.get_mut(&ticket) else { return Ok(()) };
         if matches!(call.prepared, Some(Prepared::Init(_) | Prepared::Join(_) | Prepared::Restore(_))) {
@@ -474,7 +484,7 @@ impl Shell for Owner {
                 Step::Prepare(ticket) | Step::FindManager(ticket) => self.prepare(ticket),
                 Step::AskForRole(role) => self.ask_for_role(role),
                 Step::ConfirmUnlockKey => self.confirm_unlock_key(),
-                Step::Open => self.identity = Some(Identity::open(&self.daemon, &mut self.address_trouble)?),
+                Step::Open => self.open_identity()?,
                 Step::Write(ticket) => self.write(ticket).await?,
                 Step::KeepMember(member) => self.keep(member)?,
                 Step::WipeRaft => {

@@ -214,6 +214,14 @@ fn await_root(cluster: &Cluster, root: &str) {
 }
 
 #[test]
+fn the_first_manager_calls_others_with_its_renewed_certificate() {
+    let cluster = Cluster::new(1, 1);
+    cluster.run("ca --rotate --quiet");
+    cluster.run("node promote w1");
+    await_manager(&cluster, "w1");
+}
+
+#[test]
 fn the_root_certificate_rotates_in_a_busy_cluster_with_a_node_offline() {
     let cluster = Cluster::new(3, 2);
     let host = |name: &str| cluster.host(name);
