@@ -370,7 +370,7 @@ async fn separate(client: &Client, name: &str, named: &[String]) -> Result<()> {
     }
     check_nodes(client, SEPARATE_LEVEL).await?;
     begin(client, name, Action::Separate(request::Remove { named: named.to_vec() })).await?;
-    until(client, name, &Goal::Running, &group, false).await.map(drop)
+    until(client, name, &Goal::Owned, &group, false).await.map(drop)
 }
 
 /// Ends the management of a group. Its data stays on its owner.

@@ -338,25 +338,28 @@ pub async fn backups_of(client: &Client, volume: &str, target: &str) -> Result<V
 /// Fails if the latest backups are the first ones of a volume that was created again. They usually lack the wanted data.
 async fn check_not_replaced(client: &Client, data: &StackData) -> Result<()> {
     let mut errors = Vec::new();
-    let last_of_removed = |volume: &String| data.record.last_backups.iter().rfind(|last| last.volumes.contains(volume));
+    let last_of_removed = |volume: &String| -> Vec<&SavedGroup> {
+        data.record.last_backups.iter().filter(|last| last.volumes.contains(volume)).collect()
+    };
     // A new volume can join a group that has outlived its predecessor, so one row of each group is not enough.
     let firsts = data.protected();
     let rows = data.rows.iter().filter(|row| row.no_backup.is_empty());
-    let rows = rows.filter(|row| firsts.contains(row) || last_of_removed(&row.volume).is_some());
+    let rows = rows.filter(|row| firsts.contains(row) || !last_of_removed(&row.volume).is_empty());
     let present = rows.map(|row| (&row.name, &row.volume));
     for (name, volume) in present.chain(data.removed.iter().map(|volume| (volume, volume))) {
         let group = cluster_volume::record(client, volume).await?;
         let saved = group.backup.last_success.as_ref().map(|last| last.entry);
-        let removed = last_of_removed(volume).map(|last| last.snapshot.as_str());
+        let removed = last_of_removed(volume);
         // The data of such a group continues that of the earlier backups.
-        if group.former.is_some() && removed.is_none()
+        if group.former.is_some() && removed.is_empty()
             || matches!(group.origin, Origin::Restored { entry } if saved > Some(entry))
         {
             continue;
         }
         let all = backups_of(client, volume, "").await?;
-        let found = removed.and_then(|last| before_removal(&all, last)).or_else(|| before_replacement(&all));
-        let Some((earlier, latest)) = found else { continue };
+        // After several removals in a row, the wanted data is from before the first one.
+        let found = removed.iter().find_map(|last| before_removal(&all, &last.snapshot));
+        let Some((earlier, latest)) = found.or_else(|| before_replacement(&all)) else { continue };
         let [old, new] = [earlier, latest]
             .map(|backup| format!("{} from {}", size(backup.size), crate::human::rfc3339(TimestampMs(backup.at))));
         let whose = if earlier.is_foreign { "another cluster" } else { "an earlier volume of that name" };

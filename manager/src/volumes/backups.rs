@@ -96,7 +96,14 @@ fn is_wanted_by_stack(state: &State, group: &VolumeGroup, wall: TimestampMs) -> 
         stack.open_save_point().is_some_and(|point| tried.index <= point.asked || tried <= group.extended)
             && state.unsaved_groups(stack).iter().any(|other| other.id == group.id)
     };
-    inherited.is_some_and(is_new) && !awaits_container(state, group, wall) || state.stacks().any(is_awaited)
+    // After `down -v`, a backup of the remaining volumes would be from another instant than that of the removed ones.
+    let is_remainder = || {
+        group.backup.last_success.is_some()
+            && last_whole(group).is_none()
+            && usage::services(state, &group.volumes).is_empty()
+    };
+    inherited.is_some_and(is_new) && !is_remainder() && !awaits_container(state, group, wall)
+        || state.stacks().any(is_awaited)
 }
 
 /// Returns whether a container of a group is still starting. Its data is on record by then, but may be missing or half

@@ -1,6 +1,7 @@
 //! Finds the deleted volumes of stacks that a restore can bring back. Pure.
 
 use rswarm_store::State;
+use rswarm_types::NodeId;
 use rswarm_types::stack::{RemovedGroup, StackRecord};
 
 use super::usage;
@@ -14,6 +15,14 @@ pub(crate) fn of_stack<'a>(state: &State, stack: &'a StackRecord) -> Vec<&'a Rem
 pub(crate) fn of_volume<'a>(state: &'a State, name: &str) -> Option<(&'a StackRecord, &'a RemovedGroup)> {
     let mut all = state.stacks().flat_map(|stack| stack.removed.iter().map(move |group| (stack, group)));
     all.find(|(stack, group)| group.volumes.iter().any(|own| own == name) && can_return(state, stack, group))
+}
+
+/// Returns the node for a removed group's data. The rest of its former group may have moved since the removal.
+pub(crate) fn node_for(state: &State, stack: &StackRecord, removed: &RemovedGroup) -> Option<NodeId> {
+    let mut rest = state.groups_of_stack(&stack.name).into_iter().filter(|group| {
+        group.former_repositories().iter().chain([&group.name]).any(|name| removed.repositories.contains(name))
+    });
+    state.host_of(rest.find_map(|group| group.owner).or(removed.node)?)
 }
 
 fn can_return(state: &State, stack: &StackRecord, group: &RemovedGroup) -> bool {

@@ -196,6 +196,7 @@ fn down_spares_a_folder_in_the_group_of_a_volume(cluster: &Cluster) {
         assert_eq!(project.says(&format!("rswarm exec {name}_web find /db /media -type f"), ""), files);
         if moves {
             project.refuses(&format!("rswarm up -q --backup spare; rswarm stack restore {name}"), "only just begun");
+            project.refuses(&format!("rswarm down -v; rswarm stack restore {name}"), "only just begun");
         }
     }
 }

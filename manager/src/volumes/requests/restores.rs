@@ -53,7 +53,10 @@ impl Planner<'_> {
         if let Some(problem) = validate::volume_name(name) {
             return Err(Refusal::invalid("volume", problem));
         }
-        let gone = if is_new { None } else { removed::of_volume(&self.state, name).map(|(_, group)| group.clone()) };
+        let gone = removed::of_volume(&self.state, name).filter(|_| !is_new);
+        // The next deploy may need the data where it was, for example beside the project's folders.
+        let former = gone.and_then(|(stack, group)| removed::node_for(&self.state, stack, group));
+        let gone = gone.map(|(_, group)| group.clone());
         let group = match self.state.group_of_volume(name).cloned() {
             Some(group) => group,
             None => {
@@ -91,8 +94,6 @@ impl Planner<'_> {
             return Err(self.cannot("restore", &why));
         }
         let fits = |node: NodeId| target::fits(&self.state, &group.volumes, node).map(|()| node);
-        // The next deploy may need the data where it was, for example beside the project's folders.
-        let former = gone.and_then(|gone| self.state.host_of(gone.node?));
         let has_data = snapshots::has_data(&group);
         // Other volumes go to the node with the backups, as in 0.5.0.
         let must_stay = wanted.keeps_node
@@ -202,7 +203,10 @@ impl Planner<'_> {
         };
         let (mut volumes, others): (Vec<_>, Vec<_>) =
             group.volumes.iter().cloned().partition(|name| contained.contains(name));
-        self.spare_other_stacks(&mut volumes, group, to)?;
+        // A kept copy returns as a whole.
+        if wanted.kept.is_empty() {
+            self.spare_other_stacks(&mut volumes, group, to)?;
+        }
         self.note_others(&VolumeGroup { volumes: volumes.clone(), ..VolumeGroup::default() }, "are restored");
         if self.wish.request.is_dry_run && snapshots::has_data(group) {
             self.note_spared(&volumes, group);
@@ -239,12 +243,22 @@ impl Planner<'_> {
         }
     }
 
-    /// Leaves the present data of other stacks out of a stack's restore.
-    fn spare_other_stacks(&self, volumes: &mut Vec<String>, group: &VolumeGroup, to: NodeId) -> Result<(), Refusal> {
-        let awaiting = self.state.stacks().find(|stack| stack.restoring.iter().any(|name| name == self.name));
-        let Some(stack) = awaiting else { return Ok(()) };
-        let is_foreign = |name: &String| snapshots::has_data(group) && self.state.belongs_elsewhere(name, &stack.name);
+    /// Leaves the present data of other stacks out of a stack's restore, and out of that of a volume that it backs up.
+    fn spare_other_stacks(
+        &mut self,
+        volumes: &mut Vec<String>,
+        group: &VolumeGroup,
+        to: NodeId,
+    ) -> Result<(), Refusal> {
+        let state = self.state.clone();
+        let awaiting = state.stacks().find(|stack| stack.restoring.iter().any(|name| name == self.name));
+        let protector = || state.protector_of(self.name).filter(|own| !state.belongs_elsewhere(self.name, &own.name));
+        let Some(stack) = awaiting.or_else(protector) else { return Ok(()) };
+        let is_foreign = |name: &String| snapshots::has_data(group) && state.belongs_elsewhere(name, &stack.name);
         let Some(foreign) = volumes.iter().find(|name| is_foreign(name)).cloned() else { return Ok(()) };
+        for name in volumes.iter().filter(|name| is_foreign(name)) {
+            self.note(format!("volume {name} stays as it is: it is not the data of stack {}", stack.name));
+        }
         volumes.retain(|name| !is_foreign(name));
         if volumes.is_empty() {
             return Err(self.cannot("restore", &format!("{foreign} no longer belongs to stack {}", stack.name)));

@@ -195,6 +195,14 @@ fn a_dry_run_says_which_volumes_the_restore_of_a_stack_leaves_out() {
     let mut notes = plan(&lab.state, wish).unwrap().answer.notes;
     notes.retain(|note| note.contains("stack restore"));
     assert_eq!(notes, ["but \"stack restore shop\" leaves blog_data as it is: it is not that stack's data"]);
+
+    // Once the stack has a target, the restore of its volume leaves them out too.
+    let spec = Arc::clone(&lab.service(ServiceId(51)).spec);
+    let services = vec![StackService { id: ServiceId(51), spec, auth: Default::default() }];
+    let change = StackChange { name: "shop".into(), services, backup: "far".into(), ..Default::default() };
+    lab.run(Body::DeployStack(Box::new(change))).unwrap();
+    let notes = plan(&lab.state, wish).unwrap().answer.notes.concat();
+    assert!(notes.contains("volume blog_data stays as it is") && !notes.contains("together"), "{notes}");
 }
 
 #[test]

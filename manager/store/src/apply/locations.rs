@@ -257,6 +257,23 @@ impl Draft {
         moved.into_iter().for_each(|location| self.state.locations.put(location));
     }
 
+    /// Forgets the volumes that a group's owner has deleted. Its next list of volumes comes too late for a deploy that
+    /// follows at once, whose save point would take the new, empty volumes for the old data.
+    pub(super) fn forget_deleted(&mut self, group: &VolumeGroup) {
+        if self.state.level() < RECORD_LEVEL {
+            return;
+        }
+        let folders = self.state.folders_in_place(group);
+        let deleted = group.volumes.iter().filter(|name| folders.iter().all(|folder| folder.volume != **name));
+        let all = deleted.flat_map(|name| self.state.locations_of(name));
+        let gone: Vec<_> = all.filter(|one| Some(one.node) == group.owner).cloned().collect();
+        gone.iter().for_each(|one| self.state.locations.remove(&key(one)));
+        for user in &gone {
+            self.forget_missing_data(&user.service);
+            self.touch_stack(&user.stack);
+        }
+    }
+
     /// Forgets the reports of a removed node. Its users stay, so that their next start reports the loss.
     pub(super) fn forget_reported(&mut self, node: NodeId) {
         for location in self.state.locations.on_node(node).iter().filter(|location| location.is_report()) {

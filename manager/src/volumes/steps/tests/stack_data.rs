@@ -5,7 +5,7 @@ use rswarm_types::command::{NewPayload, StackChange, StackService};
 use rswarm_types::history::StackRollback;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::{COMPOSE_LABEL, FileRef, Mount, MountKind, Original, STACK_LABEL, ServiceSpec};
-use rswarm_types::stack::{CopiedVolume, TakeoverFacts};
+use rswarm_types::stack::{CopiedVolume, RemovedGroup, TakeoverFacts};
 use rswarm_types::stack::{ProjectOrigin, StackEdit, StackRecord, StackVerb, Starting};
 use rswarm_types::volume::{BackupResult, BackupTarget, BackupWork, HeldVolume};
 use rswarm_types::{PayloadId, ServiceId};
@@ -281,6 +281,16 @@ fn a_removal_spares_the_rest_of_a_group_and_remembers_the_common_backups() {
         let (stack, gone) = removed::of_volume(state, unwanted).unwrap();
         assert_eq!([&gone.volumes[..], &gone.repositories[..]], [[unwanted], [ROWS]]);
         assert!(stack.last_backups.iter().any(|last| last.volumes.contains(&unwanted.into())));
+        let from_other_node = RemovedGroup { node: Some(B), ..gone.clone() };
+        let rest = rest.id;
+
+        world.report(A, VolumeReport { mark: None, ..owners_report(&world, id) });
+        confirm_members(&mut world, rest);
+        let state = &world.lab.state;
+        assert!(!state.has_data_in(unwanted), "a save point would take a new volume of that name for the old one");
+        assert_eq!(removed::node_for(state, state.stack("shop").unwrap(), &from_other_node), Some(A));
+        let rest = &state.volume_group(rest).unwrap().backup;
+        assert!(rest.running.is_none() && crate::volumes::backups::due(state, rest.scheduled_from).is_empty());
     }
 }
 

@@ -134,7 +134,11 @@ impl Draft {
             if group.holders.is_empty() && group.kept.is_empty() {
                 self.changed.groups.insert(group.id);
                 self.follow_group(&VolumeGroup { id: group.id, ..VolumeGroup::default() });
-                return self.state.remove_group(group.id);
+                self.state.remove_group(group.id);
+                if removes_data {
+                    self.forget_deleted(&group);
+                }
+                return;
             }
             // The record stays for the kept copies, but the names are free again.
             if group.holders.is_empty() {
