@@ -21,7 +21,7 @@ echo 4096 65536 131072 > /proc/sys/net/ipv4/tcp_rmem
 
 /// Gives the workers' addresses to the client host, and routes them through its own address.
 pub fn route(cluster: &Cluster) -> Result<()> {
-    // These addresses count as public, so each real node would keep a tunnel to each hollow worker and ping it.
+    // The hollow workers' addresses count as public, so each real node would ping each of them through a tunnel.
     // The benchmark also runs older releases, which lack this setting.
     if cluster.run("swarm update --help").contains("--encrypt-public") {
         cluster.run("swarm update --encrypt-public=false");

@@ -182,7 +182,7 @@ fn a_restore_brings_removed_volumes_back(cluster: &Cluster) {
 }
 
 fn down_spares_a_folder_in_the_group_of_a_volume(cluster: &Cluster) {
-    // The first name in a group is the group's own: `album_db` in one project, and `press_folder.media` in the other.
+    // A group is named after its first volume, which cannot leave it. `album` removes that volume, and `press` keeps it.
     for (name, volume, moves) in [("album", "db", true), ("press", "rows", false)] {
         let keys = format!("volumes: ['./media:/media', '{volume}:/db']");
         let project = Project::new(cluster, name, &keys, &format!("volumes: {{{volume}: {{}}}}"));

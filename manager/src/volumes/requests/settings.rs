@@ -197,7 +197,8 @@ impl Planner<'_> {
     }
 }
 
-/// Returns whether an owner's mark may be from before the group's volumes changed. It deletes the volumes in its mark.
+/// Returns whether an owner's mark may be from before the group's volumes changed. The owner deletes the volumes
+/// that its mark lists.
 fn may_have_old_mark(group: &VolumeGroup, owner: NodeId) -> bool {
     let is_harmless = |mark: &Mark| mark.volumes.iter().all(|name| group.volumes.contains(name));
     // Only an unconfirmed group has answers. Its owner writes no new mark.
