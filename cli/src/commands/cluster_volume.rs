@@ -357,7 +357,7 @@ pub async fn remove(client: &Client, name: &str, named: &[String]) -> Result<Vec
     Ok(before.volumes)
 }
 
-/// Takes the volumes that must stay out of a volume's group, and waits until its owner knows the members. A group without
+/// Gives the `named` volumes a group of their own, and waits until the owner has confirmed that. A group without
 /// a confirmed owner cannot split, so the managers remove it only as a whole.
 async fn separate(client: &Client, name: &str, named: &[String]) -> Result<()> {
     let group = record(client, name).await?;

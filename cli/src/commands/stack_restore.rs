@@ -341,7 +341,7 @@ async fn check_not_replaced(client: &Client, data: &StackData) -> Result<()> {
     let last_of_removed = |volume: &String| -> Vec<&SavedGroup> {
         data.record.last_backups.iter().filter(|last| last.volumes.contains(volume)).collect()
     };
-    // A new volume can join a group that has outlived its predecessor, so one row of each group is not enough.
+    // A volume that was removed and created again can join an old group, so one row of each group is not enough.
     let firsts = data.protected();
     let rows = data.rows.iter().filter(|row| row.no_backup.is_empty());
     let rows = rows.filter(|row| firsts.contains(row) || !last_of_removed(&row.volume).is_empty());

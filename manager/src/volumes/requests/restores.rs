@@ -243,7 +243,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Leaves the present data of other stacks out of a stack's restore, and out of that of a volume that it backs up.
+    /// Keeps the present data of other stacks when a user restores a stack, or a volume that a stack backs up.
     fn spare_other_stacks(
         &mut self,
         volumes: &mut Vec<String>,
