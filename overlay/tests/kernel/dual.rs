@@ -7,8 +7,8 @@ use rswarm_types::spec::{PortConfig, Protocol, PublishMode};
 
 use crate::fixture::{Cluster, tcp};
 use crate::lab::{
-    BIG, CLIENT_V6, FAILED, Host, Server, alone, ask_udp, connect_from, converge_all, echoes, get, serve_udp, sh,
-    sh_in, try_in, within,
+    BIG, CLIENT_V6, DRAWS, FAILED, Host, Server, alone, ask_udp, connect_from, converge_all, echoes, get, serve_udp,
+    sh, sh_in, try_in, within,
 };
 use crate::{hosts, web};
 
@@ -56,9 +56,9 @@ fn a_published_port_answers_on_every_node_and_shows_the_clients_ipv6_address() {
         let _servers = [serve(0, "one"), serve(1, "two")];
         let both = BTreeSet::from([format!("one {CLIENT_V6}"), format!("two {CLIENT_V6}")]);
         for host in &hosts {
-            let seen: BTreeSet<_> = (0..30).map(|_| get(None, &url(host))).collect();
+            let seen: BTreeSet<_> = (0..DRAWS).map(|_| get(None, &url(host))).collect();
             assert_eq!(seen, both, "through {}", host.address_v6());
-            let seen: BTreeSet<_> = (0..30).map(|_| ask_udp((host.address_v6(), 5353))).collect();
+            let seen: BTreeSet<_> = (0..DRAWS).map(|_| ask_udp((host.address_v6(), 5353))).collect();
             assert_eq!(seen, both, "datagrams through {}", host.address_v6());
             let size = sh(&format!("curl -s --max-time 20 http://{}/big | wc -c", url(host)));
             assert_eq!(size.trim(), BIG.to_string(), "through {}", host.address_v6());
@@ -75,7 +75,7 @@ fn a_published_port_answers_on_every_node_and_shows_the_clients_ipv6_address() {
         let inside = hosts[0].sandbox(tasks[0]);
         for from in [&hosts[0].namespace, &inside] {
             for host in &hosts[..3] {
-                let seen: BTreeSet<_> = (0..12).map(|_| first_word(&get(Some(from), &url(host)))).collect();
+                let seen: BTreeSet<_> = (0..DRAWS).map(|_| first_word(&get(Some(from), &url(host)))).collect();
                 assert_eq!(seen, names, "{} to {}", from.display(), host.address_v6());
             }
         }
@@ -157,7 +157,7 @@ fn frames_travel_over_ipv6_as_over_ipv4() {
         assert!(!try_in(&here, "ping -c 1 -W 1 -M do -s 1403 10.1.1.11").status.success());
         assert_eq!(get(Some(&here), "[fd00:a:1:1::b]"), "two fd00:a:1:1::a");
         for (url, client) in [("10.99.0.3:8080", "10.99.0.254"), ("[fd99::3]:8080", "fd99::fe")] {
-            let seen: BTreeSet<_> = (0..30).map(|_| get(None, url)).collect();
+            let seen: BTreeSet<_> = (0..DRAWS).map(|_| get(None, url)).collect();
             assert_eq!(seen, BTreeSet::from([format!("one {client}"), format!("two {client}")]), "{url}");
         }
         assert!(!hosts[0].repair());

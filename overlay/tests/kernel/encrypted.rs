@@ -16,7 +16,7 @@ use rswarm_types::{NetworkId, TaskId};
 use crate::fixture::{Cluster, tcp};
 use crate::hosts;
 use crate::lab::{
-    BIG, CLIENT, Host, Server, alone, alone_for, converge_all, eventually, get, sh, sh_in, try_in, within,
+    BIG, CLIENT, DRAWS, Host, Server, alone, alone_for, converge_all, eventually, get, sh, sh_in, try_in, within,
 };
 use crate::sniffer::Sniffer;
 
@@ -59,7 +59,7 @@ fn containers_reach_each_other_on_every_path_and_no_plaintext_is_on_the_wire() {
         assert_eq!(get(Some(&here), "10.1.1.11"), "there 10.1.1.10");
         assert_eq!(get(Some(&there), "10.1.1.10"), "here 10.1.1.11");
         assert_eq!(get(Some(&here), "[fd00:a:1:1::b]"), "there fd00:a:1:1::a");
-        let answers: Vec<_> = (0..20).map(|_| get(Some(&here), "10.1.1.200")).collect();
+        let answers: Vec<_> = (0..DRAWS).map(|_| get(Some(&here), "10.1.1.200")).collect();
         assert!(answers.iter().any(|a| a.starts_with("there")) && answers.iter().any(|a| a.starts_with("here")));
         assert_eq!(sh_in(&here, "dig +short web @127.0.0.11").trim(), "10.1.1.200");
         let big = sh_in(&here, "curl -s --max-time 20 http://10.1.1.11/big | wc -c");

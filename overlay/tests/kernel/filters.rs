@@ -10,7 +10,9 @@ use rswarm_types::spec::{PortConfig, PublishMode};
 use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto, sendto, socket, sockopt};
 
 use crate::fixture::tcp;
-use crate::lab::{CLIENT, CLIENT_V6, FAILED, Server, alone, connect, converge_all, echoes, get, sh, sh_in, try_in};
+use crate::lab::{
+    CLIENT, CLIENT_V6, DRAWS, FAILED, Server, alone, connect, converge_all, echoes, get, sh, sh_in, try_in,
+};
 use crate::{hosts, hosts_with_fast_path, web};
 
 /// Returns the number of bytes that the last rule of a chain has counted.
@@ -156,7 +158,7 @@ fn a_client_keeps_its_backend_whichever_node_it_asks() {
         assert!(met.len() >= 3, "{met:?}");
         // A container also keeps its backend when it uses the service's name.
         let inside = hosts[0].sandbox(tasks[0]);
-        let seen: BTreeSet<_> = (0..12).map(|_| get(Some(&inside), "10.1.1.200")).collect();
+        let seen: BTreeSet<_> = (0..DRAWS).map(|_| get(Some(&inside), "10.1.1.200")).collect();
         assert_eq!(seen.len(), 1, "{seen:?}");
     });
 }
@@ -170,7 +172,7 @@ fn local_tasks_are_preferred_where_there_are_any() {
         converge_all(&hosts, &cluster);
         let _one = Server::start(&hosts[0].sandbox(tasks[0]), "one", 80);
         let _two = Server::start(&hosts[1].sandbox(tasks[1]), "two", 80);
-        let seen = |url: &str| -> BTreeSet<String> { (0..20).map(|_| get(None, url)).collect() };
+        let seen = |url: &str| -> BTreeSet<String> { (0..DRAWS).map(|_| get(None, url)).collect() };
         assert_eq!(seen("10.99.0.1:8080"), BTreeSet::from([format!("one {CLIENT}")]));
         assert_eq!(seen("[fd99::2]:8080"), BTreeSet::from([format!("two {CLIENT_V6}")]));
         assert_eq!(seen("10.99.0.3:8080").len(), 2);

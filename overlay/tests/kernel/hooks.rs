@@ -11,8 +11,8 @@ use rswarm_types::task::EndpointState;
 
 use crate::fixture::Cluster;
 use crate::lab::{
-    FAILED, Host, Server, alone, connect, converge_all, echoes, eventually, get, has_hooks, patience, serve_udp, sh_in,
-    within,
+    DRAWS, FAILED, Host, Server, alone, connect, converge_all, echoes, eventually, get, has_hooks, patience, serve_udp,
+    sh_in, within,
 };
 use crate::{hosts, web};
 
@@ -51,7 +51,7 @@ fn containers_reach_virtual_addresses_without_rules_and_without_a_daemon() {
             .map(|(sandbox, name)| Server::start(sandbox, name, 80));
         hosts[0].kill_daemon();
         let answers = |from: &Path, to: SocketAddr| -> BTreeSet<String> {
-            (0..30).map(|_| get(Some(from), &to.to_string()).split(' ').next().unwrap().to_owned()).collect()
+            (0..DRAWS).map(|_| get(Some(from), &to.to_string()).split(' ').next().unwrap().to_owned()).collect()
         };
         for vip in VIPS {
             assert_eq!(answers(&client, at(vip, 80)), ["one".into(), "two".into()].into(), "{vip}");

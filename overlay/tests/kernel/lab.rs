@@ -444,6 +444,8 @@ pub fn get(namespace: Option<&Path>, url: &str) -> String {
 }
 
 pub const FAILED: &str = "failed: ";
+/// Number of connections that reach both of two backends. Each draws at random, so one run in 500 million misses one.
+pub const DRAWS: usize = 30;
 
 fn ask(to: SocketAddr) -> std::io::Result<String> {
     let within = Duration::from_secs(3) * patience();

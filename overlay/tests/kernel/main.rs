@@ -33,8 +33,8 @@ use std::path::Path;
 
 use fixture::{Cluster, tcp};
 use lab::{
-    BIG, CLIENT, FAILED, Host, Server, alone, ask_udp, connect, connect_from, converge_all, echoes, eventually, get,
-    serve_udp, sh, sh_in, try_in,
+    BIG, CLIENT, DRAWS, FAILED, Host, Server, alone, ask_udp, connect, connect_from, converge_all, echoes, eventually,
+    get, serve_udp, sh, sh_in, try_in,
 };
 use rswarm_types::spec::{PortConfig, Protocol, PublishMode};
 use rswarm_types::task::EndpointState;
@@ -145,7 +145,7 @@ fn a_virtual_address_balances_drains_and_ends_connections_to_dead_tasks() {
         let _two = Server::start(&hosts[1].sandbox(tasks[1]), "two", 80);
         let names = |called: &Called| -> BTreeSet<String> {
             let url = called.address().to_string();
-            (0..30).map(|_| get(Some(&from), &url)).collect()
+            (0..DRAWS).map(|_| get(Some(&from), &url)).collect()
         };
         let says = |called: &Called, name: &str| format!("{name} {}", called.client);
         for called in &CALLED {
@@ -155,7 +155,7 @@ fn a_virtual_address_balances_drains_and_ends_connections_to_dead_tasks() {
             let itself = get(Some(&hosts[0].sandbox(tasks[0])), &called.address().to_string());
             assert!(itself.contains(' '), "{itself}");
         }
-        let to = CALLED.iter().flat_map(|called| [called.address(); 10]);
+        let to = CALLED.iter().flat_map(|called| [called.address(); DRAWS]);
         let mut held: Vec<_> = to.map(|to| connect(&from, to).unwrap()).collect();
         assert!(held.iter_mut().all(|s| echoes(s).unwrap()));
         cluster.set_state(tasks[0], EndpointState::Draining);
@@ -200,7 +200,7 @@ fn a_published_port_answers_on_every_node_and_shows_the_clients_address() {
         let both = BTreeSet::from([format!("one {CLIENT}"), format!("two {CLIENT}")]);
         for host in &hosts {
             let url = format!("{}:8080", host.address());
-            let seen: BTreeSet<_> = (0..30).map(|_| get(None, &url)).collect();
+            let seen: BTreeSet<_> = (0..DRAWS).map(|_| get(None, &url)).collect();
             assert_eq!(seen, both, "through {}", host.address());
         }
         // Use the same client port through several nodes at once.
@@ -212,13 +212,13 @@ fn a_published_port_answers_on_every_node_and_shows_the_clients_address() {
         // Connect from the node itself, and from a container through each node.
         for url in ["127.0.0.1:8080", "10.99.0.1:8080"] {
             let seen: BTreeSet<_> =
-                (0..12).map(|_| get(Some(&hosts[0].namespace), url).split(' ').next().unwrap().to_owned()).collect();
+                (0..DRAWS).map(|_| get(Some(&hosts[0].namespace), url).split(' ').next().unwrap().to_owned()).collect();
             assert_eq!(seen, BTreeSet::from(["one".into(), "two".into()]), "{url}");
         }
         let inside = hosts[0].sandbox(tasks[0]);
         for node in ["10.99.0.1:8080", "10.99.0.2:8080", "10.99.0.3:8080"] {
             let seen: BTreeSet<_> =
-                (0..12).map(|_| get(Some(&inside), node).split(' ').next().unwrap().to_owned()).collect();
+                (0..DRAWS).map(|_| get(Some(&inside), node).split(' ').next().unwrap().to_owned()).collect();
             assert_eq!(seen, BTreeSet::from(["one".into(), "two".into()]), "{node}");
         }
         // Connect from one node to another, whose backend may be on the first one.
@@ -250,7 +250,7 @@ fn datagrams_and_large_answers_cross_the_mesh() {
             .collect();
         let both = BTreeSet::from([format!("one {CLIENT}"), format!("two {CLIENT}")]);
         for host in &hosts {
-            let seen: BTreeSet<_> = (0..30).map(|_| ask_udp((host.address(), 5353))).collect();
+            let seen: BTreeSet<_> = (0..DRAWS).map(|_| ask_udp((host.address(), 5353))).collect();
             assert_eq!(seen, both, "through {}", host.address());
             for _ in 0..4 {
                 let size = sh(&format!("curl -s --max-time 20 http://{}:8080/big | wc -c", host.address()));
@@ -390,7 +390,7 @@ fn a_flushed_ruleset_and_lost_interfaces_come_back() {
         assert!(one.repair());
         assert!(get(Some(&two.sandbox(tasks[1])), "10.1.1.10").starts_with("one"));
         assert!(one.fast_path().counts.iter().all(|count| count.name != "unknown-sender" || count.frames == 0));
-        let seen: BTreeSet<_> = (0..20).map(|_| get(None, "10.99.0.1:8080")).collect();
+        let seen: BTreeSet<_> = (0..DRAWS).map(|_| get(None, "10.99.0.1:8080")).collect();
         assert_eq!(seen.len(), 2, "{seen:?}");
         assert!(!one.repair());
     });
