@@ -223,7 +223,7 @@ impl Restores {
             .filter(|row| !row.is_travelling_file)
             .filter(|row| restored.iter().all(|own| own != row && (own.group.is_empty() || own.group != row.group)))
         {
-            note(&format!("warning: {} is not in these backups, and stays as it is\n", row.name));
+            note(&format!("warning: {} is not a part of this restore, and stays as it is\n", row.name));
         }
         Ok(())
     }

@@ -1503,6 +1503,8 @@ pub struct BackupStatus {
     pub repositories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "7")]
     pub damage: ::prost::alloc::vec::Vec<Damage>,
+    #[prost(string, optional, tag = "6000")]
+    pub shared_on: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Damage {

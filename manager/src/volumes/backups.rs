@@ -97,11 +97,7 @@ fn is_wanted_by_stack(state: &State, group: &VolumeGroup, wall: TimestampMs) -> 
             && state.unsaved_groups(stack).iter().any(|other| other.id == group.id)
     };
     // After `down -v`, a backup of the remaining volumes would be from another instant than that of the removed ones.
-    let is_remainder = || {
-        group.backup.last_success.is_some()
-            && last_whole(group).is_none()
-            && usage::services(state, &group.volumes).is_empty()
-    };
+    let is_remainder = || group.shares_last_backup() && usage::services(state, &group.volumes).is_empty();
     inherited.is_some_and(is_new) && !is_remainder() && !awaits_container(state, group, wall)
         || state.stacks().any(is_awaited)
 }
@@ -145,14 +141,9 @@ fn predates_its_image(state: &State, group: &VolumeGroup, wall: TimestampMs) -> 
     })
 }
 
-/// Returns the last backup, unless the group has changed its volumes since.
-pub fn last_whole(group: &VolumeGroup) -> Option<&BackupResult> {
-    group.backup.last_success.as_ref().filter(|last| last.entry >= group.extended)
-}
-
 /// Returns whether a failover would lose less than a restore. The copy that a move leaves behind is never updated.
 pub fn has_better_copy(group: &VolumeGroup) -> bool {
-    let saved = last_whole(group).map(|last| last.wall).unwrap_or_default();
+    let saved = group.whole_backup().map(|last| last.wall).unwrap_or_default();
     let others = group.replicas.iter().filter(|replica| Some(replica.node) != group.owner);
     others.filter_map(|replica| group.usable_copy(replica.node)).any(|copy| copy.wall >= saved)
 }

@@ -11,7 +11,7 @@ use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
 use rswarm_types::stack::{FolderState, ProjectFolder, StackEdit, StackRecord, StackVerb};
 
 use super::usage::Survey;
-use super::{backups, requests, target, usage};
+use super::{requests, target, usage};
 
 /// Returns a row for each volume, folder and host path that the stack's services have written, and for each path
 /// of the project that they only read and that the cluster's state lacks. Files that travel get a row if a service
@@ -150,7 +150,7 @@ impl List<'_> {
         pb::StackDataRow {
             name: self.name(data, path, &volume),
             group: group.map(|group| group.name.clone()).unwrap_or_default(),
-            backed_up: group.and_then(|group| backups::last_whole(group)).map_or(0, |last| last.wall.0),
+            backed_up: group.and_then(|group| group.whole_backup()).map_or(0, |last| last.wall.0),
             volume,
             node,
             no_backup,

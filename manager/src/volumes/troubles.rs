@@ -25,7 +25,7 @@ pub(crate) fn summary(state: &State) -> String {
     for group in state.volume_groups() {
         let (settings, count) = (state.volume_settings(group), group.volumes.len());
         all += count;
-        backed_up += if settings.backup.is_some() && super::backups::last_whole(group).is_some() { count } else { 0 };
+        backed_up += if settings.backup.is_some() && group.whole_backup().is_some() { count } else { 0 };
         copied += settings.standby.map_or(0, |_| count);
     }
     if all == 0 {

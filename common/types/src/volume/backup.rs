@@ -54,6 +54,8 @@ pub struct BackupStatus {
     pub repositories: Vec<String>,
     /// Repositories in which a check has found errors, until a check of all their data passes.
     pub damage: Vec<Damage>,
+    /// The target that had a complete backup when the group last split. Another target or a new volume clears it.
+    pub shared_on: Option<String>,
 }
 
 impl BackupStatus {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{BackupStatus, Invariant, Mark, MarkRole};
+use super::{BackupResult, BackupStatus, Invariant, Mark, MarkRole};
 use crate::id::{GroupId, KeptId, NodeId};
 use crate::limits::FORMER_COPY_MS;
 use crate::units::{Bytes, TimestampMs};
@@ -343,6 +343,17 @@ impl VolumeGroup {
         let replicas = self.replicas.iter().map(|replica| replica.node);
         let kept = self.kept.iter().map(|kept| kept.node);
         self.holders.iter().copied().chain(self.owner).chain(replicas).chain(kept).collect()
+    }
+
+    /// Returns the last backup, unless the group has gained a volume since.
+    pub fn whole_backup(&self) -> Option<&BackupResult> {
+        self.backup.last_success.as_ref().filter(|last| last.entry >= self.extended || self.shares_last_backup())
+    }
+
+    /// Returns whether the last backup contains all volumes of the group, and others that have split off since.
+    pub fn shares_last_backup(&self) -> bool {
+        self.backup.shared_on.is_some()
+            && self.backup.last_success.as_ref().is_some_and(|last| last.entry < self.extended)
     }
 
     /// Returns the copy on a node, if a failover can use it.

@@ -126,6 +126,7 @@ impl Planner<'_> {
         }
         let volumes = self.restored_volumes(wanted, &group, to)?;
         let paths = self.backed_up_paths(if is_new { std::slice::from_ref(&self.wish.request.name) } else { &volumes });
+        let replaced = format!("volume{} {}", if volumes.len() > 1 { "s" } else { "" }, volumes.join(", "));
         if let RestoreSource::Snapshot(source) = &mut source {
             source.volumes = volumes;
             source.reader = source_node.filter(|node| *node != to);
@@ -165,7 +166,7 @@ impl Planner<'_> {
             ));
         }
         if owner.is_some() {
-            self.note(format!("the present data of volume {name} will stay as a kept copy"));
+            self.note(format!("the present data of {replaced} will stay as a kept copy"));
         }
         Ok(step(&group, Step::BeginRestore { to, source }))
     }

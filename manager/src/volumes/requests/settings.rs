@@ -119,10 +119,12 @@ impl Planner<'_> {
         if split::loses_protection(&self.state, &group, &spared)
             && let Some(service) = usage::services(&self.state, &spared).first()
         {
-            let (service, spared) = (&service.spec.name, spared.join(", "));
+            let (service, first, spared) = (&service.spec.name, &spared[0], spared.join(", "));
             let why = format!(
                 "its settings also protect {spared}, which service {service} uses\n       \
-                 give that data the same settings first: rswarm volume update"
+                 look at them: rswarm volume inspect {}\n       \
+                 and give them to that data first: rswarm volume update OPTIONS {first}",
+                self.name
             );
             return Err(self.cannot("remove", &why));
         }

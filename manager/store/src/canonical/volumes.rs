@@ -96,7 +96,7 @@ records! {
     FailoverSettings { max_loss }
 
     BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster;; is_default }
-    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage }
+    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage; shared_on }
     Damage { target, message }
     BackupRun { entry, since, target, node, maintains, progress }
     BackupResult { entry, wall, snapshot, size, error, has_repository, damage }

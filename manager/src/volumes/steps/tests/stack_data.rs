@@ -7,7 +7,7 @@ use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::{COMPOSE_LABEL, FileRef, Mount, MountKind, Original, STACK_LABEL, ServiceSpec};
 use rswarm_types::stack::{CopiedVolume, RemovedGroup, TakeoverFacts};
 use rswarm_types::stack::{ProjectOrigin, StackEdit, StackRecord, StackVerb, Starting};
-use rswarm_types::volume::{BackupResult, BackupTarget, BackupWork, HeldVolume};
+use rswarm_types::volume::{BackupResult, BackupTarget, BackupWork, HeldVolume, KeptCopy};
 use rswarm_types::{PayloadId, ServiceId};
 
 use super::*;
@@ -246,17 +246,70 @@ fn a_stack_remembers_a_deleted_volume_until_a_deploy_or_another_service_takes_it
     assert_eq!(lab.state.stack("shop").unwrap().removed, []);
 }
 
+const FILES: &str = "shop_files";
+
+/// Gives the database a second volume, in the same group.
+fn add_files(world: &mut World) {
+    let mut change = up("db:1", "");
+    let mounts = &mut std::sync::Arc::make_mut(&mut change.services[0].spec).task.container.mounts;
+    mounts.push(Mount { source: FILES.into(), target: "/files".into(), ..mounts[0].clone() });
+    world.step(Step::Extend { volumes: vec![FILES.into()] }).unwrap();
+    confirm_members(world, GROUP);
+    deploy(&mut world.lab, change);
+    world.lab.run_for(Duration::from_secs(60));
+}
+
+fn down(world: &mut World) {
+    world.lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
+    world.lab.run_for(Duration::from_secs(30));
+}
+
+#[test]
+fn a_new_volume_gets_its_first_backup_although_its_stack_is_down() {
+    let mut world = protected_shop();
+    back_up(&mut world, GROUP, "abc");
+    add_files(&mut world);
+    down(&mut world);
+    assert_eq!(world.group().whole_backup(), None);
+    assert_eq!(crate::volumes::backups::due(&world.lab.state, world.group().backup.scheduled_from).len(), 1);
+}
+
+#[test]
+fn the_backup_from_before_a_split_counts_only_on_its_own_target() {
+    let mut world = protected_shop();
+    add_files(&mut world);
+    back_up(&mut world, GROUP, "b07h");
+    world.step(Step::Split { id: GroupId(9), volumes: vec![FILES.into()] }).unwrap();
+    assert!(world.group().whole_backup().is_some());
+    let target = BackupTarget { name: "near".into(), url: "/other".into(), ..BackupTarget::default() };
+    world.change(VolumeChange::SetTarget(Box::new(target))).unwrap();
+    deploy(&mut world.lab, up("db:1", "near"));
+    assert_eq!(world.group().whole_backup(), None);
+}
+
+#[test]
+fn a_kept_copy_prevents_a_removal_until_the_user_gives_it_up() {
+    let mut world = protected_shop();
+    add_files(&mut world);
+    down(&mut world);
+    let kept = vec![KeptCopy { volumes: vec![FILES.into()], ..KeptCopy::default() }];
+    world.report(A, VolumeReport { kept: kept.clone(), ..owners_report(&world, GROUP) });
+    let separate = Action::Separate(Remove { named: vec![ROWS.into()] });
+    let refusal = planned(&world.lab.state, ROWS, separate, &Default::default()).unwrap_err();
+    assert!(refusal.contains("a kept copy may contain data of shop_files"), "{refusal}");
+
+    world.change(VolumeChange::RemoveKept { id: kept[0].id }).unwrap();
+    world.step(Step::Release { removes_data: true }).unwrap();
+    world.report(A, VolumeReport { kept, ..world.plain() });
+    assert!(world.group().volumes.is_empty(), "the record stays only until the node has deleted the copy");
+    assert!(!world.lab.state.has_data_in(ROWS), "a save point would take a new volume of that name for the old one");
+}
+
 #[test]
 fn a_removal_spares_the_rest_of_a_group_and_remembers_the_common_backups() {
-    const FILES: &str = "shop_files";
     for (unwanted, spared) in [(ROWS, FILES), (FILES, ROWS)] {
-        let (mut world, mut change) = (protected_shop(), up("db:1", ""));
-        let mounts = &mut std::sync::Arc::make_mut(&mut change.services[0].spec).task.container.mounts;
-        mounts.push(Mount { source: FILES.into(), target: "/files".into(), ..mounts[0].clone() });
-        world.step(Step::Extend { volumes: vec![FILES.into()] }).unwrap();
-        confirm_members(&mut world, GROUP);
-        deploy(&mut world.lab, change);
-        world.lab.run_for(Duration::from_secs(60));
+        let mut world = protected_shop();
+        add_files(&mut world);
         back_up(&mut world, GROUP, "b07h");
         let ask = |world: &mut World, action: fn(Remove) -> Action| {
             let action = action(Remove { named: vec![unwanted.into()] });
@@ -265,8 +318,7 @@ fn a_removal_spares_the_rest_of_a_group_and_remembers_the_common_backups() {
             Ok::<(), String>(())
         };
         assert!(ask(&mut world, Action::Separate).unwrap_err().ends_with("service shop_db uses it"));
-        world.lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
-        world.lab.run_for(Duration::from_secs(30));
+        down(&mut world);
 
         ask(&mut world, Action::Separate).unwrap();
         let id = world.lab.state.group_of_volume(unwanted).unwrap().id;
@@ -278,6 +330,7 @@ fn a_removal_spares_the_rest_of_a_group_and_remembers_the_common_backups() {
         let rest = state.group_of_volume(spared).unwrap();
         assert_eq!(rest.phase, Phase::Ready);
         assert_eq!(state.backups_to_keep(rest), ["b07h"]);
+        assert_eq!(rest.whole_backup().unwrap().snapshot, "b07h");
         let (stack, gone) = removed::of_volume(state, unwanted).unwrap();
         assert_eq!([&gone.volumes[..], &gone.repositories[..]], [[unwanted], [ROWS]]);
         assert!(stack.last_backups.iter().any(|last| last.volumes.contains(&unwanted.into())));

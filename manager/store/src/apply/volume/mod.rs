@@ -126,7 +126,15 @@ impl Draft {
     }
 
     /// Stores a group, after it has updated the fields that follow from the others.
-    fn put_group(&mut self, mut group: VolumeGroup) {
+    fn put_group(&mut self, group: VolumeGroup) {
+        let is_deleted = group.phase == Phase::Releasing { removes_data: true } && group.holders.is_empty();
+        let deleted = is_deleted.then(|| group.clone());
+        self.store_group(group);
+        // The names are free now, even if the record stays for a kept copy.
+        deleted.iter().for_each(|group| self.forget_deleted(group));
+    }
+
+    fn store_group(&mut self, mut group: VolumeGroup) {
         if let Phase::Releasing { removes_data } = group.phase {
             if group.holders.is_empty() {
                 self.forget_released(&group.volumes, removes_data);
@@ -135,9 +143,6 @@ impl Draft {
                 self.changed.groups.insert(group.id);
                 self.follow_group(&VolumeGroup { id: group.id, ..VolumeGroup::default() });
                 self.state.remove_group(group.id);
-                if removes_data {
-                    self.forget_deleted(&group);
-                }
                 return;
             }
             // The record stays for the kept copies, but the names are free again.
@@ -177,6 +182,7 @@ impl Draft {
 
     fn follow_settings(&self, group: &mut VolumeGroup) {
         let settings = self.state.volume_settings(group);
+        group.backup.shared_on.take_if(|target| settings.backup.as_ref().is_none_or(|now| now.target != *target));
         if settings.backup.is_none() {
             group.backup.scheduled_from = TimestampMs(0);
         } else if group.backup.scheduled_from == TimestampMs(0) {

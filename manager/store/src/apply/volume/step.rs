@@ -144,6 +144,7 @@ impl Draft {
         }
         group.volumes.order();
         group.volumes.dedup();
+        group.backup.shared_on = None;
         self.mark_again(group, "a volume was added to the group");
         Ok(())
     }
@@ -164,6 +165,8 @@ impl Draft {
         // The new group may be removed before its first backup, and its stack must then remember the common one.
         if self.state.level() >= SEPARATE_LEVEL {
             (new.extended, new.backup.last_success) = (self.entry(), group.backup.last_success.clone());
+            group.backup.shared_on = self.target_with_all_data(group);
+            new.backup.shared_on.clone_from(&group.backup.shared_on);
         }
         group.volumes = rest;
         self.mark_again(group, "a volume has left the group");
@@ -171,6 +174,13 @@ impl Draft {
         self.put_group(group.clone());
         self.put_group(new);
         Ok(())
+    }
+
+    /// Returns a group's target, if it has a backup with all files of all its volumes.
+    fn target_with_all_data(&self, group: &VolumeGroup) -> Option<String> {
+        let settings = self.state.volume_settings(group).backup?;
+        let is_there = group.shares_last_backup() || group.backup.repositories.contains(&settings.target);
+        (is_there && settings.paths.is_empty() && group.whole_backup().is_some()).then_some(settings.target)
     }
 
     /// Remembers where the backups of the volumes from another group are.
@@ -337,7 +347,7 @@ impl Draft {
             let is_new = |name: &String| self.state.group_of_volume(name).is_none();
             let added: Vec<String> = mark.volumes.into_iter().filter(is_new).collect();
             if !added.is_empty() {
-                group.extended = self.entry();
+                (group.extended, group.backup.shared_on) = (self.entry(), None);
             }
             group.volumes.extend(added);
             group.volumes.order();
