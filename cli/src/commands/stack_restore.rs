@@ -2,14 +2,14 @@
 //!
 //! No task of the stack starts until all its restores have ended, so no program sees old and new data together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
 use rswarm_types::history::Deploy;
-use rswarm_types::limits::COPY_RESERVE_PERCENT;
+use rswarm_types::limits::{COPY_RESERVE_PERCENT, NEW_VOLUME_MS};
 use rswarm_types::parse::ImageName;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
@@ -27,9 +27,6 @@ use crate::logs;
 use crate::output::{line, note};
 use crate::progress::volume::Goal;
 use crate::volume_wait::volume_named;
-
-/// Time after its first backup in which a volume may still be an empty replacement. It includes the first daily backup.
-const NEW_VOLUME_MS: u64 = 24 * 3_600_000;
 
 /// The restores that bring a stack's data back.
 pub struct Restores {
@@ -92,6 +89,7 @@ impl Restores {
     /// Chooses the latest backups that are not newer than a wall time.
     async fn at(client: &Client, stack: &str, at: Option<u64>) -> Result<Self> {
         let data = StackData::read(client, stack).await?;
+        check_not_returning(client, &data, at.is_some()).await?;
         if data.removed.is_empty() {
             if data.protected().is_empty() && !data.record.backup.is_empty() {
                 return Err(Error::Conflict(format!(
@@ -199,10 +197,16 @@ impl Restores {
     pub async fn check(&mut self, client: &Client, prints_plan: bool) -> Result<()> {
         self.secure_home(client, prints_plan).await?;
         let client = &client.waiting_for("looking for the data to restore".into());
-        let mut arriving = BTreeMap::new();
+        let (mut arriving, mut refusals) = (BTreeMap::new(), Vec::new());
         for (volume, wanted) in &mut self.wanted {
             wanted.keeps_node = true;
-            let notes = cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await?;
+            let notes = match cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await {
+                Err(refusal @ Error::Conflict(_)) => {
+                    refusals.push(refusal);
+                    continue;
+                }
+                answer => answer?,
+            };
             if prints_plan {
                 notes.iter().try_for_each(|text| line(text))?;
             }
@@ -212,6 +216,7 @@ impl Restores {
                 *arriving.entry(owner).or_insert(0) += size_of_backup(client, volume, wanted).await?;
             }
         }
+        Error::gather(refusals)?;
         for (owner, bytes) in arriving {
             check_room(client, owner, bytes).await?;
         }
@@ -335,31 +340,45 @@ pub async fn backups_of(client: &Client, volume: &str, target: &str) -> Result<V
     Ok(client.read(request, async |mut c, r| c.list_backups(r).await).await?.backups)
 }
 
-/// Fails if the latest backups are the first ones of a volume that was created again. They usually lack the wanted data.
+/// Reports the removed volumes that a deploy has named again, but that no task has used yet. They have no row, so the
+/// restore leaves them out. That is an error unless the user has chosen a time.
+async fn check_not_returning(client: &Client, data: &StackData, has_time: bool) -> Result<()> {
+    let services = super::services_of_stack(client, &data.record.name).await?;
+    let mounts = services.iter().flat_map(|view| view.service.spec.volume_mounts());
+    let mut errors = Vec::new();
+    for volume in mounts.map(|mount| mount.volume_source().to_owned()).collect::<BTreeSet<_>>() {
+        let is_listed = data.rows.iter().any(|row| row.volume == volume)
+            || data.record.removed.iter().any(|group| group.volumes.contains(&volume));
+        let last = data.record.last_backups.iter().rfind(|last| last.volumes.contains(&volume));
+        let Some(SavedGroup { target, snapshot, restored: None, .. }) = last.filter(|_| !is_listed) else { continue };
+        let problem = format!(
+            "volume {volume} was removed, and a deploy is creating it again, so this restore leaves it out\n       \
+             for its earlier data: rswarm volume restore --snapshot {snapshot} --target {target} {volume}"
+        );
+        match has_time {
+            true => note(&format!("warning: {problem}\n")),
+            false => errors.push(Error::Conflict(format!("{problem}\n       to restore only the rest, add: --at 0s"))),
+        }
+    }
+    Error::gather(errors)
+}
+
+/// Fails if the latest backups are the first ones of a volume whose predecessor the cluster does not know. They usually
+/// lack the wanted data. The managers check the removals that they have on record.
 async fn check_not_replaced(client: &Client, data: &StackData) -> Result<()> {
     let mut errors = Vec::new();
-    let last_of_removed = |volume: &String| -> Vec<&SavedGroup> {
-        data.record.last_backups.iter().filter(|last| last.volumes.contains(volume)).collect()
-    };
-    // A volume that was removed and created again can join an old group, so one row of each group is not enough.
-    let firsts = data.protected();
-    let rows = data.rows.iter().filter(|row| row.no_backup.is_empty());
-    let rows = rows.filter(|row| firsts.contains(row) || !last_of_removed(&row.volume).is_empty());
-    let present = rows.map(|row| (&row.name, &row.volume));
-    for (name, volume) in present.chain(data.removed.iter().map(|volume| (volume, volume))) {
+    for pb::StackDataRow { name, volume, .. } in data.protected() {
+        if data.record.last_backups.iter().any(|last| last.volumes.contains(volume)) {
+            continue;
+        }
         let group = cluster_volume::record(client, volume).await?;
         let saved = group.backup.last_success.as_ref().map(|last| last.entry);
-        let removed = last_of_removed(volume);
         // The data of such a group continues that of the earlier backups.
-        if group.former.is_some() && removed.is_empty()
-            || matches!(group.origin, Origin::Restored { entry } if saved > Some(entry))
-        {
+        if group.former.is_some() || matches!(group.origin, Origin::Restored { entry } if saved > Some(entry)) {
             continue;
         }
         let all = backups_of(client, volume, "").await?;
-        // After several removals in a row, the wanted data is from before the first one.
-        let found = removed.iter().find_map(|last| before_removal(&all, &last.snapshot));
-        let Some((earlier, latest)) = found.or_else(|| before_replacement(&all)) else { continue };
+        let Some((earlier, latest)) = before_replacement(&all) else { continue };
         let [old, new] = [earlier, latest]
             .map(|backup| format!("{} from {}", size(backup.size), crate::human::rfc3339(TimestampMs(backup.at))));
         let whose = if earlier.is_foreign { "another cluster" } else { "an earlier volume of that name" };
@@ -381,13 +400,6 @@ fn before_replacement(all: &[pb::StoredBackup]) -> Option<(&pb::StoredBackup, &p
     let earlier = all.iter().rfind(|backup| backup.group != latest.group)?;
     let is_predecessor = !earlier.group.is_empty() && earlier.repository == latest.repository && earlier.at <= first.at;
     (is_predecessor && latest.at.saturating_sub(first.at) < NEW_VOLUME_MS).then_some((earlier, latest))
-}
-
-/// Like [`before_replacement`], if the stack knows the `last` backup of the predecessor.
-fn before_removal<'a>(all: &'a [pb::StoredBackup], last: &str) -> Option<(&'a pb::StoredBackup, &'a pb::StoredBackup)> {
-    let mut since = all.iter().skip_while(|backup| backup.id != last);
-    let (earlier, first, latest) = (since.next()?, since.next()?, all.last()?);
-    (latest.at.saturating_sub(first.at) < NEW_VOLUME_MS).then_some((earlier, latest))
 }
 
 /// Returns the bytes that a restore writes; 0 = unknown.

@@ -3937,6 +3937,8 @@ pub struct SavedGroup {
     pub snapshot: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub wall: u64,
+    #[prost(message, optional, tag = "5")]
+    pub restored: ::core::option::Option<EntryId>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProjectFacts {

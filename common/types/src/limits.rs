@@ -320,6 +320,8 @@ pub const COPY_RESERVE_PERCENT: u64 = 5;
 pub const MAX_PAUSE_MS: u64 = 5_000;
 /// Maximum duration of a backup, and of each restic command, in milliseconds.
 pub const BACKUP_RUN_MS: u64 = 48 * 3_600_000;
+/// Time after its first backup in which a volume may still be an empty replacement. It includes the first daily backup.
+pub const NEW_VOLUME_MS: u64 = 24 * 3_600_000;
 /// Range of that time, in milliseconds. Freezing and thawing alone can take longer than a shorter limit.
 pub const MAX_PAUSE_RANGE_MS: (u64, u64) = (100, 600_000);
 /// Range of the timeout of a backup's hook, in milliseconds. A dump of a large database takes hours.

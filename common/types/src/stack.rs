@@ -7,6 +7,7 @@ use crate::NodeId;
 use crate::history::{Deploy, IMAGE_FIELD, Origin};
 use crate::spec::{ServiceSpec, file_volume, folder_volume};
 use crate::units::TimestampMs;
+use crate::volume::EntryId;
 
 /// The value of `--backup` and of `x-rswarm.backup` that turns backups off.
 pub const NO_BACKUP: &str = "none";
@@ -134,6 +135,8 @@ pub struct SavedGroup {
     pub target: String,
     pub snapshot: String,
     pub wall: TimestampMs,
+    /// For removed volumes: the entry that began their first restore since.
+    pub restored: Option<EntryId>,
 }
 
 /// The facts that only a client with the project's folder knows.

@@ -19,7 +19,7 @@ use crate::cluster_backup::runner;
 use crate::images::names::order_node;
 use crate::volumes::repositories::{Repository, access, of_volume};
 use crate::volumes::usage::suggestion;
-use crate::volumes::{removed, snapshots};
+use crate::volumes::{removed, replaced, snapshots};
 
 /// Maximum time to list the backups before a restore. The node may have to pull restic's image first.
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
@@ -200,9 +200,14 @@ impl ControlService {
         let list = listed
             .map_err(|_| failed("restic did not list the backups in time"))?
             .map_err(|status| failed(status.message()))?;
-        let chosen = snapshots::choose(&list.backups, group, wanted).cloned().map(Some);
-        chosen
-            .map_err(|why| failed(&format!("{why}\n       see: rswarm volume backups --target {} {name}", target.name)))
+        let chosen = snapshots::choose(&list.backups, group, wanted).map_err(|why| {
+            failed(&format!("{why}\n       see: rswarm volume backups --target {} {name}", target.name))
+        })?;
+        let means_latest = wanted.at.is_none() && wanted.snapshot.is_empty();
+        if means_latest && wanted.new_name.is_empty() && !wanted.only_if_missing {
+            replaced::check(state, name, &list.backups, chosen).map_err(refuse)?;
+        }
+        Ok(Some(chosen.clone()))
     }
 
     /// Runs restic on the target's node, or else on `owner` or this manager's node.

@@ -96,7 +96,12 @@ fn held(spec: &ServiceSpec, obstacle: &Obstacle) -> String {
 
 fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<String> {
     let stack = state.stack_of(spec).filter(|stack| !stack.restoring.is_empty())?;
-    Some(format!("waits until the data of its stack is restored: {}", stack.restoring.join(", ")))
+    Some(format!(
+        "waits until the data of its stack is restored: {}; \
+         if that has failed, repeat the restore, or: rswarm stack restore --cancel {}",
+        stack.restoring.join(", "),
+        stack.name
+    ))
 }
 
 /// Returns whether a service is being rolled back together with its stack's data. The rejected version must not start
@@ -136,6 +141,10 @@ pub(crate) fn awaited_backup(state: &State, service: &Service) -> Option<String>
     let is_rollback = |state| matches!(state, UpdateState::RollbackStarted | UpdateState::RollbackCompleted);
     if service.update.as_ref().is_some_and(|update| is_rollback(update.state)) && state.has_run_image(&service.spec) {
         return None;
+    }
+    // Data that awaits its restore gets no backup.
+    if let Some(reason) = awaited_restore(state, &service.spec) {
+        return Some(reason);
     }
     let failure = state.unsaved_groups(stack).into_iter().find_map(|group| {
         Some((group.name.clone(), crate::volumes::backups::failure_since(state, group, point.asked)?))

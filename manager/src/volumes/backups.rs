@@ -76,11 +76,21 @@ fn start(
     if !is_idle || !is_due && !is_wanted_by_stack(state, group, wall) && !is_outdated() {
         return None;
     }
+    if open_restore(state, group).is_some() {
+        return None;
+    }
     let node = runner(state, group)?;
     let running = busy.entry(node).or_default();
     *running += 1;
     let maintains = wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
     (*running <= TRANSFERS_MAX).then_some(Step::StartBackup { node, maintains })
+}
+
+/// Returns the reason against a backup, if a stack's open restore still lacks a volume of this group. A repeated restore
+/// takes the latest backup, which must not have the data that the user wants to replace.
+pub(super) fn open_restore(state: &State, group: &VolumeGroup) -> Option<String> {
+    let name = &state.stacks().find(|stack| stack.restoring.iter().any(|name| group.volumes.contains(name)))?.name;
+    Some(format!("the restore of stack {name} is not complete; finish it, or: rswarm stack restore --cancel {name}"))
 }
 
 /// Returns whether a stack needs a backup now: the first one of new data, or one for its save point. Failed attempts
@@ -251,6 +261,9 @@ pub fn overdue(state: &State, group: &VolumeGroup, wall: TimestampMs) -> Option<
         Some(success) => format!("the last backup is {} h old", wall.since(success.wall).as_secs() / 3_600),
         None => "no backup has succeeded yet".to_owned(),
     };
+    if let Some(why) = open_restore(state, group) {
+        return Some(format!("{what}; {why}"));
+    }
     let name = &settings.target;
     let down = |node: Option<NodeId>| node.filter(|node| !is_ready(state, *node));
     let why = match state.backup_target(name) {

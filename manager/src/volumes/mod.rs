@@ -7,6 +7,7 @@ pub(crate) mod events;
 mod needed;
 pub(crate) mod relay;
 pub(crate) mod removed;
+pub(crate) mod replaced;
 pub mod repositories;
 pub(crate) mod requests;
 pub(crate) mod snapshots;

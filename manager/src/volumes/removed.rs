@@ -2,6 +2,7 @@
 
 use rswarm_store::State;
 use rswarm_types::NodeId;
+use rswarm_types::spec::Availability;
 use rswarm_types::stack::{RemovedGroup, StackRecord};
 
 use super::usage;
@@ -17,12 +18,13 @@ pub(crate) fn of_volume<'a>(state: &'a State, name: &str) -> Option<(&'a StackRe
     all.find(|(stack, group)| group.volumes.iter().any(|own| own == name) && can_return(state, stack, group))
 }
 
-/// Returns the node for a removed group's data. The rest of its former group may have moved since the removal.
+/// Returns the node for a removed group's data, unless it is drained. The rest of the former group may have moved.
 pub(crate) fn node_for(state: &State, stack: &StackRecord, removed: &RemovedGroup) -> Option<NodeId> {
     let mut rest = state.groups_of_stack(&stack.name).into_iter().filter(|group| {
         group.former_repositories().iter().chain([&group.name]).any(|name| removed.repositories.contains(name))
     });
-    state.host_of(rest.find_map(|group| group.owner).or(removed.node)?)
+    let node = state.host_of(rest.find_map(|group| group.owner).or(removed.node)?)?;
+    (state.node(node)?.spec.availability != Availability::Drain).then_some(node)
 }
 
 fn can_return(state: &State, stack: &StackRecord, group: &RemovedGroup) -> bool {

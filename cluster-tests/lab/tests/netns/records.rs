@@ -179,6 +179,7 @@ fn a_restore_brings_removed_volumes_back(cluster: &Cluster) {
     atlas.says("rswarm up -q; rswarm exec atlas_web touch /db/a /files/a /site/a; rswarm up -q --backup spare", "");
     atlas.says("rswarm down -v; rswarm stack restore atlas", "using backup");
     atlas.says("rswarm up -q; rswarm exec atlas_web ls /db/a /files/a /site/a", "");
+    atlas.says("rswarm stack backup atlas; rswarm stack restore --dry-run atlas", "using backup");
 }
 
 fn down_spares_a_folder_in_the_group_of_a_volume(cluster: &Cluster) {
@@ -195,8 +196,9 @@ fn down_spares_a_folder_in_the_group_of_a_volume(cluster: &Cluster) {
         project.says(&format!("{next}; rswarm up -q"), "");
         assert_eq!(project.says(&format!("rswarm exec {name}_web find /db /media -type f"), ""), files);
         if moves {
-            project.refuses(&format!("rswarm up -q --backup spare; rswarm stack restore {name}"), "only just begun");
-            project.refuses(&format!("rswarm down -v; rswarm stack restore {name}"), "only just begun");
+            project.refuses(&format!("rswarm up -q --backup spare; rswarm stack restore {name}"), "created again");
+            project.refuses(&format!("rswarm volume restore {name}_db"), "data of album_db and album_folder.media");
+            project.refuses(&format!("rswarm down -v; rswarm stack restore {name}"), "created again");
         }
     }
 }

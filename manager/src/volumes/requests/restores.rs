@@ -27,6 +27,9 @@ impl Planner<'_> {
                 )),
             });
         };
+        if let Some(why) = backups::open_restore(state, group) {
+            return Err(refuse(&why));
+        }
         let target = &settings.target;
         if state.backup_target(target).is_some_and(|target| target.is_paused) {
             return Err(refuse(&format!(

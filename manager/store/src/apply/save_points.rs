@@ -162,9 +162,15 @@ impl Draft {
             if state.groups_of_stack(&old.name).iter().all(|own| own.id != group.id) {
                 continue;
             }
-            let Some(last) = self.saved(&old.name, group) else { continue };
             let mut stack = old.clone();
-            stack.last_backups.push(last);
+            // Restored data that has had no backup since is again only in the earlier ones.
+            let saved = group.backup.last_success.as_ref().map(|last| last.entry);
+            for earlier in &mut stack.last_backups {
+                if earlier.restored > saved && earlier.volumes.iter().any(|name| group.volumes.contains(name)) {
+                    earlier.restored = None;
+                }
+            }
+            stack.last_backups.extend(self.saved(&old.name, group));
             stack.last_backups.drain(..stack.last_backups.len().saturating_sub(REMOVED_MAX));
             self.put_stack(stack);
         }
@@ -173,7 +179,7 @@ impl Draft {
     fn saved(&self, stack: &str, group: &VolumeGroup) -> Option<SavedGroup> {
         let (last, target) = (group.backup.last_success.as_ref()?, self.state.volume_settings(group).backup?.target);
         let volumes = group.volumes.iter().filter(|name| !self.state.belongs_elsewhere(name, stack)).cloned().collect();
-        Some(SavedGroup { volumes, target, snapshot: last.snapshot.clone(), wall: last.wall })
+        Some(SavedGroup { volumes, target, snapshot: last.snapshot.clone(), wall: last.wall, restored: None })
     }
 }
 

@@ -15,7 +15,7 @@ use rswarm_types::stack::{
     FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, RemovedGroup, StackEdit, StackRecord, StackVerb,
 };
 use rswarm_types::task::Task;
-use rswarm_types::volume::{Origin, VolumeGroup};
+use rswarm_types::volume::{Origin, Phase, RestoreSource, VolumeGroup};
 use rswarm_types::{NodeId, Refusal};
 
 use super::Draft;
@@ -62,8 +62,17 @@ impl Draft {
         if !keeps_backups {
             stack.without_backup.clone_from(&change.without_backup);
             // The deploy creates the volumes that it still needs, and the others are no longer the stack's data.
-            // An open restore must stay repeatable.
-            stack.removed.retain(|group| group.volumes.iter().any(|name| stack.restoring.contains(name)));
+            // An open restore must stay repeatable, and the services that a deploy leaves out may need their volumes.
+            let is_mounted = |name: &String| {
+                let mut mounts = specs.iter().flat_map(|spec| spec.volume_mounts());
+                mounts.any(|mount| crate::volumes::is_instance_of(mount.volume_source(), name))
+            };
+            stack.removed.retain_mut(|group| {
+                if group.volumes.iter().all(|name| !stack.restoring.contains(name)) {
+                    group.volumes.retain(|name| !change.others.is_empty() && !is_mounted(name));
+                }
+                !group.volumes.is_empty()
+            });
         }
         match change.backup.as_str() {
             _ if keeps_backups => {}
@@ -217,6 +226,9 @@ impl Draft {
         {
             let mut stack = stack.clone();
             stack.restoring.retain(|volume| !(is_restored && group.volumes.contains(volume)));
+            if is_restored {
+                note_restore(&mut stack, &old);
+            }
             self.touch_stack(&stack.name);
             self.put_stack(stack);
         }
@@ -514,6 +526,17 @@ pub(super) fn note_folder(stack: &mut StackRecord, mount: &Mount, is_file: bool,
             if relocates || is_plain && !known.is_written {
                 known.source = source;
             }
+        }
+    }
+}
+
+/// Records that removed volumes have got the data of a backup. `group` is their record during the restore.
+fn note_restore(stack: &mut StackRecord, group: &VolumeGroup) {
+    let Phase::Restoring(restore) = &group.phase else { return };
+    let RestoreSource::Snapshot(source) = &restore.source else { return };
+    for last in &mut stack.last_backups {
+        if last.volumes.iter().all(|name| source.volumes.contains(name)) {
+            last.restored.get_or_insert(restore.began);
         }
     }
 }

@@ -25,7 +25,7 @@ records! {
     ListedService { name, image_name }
     ProjectFolder { path, source, is_file, is_written, state }
     SavePoint { deploy, holds_from, asked, backups }
-    SavedGroup { volumes, target, snapshot, wall }
+    SavedGroup { volumes, target, snapshot, wall; restored }
     CopiedVolume { docker_name, last_change_ns }
     ServiceData { service, stack, image, program, paths, left, consents }
     DataPath { kind, mount, is_declared }

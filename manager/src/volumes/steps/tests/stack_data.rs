@@ -288,6 +288,40 @@ fn the_backup_from_before_a_split_counts_only_on_its_own_target() {
 }
 
 #[test]
+fn data_that_awaits_its_restore_gets_no_backup() {
+    let mut world = protected_shop();
+    let due = |world: &World| crate::volumes::backups::due(&world.lab.state, world.group().backup.scheduled_from).len();
+    assert_eq!(due(&world), 1);
+    edit(&mut world.lab, StackVerb::AwaitRestores, &[ROWS]);
+    assert_eq!(due(&world), 0);
+    let refusal = planned(&world.lab.state, ROWS, Action::Backup(Default::default()), &Default::default()).unwrap_err();
+    deploy(&mut world.lab, up("db:2", ""));
+    for reason in [refusal, awaited_backup(&world.lab.state, world.lab.service(DB)).unwrap()] {
+        assert!(reason.ends_with("rswarm stack restore --cancel shop"), "{reason}");
+    }
+}
+
+#[test]
+fn a_removed_volume_can_return_after_a_deploy_of_other_services_and_a_drain() {
+    let mut world = protected_shop();
+    back_up(&mut world, GROUP, "abc");
+    let others = world.lab.state.stack("shop").unwrap().services.clone();
+    down(&mut world);
+    world.step(Step::Release { removes_data: true }).unwrap();
+    world.report(A, world.plain());
+    let spec = service("shop_web", "web:1", FILES).into();
+    let services = vec![StackService { id: ServiceId(51), spec, auth: Default::default() }];
+    deploy(&mut world.lab, StackChange { services, others, ..up("", "") });
+    let node = |lab: &Lab| {
+        let (stack, gone) = removed::of_volume(&lab.state, ROWS).unwrap();
+        removed::node_for(&lab.state, stack, gone)
+    };
+    assert_eq!(node(&world.lab), Some(A));
+    world.lab.avail(A, rswarm_types::spec::Availability::Drain);
+    assert_eq!(node(&world.lab), None);
+}
+
+#[test]
 fn a_kept_copy_prevents_a_removal_until_the_user_gives_it_up() {
     let mut world = protected_shop();
     add_files(&mut world);
