@@ -33,12 +33,11 @@ pub fn run(copy: &Copy, link: &mut Link) -> Result<Received> {
     prepare(copy, is_complete)?;
     describe(copy, &key, &hello.known, link)?;
 
-    let label = match receive(copy, is_complete, link) {
+    let label = match receive(copy, is_complete, steady, link) {
         // Drafts that cannot be completed would only keep the disk full.
         Err(error @ Error::NoSpace { .. }) => return copy.discard_drafts().and(Err(error)),
         received => received?,
     };
-    drop(steady);
     copy.recover()?;
     link.say(Record::Done(()))?;
     Ok(Received { label })
@@ -87,7 +86,7 @@ fn describe(copy: &Copy, key: &Key, known: &[PassId], link: &mut Link) -> Result
 }
 
 /// Receives passes until the sender's last record, which the caller answers. Returns the label of a complete copy.
-fn receive(copy: &Copy, is_complete: bool, link: &mut Link) -> Result<Option<Vec<u8>>> {
+fn receive(copy: &Copy, is_complete: bool, steady: Lock, link: &mut Link) -> Result<Option<Vec<u8>>> {
     loop {
         match link.next()? {
             Record::Bye(()) => return Ok(None),
@@ -101,6 +100,8 @@ fn receive(copy: &Copy, is_complete: bool, link: &mut Link) -> Result<Option<Vec
                 let End { pass, label } =
                     if is_complete { into_journal(copy, first, link) } else { into_folders(copy, first, link) }?;
                 if label.is_some() {
+                    // A reader that sees the new label must be able to apply its journals.
+                    drop(steady);
                     copy.commit(&Instant { pass, label: label.clone() })?;
                     return Ok(label);
                 }

@@ -111,6 +111,20 @@ fn drafts_and_readers_leave_the_folders_at_a_complete_instant() {
 }
 
 #[test]
+fn a_reader_that_has_seen_a_label_gets_that_copy() {
+    let (_folder, pair) = pair();
+    for label in (0..20).map(|round| round.to_string()) {
+        std::thread::scope(|scope| {
+            let transfer = scope.spawn(|| pair.transfer(Kind::Still, &label));
+            while pair.copy.label().unwrap().as_deref() != Some(label.as_bytes()) && !transfer.is_finished() {
+                std::thread::yield_now();
+            }
+            assert_eq!(pair.copy.read().unwrap().label(), label.as_bytes());
+        });
+    }
+}
+
+#[test]
 fn a_journal_can_be_applied_again_after_a_crash() {
     let (folder, pair) = pair();
     let mut dice = common::tree::dice();
