@@ -46,7 +46,7 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
         Some(_) => Restores::of_deploy(client, &args.stack, args.deploy).await?,
         None => Restores::at(client, &args.stack, at.map(|at| at / NS_PER_MS)).await?,
     };
-    restores.check(client, args.dry_run).await?;
+    restores.check(client, args.dry_run).await.inspect_err(|_| name_removed(&restores.data))?;
     if args.dry_run {
         return Ok(());
     }
@@ -58,6 +58,13 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
     }
     restores.with_advice(client, result).await?;
     line(&args.stack)
+}
+
+/// Names the removed volumes, because the advice in a refusal concerns only its own volume.
+fn name_removed(data: &StackData) {
+    for volume in &data.removed {
+        note(&format!("warning: volume {volume} is still removed; to bring it back: rswarm volume restore {volume}\n"));
+    }
 }
 
 async fn cancel(client: &Client, stack: &str) -> Result<()> {
@@ -89,7 +96,7 @@ impl Restores {
     /// Chooses the latest backups that are not newer than a wall time.
     async fn at(client: &Client, stack: &str, at: Option<u64>) -> Result<Self> {
         let data = StackData::read(client, stack).await?;
-        check_not_returning(client, &data, at.is_some()).await?;
+        check_not_returning(client, &data, at.is_some()).await.inspect_err(|_| name_removed(&data))?;
         if data.removed.is_empty() {
             if data.protected().is_empty() && !data.record.backup.is_empty() {
                 return Err(Error::Conflict(format!(
@@ -149,12 +156,20 @@ impl Restores {
                     times.join(", ")
                 )));
             }
+            let removals = data.record.last_backups.iter().filter(|last| last.restored.is_none());
+            for SavedGroup { volumes, target, snapshot, wall, .. } in removals {
+                let (Some(first), time) = (volumes.first(), crate::human::rfc3339(*wall)) else { continue };
+                note(&format!(
+                    "The last backup before the removal of {} is from {time}: rswarm volume restore --snapshot {snapshot} --target {target} {first}\n",
+                    volumes.join(", ")
+                ));
+            }
             let known: Vec<String> = complete().map(|point| point.deploy.to_string()).collect();
             let known =
                 if known.is_empty() { "no deploy".to_owned() } else { format!("only deploy {}", known.join(", ")) };
             return Err(Error::Conflict(format!(
                 "stack {stack} has the data of {known}; a stack with a backup target is saved before each change of an image\n       \
-                 choose other backups: rswarm stack restore --at TIME {stack}"
+                 choose other backups: rswarm stack restore --at TIME {stack}; for the earlier images: rswarm stack rollback {stack}"
             )));
         };
         let point = first_of_upgrade(&data.record.save_points, newest).clone();

@@ -3834,7 +3834,7 @@ pub mod stack_record {
         }
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RemovedGroup {
     #[prost(string, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -3844,6 +3844,8 @@ pub struct RemovedGroup {
     pub repositories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub node: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "5")]
+    pub writers: ::prost::alloc::vec::Vec<ServiceData>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProjectOrigin {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::NodeId;
 use crate::history::{Deploy, IMAGE_FIELD, Origin};
+use crate::service_data::ServiceData;
 use crate::spec::{ServiceSpec, file_volume, folder_volume};
 use crate::units::TimestampMs;
 use crate::volume::EntryId;
@@ -64,6 +65,8 @@ pub struct RemovedGroup {
     pub repositories: Vec<String>,
     /// The node that had the data. It may have been removed.
     pub node: Option<NodeId>,
+    /// The records of the services that wrote the volumes, with only these paths. A restore brings them back too.
+    pub writers: Vec<ServiceData>,
 }
 
 /// The rules by which a stack's files are read.

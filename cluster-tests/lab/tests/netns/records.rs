@@ -178,7 +178,8 @@ fn a_restore_brings_removed_volumes_back(cluster: &Cluster) {
     let atlas = Project::new(cluster, "atlas", keys, "volumes: {db: {}, files: {}}");
     atlas.says("rswarm up -q; rswarm exec atlas_web touch /db/a /files/a /site/a; rswarm up -q --backup spare", "");
     atlas.says("rswarm down -v; rswarm stack restore atlas", "using backup");
-    atlas.says("rswarm up -q; rswarm exec atlas_web ls /db/a /files/a /site/a", "");
+    atlas.says("sed -i s/app:1/app:2/ compose.yml; rswarm up -q; rswarm exec atlas_web rm /db/a /files/a /site/a", "");
+    atlas.says("rswarm stack rollback -q --with-data atlas; rswarm exec atlas_web ls /db/a /files/a /site/a", "");
     atlas.says("rswarm stack backup atlas; rswarm stack restore --dry-run atlas", "using backup");
 }
 

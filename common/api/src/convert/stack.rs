@@ -19,7 +19,7 @@ wire_struct!(StackRecord => pb::StackRecord {
     name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,
     port_sites, left_ports, last_backups, copied_volumes, removed
 });
-wire_struct!(RemovedGroup => pb::RemovedGroup { volumes, target, repositories, node });
+wire_struct!(RemovedGroup => pb::RemovedGroup { volumes, target, repositories, node, writers });
 wire_struct!(ProjectOrigin => pb::ProjectOrigin { host, folder, identity });
 wire_struct!(ListedService => pb::ListedService { name, image_name });
 wire_struct!(ProjectFolder => pb::ProjectFolder { path, source, is_file, is_written, state });

@@ -19,6 +19,7 @@ mod network;
 mod node;
 mod payload;
 mod reconcile;
+mod removed;
 mod replica_addresses;
 mod report;
 mod revisions;

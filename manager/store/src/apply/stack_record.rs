@@ -12,10 +12,10 @@ use rswarm_types::sort::SortExt;
 use rswarm_types::spec::port_access::LeftAccess;
 use rswarm_types::spec::{COMPOSE_LABEL, Mount, ServiceSpec};
 use rswarm_types::stack::{
-    FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, RemovedGroup, StackEdit, StackRecord, StackVerb,
+    FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, StackEdit, StackRecord, StackVerb,
 };
 use rswarm_types::task::Task;
-use rswarm_types::volume::{Origin, Phase, RestoreSource, VolumeGroup};
+use rswarm_types::volume::{Origin, VolumeGroup};
 use rswarm_types::{NodeId, Refusal};
 
 use super::Draft;
@@ -227,37 +227,9 @@ impl Draft {
             let mut stack = stack.clone();
             stack.restoring.retain(|volume| !(is_restored && group.volumes.contains(volume)));
             if is_restored {
-                note_restore(&mut stack, &old);
+                self.note_restore(&mut stack, &old);
             }
             self.touch_stack(&stack.name);
-            self.put_stack(stack);
-        }
-    }
-
-    /// Records a group's backups in its stacks before its deletion, so that `stack restore` finds them.
-    pub(super) fn remember_removed(&mut self, group: &VolumeGroup) {
-        let state = self.state.clone();
-        let Some(backup) = state.volume_settings(group).backup else { return };
-        let mut repositories = group.former_repositories().to_vec();
-        repositories.extend(group.backup.repositories.contains(&backup.target).then(|| group.name.clone()));
-        if repositories.is_empty() {
-            return;
-        }
-        let folders = state.folders_in_place(group);
-        for old in state.stacks() {
-            if state.groups_of_stack(&old.name).iter().all(|own| own.id != group.id) {
-                continue;
-            }
-            let mut volumes = group.volumes.clone();
-            volumes.retain(|name| folders.iter().all(|folder| folder.volume != *name));
-            volumes.retain(|name| !state.belongs_elsewhere(name, &old.name));
-            if volumes.is_empty() {
-                continue;
-            }
-            let mut stack = old.clone();
-            stack.removed.retain(|earlier| earlier.volumes.iter().all(|name| !volumes.contains(name)));
-            let (target, repositories) = (backup.target.clone(), repositories.clone());
-            stack.removed.push(RemovedGroup { volumes, target, repositories, node: group.owner });
             self.put_stack(stack);
         }
     }
@@ -389,6 +361,7 @@ impl Draft {
             || !stack.left_ports.is_empty()
             || stack.removed.iter().any(|group| self.state.backup_target(&group.target).is_some())
             || !stack.copied_volumes.is_empty()
+            || self.state.keeps_history(&stack.name)
             || !self.state.data_of_stack(&stack.name).is_empty()
             || self.state.services_labelled_with_stack(&stack.name).next().is_some()
             || stack.meaning == Meaning::Compose && volumes.next().is_some()
@@ -526,17 +499,6 @@ pub(super) fn note_folder(stack: &mut StackRecord, mount: &Mount, is_file: bool,
             if relocates || is_plain && !known.is_written {
                 known.source = source;
             }
-        }
-    }
-}
-
-/// Records that removed volumes have got the data of a backup. `group` is their record during the restore.
-fn note_restore(stack: &mut StackRecord, group: &VolumeGroup) {
-    let Phase::Restoring(restore) = &group.phase else { return };
-    let RestoreSource::Snapshot(source) = &restore.source else { return };
-    for last in &mut stack.last_backups {
-        if last.volumes.iter().all(|name| source.volumes.contains(name)) {
-            last.restored.get_or_insert(restore.began);
         }
     }
 }

@@ -20,7 +20,7 @@ records! {
         name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;;
         stays_together; port_sites, left_ports, last_backups, copied_volumes, removed
     }
-    RemovedGroup { volumes, target, repositories, node }
+    RemovedGroup { volumes, target, repositories, node, writers }
     ProjectOrigin { host, folder, identity }
     ListedService { name, image_name }
     ProjectFolder { path, source, is_file, is_written, state }
