@@ -153,12 +153,15 @@ fn view(state: &State, name: &str, node: Option<NodeId>, call: Call) -> pb::Volu
 fn starting(state: &State, group: &VolumeGroup) -> Option<(String, String)> {
     let services = usage::services(state, &group.volumes)
         .into_iter()
-        .filter(|service| !service.spec.runs_to_an_end() && !service.is_stopped());
+        .filter(|service| !service.is_stopped())
+        // Compose's default is not to restart, also for a server.
+        .filter(|service| !service.spec.runs_to_an_end() || service.spec.is_compose() && !service.spec.is_periodic());
     let mut slots: BTreeMap<(String, Slot), Vec<&Task>> = BTreeMap::new();
     for task in services.flat_map(|service| state.tasks_of_service(service.id)) {
         // The slot of a global service on another node has nothing to wait for.
         let is_elsewhere = matches!(task.slot, Slot::Node(node) if Some(node) != group.owner);
-        if task.desired < DesiredState::Remove && !is_elsewhere && usage::mounts(task, &group.volumes) {
+        let is_over = task.desired >= DesiredState::Remove || task.spec.runs_to_an_end() && !task.is_live();
+        if !is_over && !is_elsewhere && usage::mounts(task, &group.volumes) {
             slots.entry((task.spec.name.clone(), task.slot)).or_default().push(task);
         }
     }
@@ -241,6 +244,20 @@ pub(crate) mod tests {
         assert!(starting(&lab.state, &group).is_some());
         let stop = StackEdit { stack: "shop".into(), verb: StackVerb::Stop, names, ..StackEdit::default() };
         lab.run(Body::EditStack(stop)).unwrap();
+        assert_eq!(starting(&lab.state, &group), None);
+    }
+
+    #[test]
+    fn a_restore_also_waits_for_a_compose_service_that_is_never_restarted() {
+        use rswarm_types::spec::{COMPOSE_LABEL, RestartCondition};
+        let (mut lab, mut spec) = (Lab::new(1), database(1));
+        spec.labels.insert(COMPOSE_LABEL.into(), NodeId(2).to_string());
+        spec.task.restart.condition = RestartCondition::None;
+        lab.create(50, spec);
+        lab.settle();
+        let mut group = VolumeGroup { volumes: vec!["pgdata".into()], ..VolumeGroup::default() };
+        assert!(starting(&lab.state, &group).is_some());
+        group.owner = Some(NodeId(2));
         assert_eq!(starting(&lab.state, &group), None);
     }
 
