@@ -211,22 +211,19 @@ fn every_documented_recovery_procedure_works() {
 #[test]
 fn a_leader_without_a_majority_continues_alone_although_a_follower_remains() {
     let cluster = Cluster::new(4, 0);
-    for turn in 0.. {
-        let leader = cluster.leader().unwrap();
-        if leader == "m2" && turn > 0 {
-            break;
-        }
-        let by = if leader == "m2" { "m3" } else { "m2" };
-        must(cluster.host(by), &format!("node demote {leader}"));
-        must(cluster.host(by), &format!("node promote {leader}"));
-        await_managers(&cluster, by, &["m1", "m2", "m3", "m4"]);
+    let managers = ["m1", "m2", "m3", "m4"];
+    // The others have joined through m1, so it becomes the follower. Any of them may take over.
+    must(cluster.host("m2"), "node demote m1");
+    must(cluster.host("m2"), "node promote m1");
+    await_managers(&cluster, "m2", &managers);
+    let leader = cluster.leader().unwrap();
+    for lost in managers.into_iter().filter(|name| *name != leader).skip(1) {
+        cluster.host(lost).power_off().unwrap();
     }
-    cluster.host("m3").power_off().unwrap();
-    cluster.host("m4").power_off().unwrap();
-    cluster.until("it has no majority", || !rswarm(cluster.host("m2"), "node ls").is_success());
-    must(cluster.host("m2"), "init --force-new-cluster");
-    let nodes = cluster.nodes_as_seen_by("m2");
-    assert!(nodes.iter().any(|node| node.name == "m2" && node.manager == "Leader"), "{nodes:?}");
+    cluster.until("it has no majority", || !rswarm(cluster.host(&leader), "node ls").is_success());
+    must(cluster.host(&leader), "init --force-new-cluster");
+    let nodes = cluster.nodes_as_seen_by(&leader);
+    assert!(nodes.iter().any(|node| node.name == leader && node.manager == "Leader"), "{nodes:?}");
 }
 
 #[test]
