@@ -78,3 +78,7 @@ pub mod folders {
         Err(ErrorKind::Unsupported.into())
     }
 }
+
+pub fn remove_links(_: fn(&str) -> bool) -> impl Future<Output = std::io::Result<()>> {
+    std::future::ready(Err(std::io::ErrorKind::Unsupported.into()))
+}

@@ -18,7 +18,7 @@ use crate::commands::docker_call::get;
 use crate::commands::docker_state::text;
 use crate::errors::{Error, Result};
 use crate::host::Host;
-use crate::local_daemon::folders;
+use crate::local_daemon::{folders, remove_links};
 use crate::patience::waits_for;
 
 /// Maximum time until dockerd and its containers have ended, or until it answers again.
@@ -174,6 +174,9 @@ impl Dockerd {
 /// Removes the network namespaces that a stopped dockerd leaves. Their VXLAN devices would keep the port of overlay
 /// networks. dockerd creates them again at its next start.
 async fn remove_networks(docker: &Docker) -> Result<()> {
+    // dockerd moves a device to the host before it deletes it, and may end in between. The device keeps its VXLAN id.
+    let removed = remove_links(is_dockers_vxlan).await;
+    removed.map_err(|error| Error::Failed(format!("cannot remove Docker's VXLAN devices: {error}")))?;
     let keys =
         docker.containers.iter().map(|container| Path::new(text(&container.json["NetworkSettings"]["SandboxKey"])));
     let folder = keys.filter_map(Path::parent).next().unwrap_or(Path::new("/var/run/docker/netns"));
@@ -188,4 +191,10 @@ async fn remove_networks(docker: &Docker) -> Result<()> {
     // The kernel frees a namespace in the background.
     let is_free = async || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, DATA_PATH_PORT)).is_ok();
     until(&format!("port {DATA_PATH_PORT}/udp is free"), Duration::from_secs(30), is_free).await
+}
+
+/// Returns whether an interface has a name such as `vx-001001-uuyt5`: a VXLAN id, and the start of a network's id.
+fn is_dockers_vxlan(name: &str) -> bool {
+    let parts = name.strip_prefix("vx-").and_then(|rest| rest.split_once('-'));
+    parts.is_some_and(|(id, network)| id.len() == 6 && u32::from_str_radix(id, 16).is_ok() && network.len() == 5)
 }

@@ -2,11 +2,13 @@
 
 mod docker_settings;
 pub mod folders;
+mod links;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 pub use docker_settings::import as import_settings;
+pub use links::remove_links;
 pub use rswarm_node::{DaemonOptions as Options, run_daemon as run};
 
 use crate::errors::Error;
