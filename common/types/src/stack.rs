@@ -138,7 +138,7 @@ pub struct SavedGroup {
     pub target: String,
     pub snapshot: String,
     pub wall: TimestampMs,
-    /// For removed volumes: the entry that began their first restore since.
+    /// The log entry that began the first restore of these volumes after their removal. Later backups have that data.
     pub restored: Option<EntryId>,
 }
 

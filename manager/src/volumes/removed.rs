@@ -18,7 +18,7 @@ pub(crate) fn of_volume<'a>(state: &'a State, name: &str) -> Option<(&'a StackRe
     all.find(|(stack, group)| group.volumes.iter().any(|own| own == name) && can_return(state, stack, group))
 }
 
-/// Returns the node for a removed group's data, unless it is drained. The rest of the former group may have moved.
+/// Returns the node that has the rest of a removed group, or else its former node; `None` if that is drained or gone.
 pub(crate) fn node_for(state: &State, stack: &StackRecord, removed: &RemovedGroup) -> Option<NodeId> {
     let mut rest = state.groups_of_stack(&stack.name).into_iter().filter(|group| {
         group.former_repositories().iter().chain([&group.name]).any(|name| removed.repositories.contains(name))

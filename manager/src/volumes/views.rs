@@ -154,7 +154,7 @@ fn starting(state: &State, group: &VolumeGroup) -> Option<(String, String)> {
     let services = usage::services(state, &group.volumes)
         .into_iter()
         .filter(|service| !service.is_stopped())
-        // Compose's default is not to restart, also for a server.
+        // A Compose service without `restart` counts as a job, but is usually a server.
         .filter(|service| !service.spec.runs_to_an_end() || service.spec.is_compose() && !service.spec.is_periodic());
     let mut slots: BTreeMap<(String, Slot), Vec<&Task>> = BTreeMap::new();
     for task in services.flat_map(|service| state.tasks_of_service(service.id)) {

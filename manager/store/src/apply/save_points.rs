@@ -163,7 +163,7 @@ impl Draft {
                 continue;
             }
             let mut stack = old.clone();
-            // Restored data that has had no backup since is again only in the earlier ones.
+            // If no backup followed a restore, only the backup from before the earlier removal has the data.
             let saved = group.backup.last_success.as_ref().map(|last| last.entry);
             for earlier in &mut stack.last_backups {
                 if earlier.restored > saved && earlier.volumes.iter().any(|name| group.volumes.contains(name)) {
