@@ -34,7 +34,7 @@ use crate::template;
 use crate::volume::VolumeChange;
 
 /// First version that supports each level, starting with level 1.
-const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use crate::{Result, package, sh};
 
 /// Version of the previous release, and its commit.
-pub const VERSION: &str = "0.5.0";
-const COMMIT: &str = "aa74b918218201fcf253636685bc08d99fdecde1";
+pub const VERSION: &str = "0.6.0";
+const COMMIT: &str = "bc3f5dbc639053820f67caee9de6482dbcea36d5";
 
 fn program() -> PathBuf {
     sh::target_dir().join("releases").join(COMMIT).join("rswarm")
