@@ -4,10 +4,9 @@
 
 pub mod life;
 
-mod config_file;
 mod daemon;
-mod daemon_options;
 mod docker_listeners;
+mod docker_settings;
 mod options;
 
 mod view;
@@ -51,10 +50,11 @@ mod shutdown;
 pub use admission::{AdmissionError, join};
 pub use boot::run_host_step;
 pub use daemon::run_daemon;
-pub use daemon_options::DaemonOptions;
 pub use dashboard::run_dashboard;
 pub use describe::VERSION;
+pub use docker_settings::convert_docker_settings;
 pub use membership::leaving::ask_for_role;
 pub use membership::runner;
-pub use options::{CONFIG_FILE, ConfigProblem, DATA_DIR, RUN_DIR, check_config};
+pub use options::{CONFIG_FILE, DATA_DIR, RUN_DIR};
 pub use recovery::force::refuse_if_led;
+pub use rswarm_options::DaemonOptions;

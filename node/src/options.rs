@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rswarm_build::CACHE_AGE_DEFAULT;
 use rswarm_image::RegistryPolicy;
+use rswarm_options::FileError;
 use rswarm_runtime::DefaultCapabilities;
 use rswarm_types::limits::{CONTROL_PORT, FEATURE_LEVEL};
 use rswarm_types::log;
@@ -17,7 +18,6 @@ use rswarm_types::spec::LogDriver;
 
 use crate::DaemonOptions;
 use crate::address::{self, AddressError};
-use crate::config_file::FileError;
 use crate::docker_listeners::{DockerListeners, DockerOptions, ListenersError};
 use crate::remap::{Remap, RemapError};
 

@@ -10,8 +10,8 @@ const MACOS: &str = "aarch64-apple-darwin";
 /// Version of conda-forge's Rust. A standard library only works with the compiler that built it.
 const CONDA_RUST: &str = "1.96.0";
 /// Our crates that a client may contain, without `rswarm-`.
-const CRATES: [&str; 9] =
-    ["api", "client", "dashboard", "docker-api", "dockerfile", "files", "image", "stack", "types"];
+const CRATES: [&str; 10] =
+    ["api", "cli", "client", "dashboard", "docker-api", "dockerfile", "files", "image", "stack", "types"];
 
 /// `cargo xtask client`: builds the client for this machine as `target/client/debug/rswarm`, where the lab finds it.
 ///

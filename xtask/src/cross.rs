@@ -9,7 +9,7 @@ use crate::{Result, install, sh, unpacked};
 
 /// Maximum time in seconds for rustup to download a standard library, which has about 30 MB.
 pub const RUSTUP_TIMEOUT_S: &str = "300";
-/// Option that a static debug build for x86-64 needs, because of cli/build.rs.
+/// Option that a static debug build for x86-64 needs, because of cli/program/build.rs.
 pub const FIXED_ADDRESSES: &str = "relocation-model=static";
 
 /// Rust compiler with the standard library for a processor.

@@ -90,7 +90,7 @@ mod volume;
 ///
 /// # Errors
 /// Returns the command's error.
-pub async fn run(cli: Cli) -> Result<()> {
+pub async fn run(cli: Cli, daemon: &crate::Daemon) -> Result<()> {
     if let Some(folder) = &cli.config {
         config::keep_in(folder.clone());
     }
@@ -119,7 +119,7 @@ pub async fn run(cli: Cli) -> Result<()> {
         Command::Stack(Stack::Config(args)) => stack::config(&args),
         Command::Backup(Backup::Inspect(args)) => backup::inspect(&args),
         Command::Import(args) => match image_from::settings_file(&args) {
-            Some(file) => crate::local_daemon::import_settings(&host, &file, &args),
+            Some(file) => crate::local_daemon::import_settings(daemon, &host, &file, &args),
             None => with_daemon(host, Command::Import(args)).await,
         },
         command => with_daemon(host, command).await,
@@ -203,7 +203,7 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Login(args) => login::login(client, args).await,
         Command::Status(args) => status::run(client, &args).await,
         Command::Doctor(args) => doctor::run(client, &args).await,
-        // These commands need no daemon, so `main` and `run` have already handled them.
+        // These commands need no daemon, so the callers have already handled them.
         Command::Daemon(_) | Command::Compose(_) | Command::Context(_) | Command::Version(_) => Ok(()),
         Command::Logout(_) | Command::Completion(_) | Command::Manual(_) => Ok(()),
         Command::SignIn(_) | Command::SignOut(_) => Ok(()),

@@ -23,19 +23,17 @@ pub struct Options {
     flags: Vec<OsString>,
 }
 
-/// Returns `None`, because a client is never one of the daemon's processes.
-pub fn start_process(_line: &[OsString]) -> Option<ExitCode> {
-    None
-}
+/// A client has none of the daemon's functions.
+pub struct Daemon;
 
 /// Fails with all flags. Because `--validate` fails too, not even an older release installs this program on a node.
-pub fn run(_options: Options) -> ExitCode {
+pub fn run(_daemon: &Daemon, _options: Options) -> ExitCode {
     let error = refusal("\"rswarm daemon\"", USE_A_CONTEXT);
     note(&error.report());
     error.exit_code()
 }
 
-pub fn import_settings(_host: &Host, _from: &Path, _args: &Import) -> Result<()> {
+pub fn import_settings(_daemon: &Daemon, _host: &Host, _from: &Path, _args: &Import) -> Result<()> {
     Err(refusal("\"import --from FILE\"", "run the command on the node whose settings it should change"))
 }
 

@@ -1,6 +1,6 @@
 //! The daemon in this program. A build without the feature `daemon`, or for another system than Linux, is only a client.
 //!
-//! No other module imports the daemon's crates.
+//! No other module imports crates that need Linux.
 
 #[cfg(not(all(feature = "daemon", target_os = "linux")))]
 mod absent;

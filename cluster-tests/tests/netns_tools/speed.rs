@@ -83,7 +83,7 @@ fn writes_lists_requests_and_an_idle_daemon_cost_what_is_recorded() {
     cluster.run("init");
     cluster.until("the node is ready", || cluster.is_ready("m1"));
     let daemon = host.daemon_pid().unwrap();
-    // On other processors, the program's relocated tables would count too; see cli/build.rs.
+    // On other processors, the program's relocated tables would count too; see cli/program/build.rs.
     if cfg!(target_arch = "x86_64") {
         changes.note("idle daemon, private kB", meter::private_kb(daemon), 1, 15.0);
     }

@@ -18,6 +18,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-files", 0),
     ("rswarm-copier", 1),
     ("rswarm-dockerfile", 1),
+    ("rswarm-options", 1),
     ("rswarm-api-generator", 1),
     ("rswarm-api", 2),
     ("rswarm-gossip", 2),
@@ -40,6 +41,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-dashboard", 5),
     ("rswarm-fuzz", 5),
     ("rswarm-build", 6),
+    ("rswarm-cli", 6),
     ("rswarm-node", 7),
     ("rswarm", 8),
     ("rswarm-hollow", 8),
@@ -56,8 +58,10 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("rswarm-manager", "rswarm-runtime", "a manager decides; it never runs a container"),
     ("rswarm-worker", "rswarm-store", "a worker is told what should be true; it never reads the replicated state"),
     ("rswarm-worker", "rswarm-raft", "a worker takes no part in consensus"),
-    ("rswarm", "rswarm-manager", "the command line is a client; the daemon is composed in node"),
-    ("rswarm", "rswarm-worker", "the command line is a client; the daemon is composed in node"),
+    ("rswarm-cli", "rswarm-manager", "the command line is a client"),
+    ("rswarm-cli", "rswarm-worker", "the command line is a client"),
+    ("rswarm", "rswarm-manager", "the daemon is composed in node"),
+    ("rswarm", "rswarm-worker", "the daemon is composed in node"),
 ];
 
 /// Libraries that only some crates may use, with the reason. (The simulator may also control the consensus library
@@ -166,6 +170,7 @@ mod tests {
             ("rswarm-manager", "rswarm-worker", 1),
             ("rswarm-manager", "rswarm-overlay", 1),
             ("rswarm", "rswarm-node", 0),
+            ("rswarm-cli", "rswarm-node", 1),
             ("rswarm", "rswarm-manager", 1),
             ("rswarm-cluster-tests", "rswarm-manager", 0),
             ("rswarm-store", "serde", 0),

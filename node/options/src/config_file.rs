@@ -25,13 +25,22 @@ pub enum FileError {
     Line { path: PathBuf, line: usize, reason: String },
 }
 
+/// The settings of Docker's daemon, converted for rswarm.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Converted {
+    /// Lines for `config.toml`.
+    pub lines: Vec<String>,
+    /// Settings that are not copied, each with the reason.
+    pub left_out: Vec<String>,
+}
+
 impl DaemonOptions {
     /// Reads a configuration file.
     ///
     /// # Errors
     ///
     /// Describes the problem and the line.
-    pub(crate) fn read(path: &Path) -> Result<Self, FileError> {
+    pub fn read(path: &Path) -> Result<Self, FileError> {
         let read_error = |source| FileError::Read { path: path.to_owned(), source };
         let length = std::fs::metadata(path).map_err(read_error)?.len();
         if length > BYTES_MAX {
@@ -42,7 +51,7 @@ impl DaemonOptions {
     }
 
     /// Parses the content of the file. On an error, returns the number of the line, starting with 1, and the reason.
-    pub(crate) fn parse(text: &str) -> Result<Self, (usize, String)> {
+    pub fn parse(text: &str) -> Result<Self, (usize, String)> {
         toml::from_str(text).map_err(|error: toml::de::Error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             let number = before.matches('\n').count();
@@ -167,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_every_key_and_no_other() {
-        const PAGE: &str = include_str!("../../docs/reference/daemon.md");
+        const PAGE: &str = include_str!("../../../docs/reference/daemon.md");
         let (_, reason) = DaemonOptions::parse("colour = 1").expect_err("no such key");
         let known: BTreeSet<&str> = reason.split_once("allowed: ").expect("a list").1.split(", ").collect();
         let rows = PAGE.lines().filter_map(|line| line.strip_prefix("| `"));
@@ -177,8 +186,8 @@ mod tests {
 
     #[test]
     fn the_file_in_the_manual_and_the_one_in_the_packages_are_read() {
-        const PAGE: &str = include_str!("../../docs/reference/daemon.md");
-        const PACKAGED: &str = include_str!("../../dist/package/config.toml");
+        const PAGE: &str = include_str!("../../../docs/reference/daemon.md");
+        const PACKAGED: &str = include_str!("../../../dist/package/config.toml");
         let example = PAGE.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("an example");
         DaemonOptions::parse(example).expect("the manual's");
         let settings = |line: &str| line.strip_prefix('#').filter(|line| !line.starts_with(' ')).map(str::to_owned);

@@ -1,9 +1,10 @@
-//! `rswarm`: the daemon, and the command line that talks to it.
+//! The command line. The program in `cli/program/` adds the daemon.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use args::Command;
+pub use local_daemon::Daemon;
 use rswarm_client::visible;
 use rswarm_docker_api::{docker_json, json, trust, view};
 
@@ -42,12 +43,13 @@ mod token;
 mod volume_wait;
 mod wait;
 
-fn main() -> ExitCode {
-    let line: Vec<OsString> = std::env::args_os().collect();
-    let line = args::compose::with_command(line);
-    if let Some(code) = local_daemon::start_process(&line) {
-        return code;
-    }
+/// Returns the arguments of this process. A link with Compose's name stands for `rswarm compose`.
+pub fn arguments() -> Vec<OsString> {
+    args::compose::with_command(std::env::args_os().collect())
+}
+
+/// Runs a command line, and prints its errors.
+pub fn run(line: Vec<OsString>, daemon: &Daemon) -> ExitCode {
     complete::answer();
     let cli = match args::parse(line) {
         Ok(cli) => cli,
@@ -61,10 +63,10 @@ fn main() -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
-    if let Command::Daemon(daemon) = cli.command {
-        return local_daemon::run(*daemon);
+    if let Command::Daemon(options) = cli.command {
+        return local_daemon::run(daemon, *options);
     }
-    match run(cli) {
+    match run_command(cli, daemon) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             output::note(&error.report());
@@ -73,12 +75,12 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: args::Cli) -> errors::Result<()> {
+fn run_command(cli: args::Cli, daemon: &Daemon) -> errors::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|e| errors::Error::Failed(format!("the operating system gives no event queue: {e}")))?;
-    let result = runtime.block_on(patience::during(commands::run(cli)));
+    let result = runtime.block_on(patience::during(commands::run(cli, daemon)));
     // Do not wait for a thread that is still reading standard input.
     runtime.shutdown_background();
     result
