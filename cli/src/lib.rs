@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use args::Command;
+use args::{Command, Lazy};
 pub use local_daemon::Daemon;
 use rswarm_client::visible;
 use rswarm_docker_api::{docker_json, json, trust, view};
@@ -63,7 +63,7 @@ pub fn run(line: Vec<OsString>, daemon: &Daemon) -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
-    if let Command::Daemon(options) = cli.command {
+    if let Command::Daemon(Lazy(options)) = cli.command {
         return local_daemon::run(daemon, *options);
     }
     match run_command(cli, daemon) {

@@ -9,7 +9,6 @@ use super::container_flags::{CapFlags, EnvFlags, HealthFlags, LogFlags};
 use super::host_flags::HostFlags;
 use crate::platform::PlatformFlag;
 
-/// Subcommands of `rswarm container`.
 #[derive(Subcommand, Debug)]
 pub enum Container {
     Attach(super::enter::Attach),

@@ -27,6 +27,7 @@ pub mod image;
 pub mod image_from;
 pub mod inspect_running;
 pub mod later;
+mod lazy;
 pub mod mistake;
 pub mod network;
 pub mod node;
@@ -43,6 +44,7 @@ pub mod ui;
 pub mod up;
 pub mod volume;
 
+pub use self::lazy::Lazy;
 use crate::errors;
 use crate::host::{self, Host};
 use crate::listing::ListArgs;
@@ -122,7 +124,7 @@ impl Addressee {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    Daemon(Box<local_daemon::Options>),
+    Daemon(Lazy<Box<local_daemon::Options>>),
     Init(cluster::Init),
     Join(cluster::Join),
     JoinToken(cluster::JoinToken),
@@ -132,59 +134,59 @@ pub enum Command {
     Ca(cluster::Ca),
     /// Back up and restore the cluster's state
     #[command(subcommand)]
-    Backup(backup::Backup),
+    Backup(Lazy<backup::Backup>),
     /// Manage the buckets and folders for backups of volumes
     #[command(subcommand)]
-    BackupTarget(backup_target::BackupTarget),
+    BackupTarget(Lazy<backup_target::BackupTarget>),
     /// Manage nodes
     #[command(subcommand)]
-    Node(node::Node),
+    Node(Lazy<node::Node>),
     /// Manage services
     #[command(subcommand)]
-    Service(Box<service::Service>),
+    Service(Lazy<Box<service::Service>>),
     /// Manage stacks
     #[command(subcommand)]
-    Stack(stack::Stack),
-    Up(Box<up::Up>),
+    Stack(Lazy<stack::Stack>),
+    Up(Lazy<Box<up::Up>>),
     Down(up::Down),
-    Compose(Box<compose::Compose>),
+    Compose(Lazy<Box<compose::Compose>>),
     /// Manage the domains and certificates of services
     #[command(subcommand)]
-    Edge(edge::Edge),
+    Edge(Lazy<edge::Edge>),
     Ui(ui::Ui),
-    Audit(Box<access::Audit>),
+    Audit(Lazy<Box<access::Audit>>),
     /// Manage users with passwords
     #[command(subcommand)]
-    User(access::User),
+    User(Lazy<access::User>),
     /// Manage access tokens for scripts and CI
     #[command(subcommand)]
-    Token(access::Token),
+    Token(Lazy<access::Token>),
     /// Manage the roles of users, groups and tokens
     #[command(subcommand)]
-    Role(access::Role),
+    Role(Lazy<access::Role>),
     Whoami(ui::Whoami),
     SignIn(ui::SignIn),
     SignOut(ui::SignOut),
     /// Manage secrets
     #[command(subcommand)]
-    Secret(payload::Secret),
+    Secret(Lazy<payload::Secret>),
     /// Manage configs
     #[command(subcommand)]
-    Config(payload::Config),
+    Config(Lazy<payload::Config>),
     /// Manage networks
     #[command(subcommand)]
-    Network(network::Network),
+    Network(Lazy<network::Network>),
     /// Manage volumes: list, move, back up and restore them
     #[command(subcommand)]
-    Volume(volume::Volume),
+    Volume(Lazy<volume::Volume>),
     /// Manage this node's images
     #[command(subcommand)]
-    Image(image::Image),
+    Image(Lazy<image::Image>),
     #[command(after_help = "Example:\n  rswarm build --tag web:1 .")]
-    Build(Box<build::Build>),
+    Build(Lazy<Box<build::Build>>),
     /// Build images, and manage this node's build cache
     #[command(subcommand, alias = "buildx")]
-    Builder(build::Builder),
+    Builder(Lazy<build::Builder>),
     #[command(after_help = "Example:\n  rswarm history --no-trunc nginx:1.27")]
     History(image::History),
     #[command(after_help = "Example:\n  rswarm images --digests nginx")]
@@ -201,14 +203,14 @@ pub enum Command {
     Save(image::Save),
     #[command(after_help = "Example:\n  rswarm tag web:1 registry:5000/web:1")]
     Tag(image::Tag),
-    Create(Box<image_from::Create>),
+    Create(Lazy<Box<image_from::Create>>),
     Commit(image_from::Commit),
     Diff(image_from::Diff),
     Export(image_from::Export),
     Import(image_from::Import),
     Takeover(takeover::Takeover),
     Search(image_from::Search),
-    Run(Box<container::Run>),
+    Run(Lazy<Box<container::Run>>),
     Start(container::Start),
     Stop(container::Stop),
     /// Restart one or more containers on this node
@@ -240,10 +242,10 @@ pub enum Command {
     Inspect(container::Inspect),
     /// Manage this node's containers
     #[command(subcommand)]
-    Container(container::Container),
+    Container(Lazy<container::Container>),
     /// Manage this node
     #[command(subcommand)]
-    System(prune::System),
+    System(Lazy<prune::System>),
     Login(image::Login),
     Logout(image::Logout),
     Ps(Ps),
@@ -254,13 +256,13 @@ pub enum Command {
     Version(ShowVersion),
     /// Manage contexts, which are names for the daemons of other machines
     #[command(subcommand)]
-    Context(context::Context),
+    Context(Lazy<context::Context>),
     Completion(completion::Completion),
     #[command(hide = true)]
     Manual(completion::Manual),
     /// Manage the cluster: update, init, join, leave, join-token, unlock, unlock-key and ca
     #[command(subcommand)]
-    Swarm(cluster::Swarm),
+    Swarm(Lazy<cluster::Swarm>),
 }
 
 /// List containers
@@ -363,16 +365,19 @@ pub struct InspectArgs {
     pub pretty: bool,
 }
 
-/// Returns all commands.
-///
-/// Like in Go, every switch also accepts `=true` and `=false`, and if a flag with a single value is repeated, the last
-/// one counts. Names cannot be empty.
+/// Returns all commands with all their flags, for help texts, suggestions and completions.
 pub fn command() -> Tree {
-    // Docker uses a lower-case letter for the short flag.
-    let version = Arg::new("version").long("version").short('v').action(ArgAction::Version).help("Print version");
-    let tree = switches(Cli::command().arg(version));
+    let mut tree = lazy_command();
+    tree.build();
     let template = help::template(&tree);
     tree.help_template(template)
+}
+
+/// Returns the commands for parsing. Those that are [`Lazy`] get their flags only if the command line names them.
+fn lazy_command() -> Tree {
+    // Docker uses a lower-case letter for the short flag.
+    let version = Arg::new("version").long("version").short('v').action(ArgAction::Version).help("Print version");
+    switches(Cli::command().arg(version))
 }
 
 /// Returns whether an argument is the name of an existing object. Empty names are rejected, so that an unset variable
@@ -384,6 +389,8 @@ fn is_name(command: &str, arg: &Arg) -> bool {
         && arg.get_value_parser().type_id() == clap::builder::ValueParser::string().type_id()
 }
 
+/// Like in Go, every switch also accepts `=true` and `=false`, and if a flag with a single value is repeated, the last
+/// one counts. Names cannot be empty.
 fn switches(tree: Tree) -> Tree {
     let name = tree.get_name().to_owned();
     let tree = tree.args_override_self(true).mut_args(|arg: Arg| match arg.get_action() {
@@ -414,14 +421,7 @@ fn switches(tree: Tree) -> Tree {
 /// Returns clap's error for printing, also for `--help` and `--version`.
 pub fn parse(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
     let line = help::asked(line.into_iter().collect());
-    let matches = command().try_get_matches_from(&line).map_err(|error| match error.kind() {
-        // clap treats RSWARM_HOST as an argument and would therefore not show the help text.
-        ErrorKind::MissingSubcommand => {
-            let bare = command().mut_args(|arg| arg.env(None::<&str>));
-            bare.try_get_matches_from(line.iter().take(1)).err().unwrap_or(error)
-        }
-        _ => mistake::translated(later::explain(error, &line), &line, &command()),
-    })?;
+    let matches = lazy_command().try_get_matches_from(&line).map_err(|error| explained(error, &line))?;
     let is_typed = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
     if is_typed("host") && is_typed("context") {
         return Err(clap::Error::raw(
@@ -430,6 +430,23 @@ pub fn parse(line: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
         ));
     }
     Cli::from_arg_matches(&matches)
+}
+
+/// Parses a refused command line again with all commands, because help texts and suggestions mention other commands.
+fn explained(error: clap::Error, line: &[std::ffi::OsString]) -> clap::Error {
+    if error.kind() == ErrorKind::DisplayVersion {
+        return error;
+    }
+    let mut tree = command();
+    let error = tree.try_get_matches_from_mut(line).err().unwrap_or(error);
+    match error.kind() {
+        // clap treats RSWARM_HOST as an argument and would therefore not show the help text.
+        ErrorKind::MissingSubcommand => {
+            let bare = tree.mut_args(|arg| arg.env(None::<&str>));
+            bare.try_get_matches_from(line.iter().take(1)).err().unwrap_or(error)
+        }
+        _ => mistake::translated(later::explain(error, line), line, &tree),
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use clap::{Args, Subcommand};
 
-/// Subcommands of `rswarm system`.
 #[derive(Subcommand, Debug)]
 pub enum System {
     Df(Df),

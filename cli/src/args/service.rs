@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 
+use super::Lazy;
 use super::container_flags::EnvFlags;
 use super::later::{Later, later};
 use super::service_flags::{SpecFlags, WaitFlags};
@@ -11,12 +12,12 @@ use crate::listing::ListArgs;
 
 #[derive(Subcommand, Debug)]
 pub enum Service {
-    Create(Box<Create>),
+    Create(Lazy<Box<Create>>),
     #[command(visible_alias = "list")]
     Ls(Ls),
     Inspect(Inspect),
     Ps(Ps),
-    Update(Box<Update>),
+    Update(Lazy<Box<Update>>),
     Promote(Promote),
     Rollback(Rollback),
     Scale(Scale),

@@ -75,11 +75,13 @@ fn request(args: &Audit, now: jiff::Timestamp) -> Result<pb::AuditRequest> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::{Command, parse};
+    use crate::args::{Command, Lazy, parse};
 
     fn asked(flags: &str) -> Result<pb::AuditRequest> {
         let line = format!("rswarm audit {flags}");
-        let Command::Audit(args) = parse(line.split_whitespace().map(Into::into)).unwrap().command else { panic!() };
+        let Command::Audit(Lazy(args)) = parse(line.split_whitespace().map(Into::into)).unwrap().command else {
+            panic!()
+        };
         request(&args, jiff::Timestamp::from_second(1_000).unwrap())
     }
 

@@ -14,7 +14,7 @@ use crate::args::image::Image;
 use crate::args::node::Node;
 use crate::args::prune::System;
 use crate::args::stack::Stack;
-use crate::args::{Cli, Command};
+use crate::args::{Cli, Command, Lazy};
 use crate::client::Client;
 use crate::complete;
 use crate::config;
@@ -94,10 +94,10 @@ pub async fn run(cli: Cli, daemon: &crate::Daemon) -> Result<()> {
     if let Some(folder) = &cli.config {
         config::keep_in(folder.clone());
     }
-    if let Command::Context(args) = cli.command {
+    if let Command::Context(Lazy(args)) = cli.command {
         return context::run(args);
     }
-    if let Command::System(System::DialStdio(_)) = cli.command {
+    if let Command::System(Lazy(System::DialStdio(_))) = cli.command {
         // An SSH client wants this machine's daemon, even if the user has selected another context here.
         return dial_stdio(&Host::of(Some(DEFAULT_CONTEXT), cli.to.host.as_deref(), &cli.to.proofs())?).await;
     }
@@ -111,13 +111,13 @@ pub async fn run(cli: Cli, daemon: &crate::Daemon) -> Result<()> {
     match command {
         // The following commands also work without a daemon.
         Command::Version(args) => info::version(&host, &args).await,
-        Command::Compose(args) => Box::pin(compose::run(&host, *args)).await,
+        Command::Compose(Lazy(args)) => Box::pin(compose::run(&host, *args)).await,
         Command::Logout(args) => login::logout(&args),
         Command::Completion(args) => complete::print(&args),
         Command::Manual(args) => complete::write_manual(&args.folder),
-        Command::Node(Node::Add(args)) => Box::pin(node_add::run(&host, &args)).await,
-        Command::Stack(Stack::Config(args)) => stack::config(&args),
-        Command::Backup(Backup::Inspect(args)) => backup::inspect(&args),
+        Command::Node(Lazy(Node::Add(args))) => Box::pin(node_add::run(&host, &args)).await,
+        Command::Stack(Lazy(Stack::Config(args))) => stack::config(&args),
+        Command::Backup(Lazy(Backup::Inspect(args))) => backup::inspect(&args),
         Command::Import(args) => match image_from::settings_file(&args) {
             Some(file) => crate::local_daemon::import_settings(daemon, &host, &file, &args),
             None => with_daemon(host, Command::Import(args)).await,
@@ -131,7 +131,7 @@ pub async fn run(cli: Cli, daemon: &crate::Daemon) -> Result<()> {
 async fn with_daemon(host: Host, command: Command) -> Result<()> {
     let client = &Client::connect(&host).await?;
     match command {
-        Command::Swarm(args) => on_swarm(client, args).await,
+        Command::Swarm(Lazy(args)) => on_swarm(client, args).await,
         Command::Init(args) => on_swarm(client, Swarm::Init(args)).await,
         Command::Join(args) => on_swarm(client, Swarm::Join(args)).await,
         Command::JoinToken(args) => on_swarm(client, Swarm::JoinToken(args)).await,
@@ -139,27 +139,27 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Unlock(args) => on_swarm(client, Swarm::Unlock(args)).await,
         Command::UnlockKey(args) => on_swarm(client, Swarm::UnlockKey(args)).await,
         Command::Ca(args) => on_swarm(client, Swarm::Ca(args)).await,
-        Command::Backup(args) => on_backups(client, args).await,
-        Command::BackupTarget(args) => backup_target::run(client, args).await,
-        Command::Node(args) => node::run(client, args).await,
-        Command::Service(args) => service::run(client, *args).await,
-        Command::Stack(args) => stack::run(client, args).await,
-        Command::Up(args) => up::up(client, *args).await,
+        Command::Backup(Lazy(args)) => on_backups(client, args).await,
+        Command::BackupTarget(Lazy(args)) => backup_target::run(client, args).await,
+        Command::Node(Lazy(args)) => node::run(client, args).await,
+        Command::Service(Lazy(args)) => service::run(client, *args).await,
+        Command::Stack(Lazy(args)) => stack::run(client, args).await,
+        Command::Up(Lazy(args)) => up::up(client, *args).await,
         Command::Down(args) => up::down(client, args).await,
-        Command::Edge(args) => edge::run(client, args).await,
+        Command::Edge(Lazy(args)) => edge::run(client, args).await,
         Command::Ui(args) => ui::run(client, &args).await,
-        Command::Audit(args) => audit::run(client, &args).await,
-        Command::User(args) => access::users(client, args).await,
-        Command::Token(args) => access::tokens(client, args).await,
-        Command::Role(args) => access::roles(client, args).await,
+        Command::Audit(Lazy(args)) => audit::run(client, &args).await,
+        Command::User(Lazy(args)) => access::users(client, args).await,
+        Command::Token(Lazy(args)) => access::tokens(client, args).await,
+        Command::Role(Lazy(args)) => access::roles(client, args).await,
         Command::Whoami(args) => access::whoami(client, &args).await,
-        Command::Secret(args) => payload::secret(client, args).await,
-        Command::Config(args) => payload::config(client, args).await,
-        Command::Network(args) => network::run(client, args).await,
-        Command::Volume(args) => volume::run(client, args).await,
-        Command::Image(args) => image::run(client, args).await,
-        Command::Build(args) => build::build(client, &args).await,
-        Command::Builder(args) => build::run(client, args).await,
+        Command::Secret(Lazy(args)) => payload::secret(client, args).await,
+        Command::Config(Lazy(args)) => payload::config(client, args).await,
+        Command::Network(Lazy(args)) => network::run(client, args).await,
+        Command::Volume(Lazy(args)) => volume::run(client, args).await,
+        Command::Image(Lazy(args)) => image::run(client, args).await,
+        Command::Build(Lazy(args)) => build::build(client, &args).await,
+        Command::Builder(Lazy(args)) => build::run(client, args).await,
         Command::History(args) => image::run(client, Image::History(args)).await,
         Command::Images(args) => image::run(client, Image::Ls(args)).await,
         Command::Load(args) => image::run(client, Image::Load(args)).await,
@@ -168,11 +168,11 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Rmi(args) => image::run(client, Image::Rm(args)).await,
         Command::Save(args) => image::run(client, Image::Save(args)).await,
         Command::Tag(args) => image::run(client, Image::Tag(args)).await,
-        Command::Container(args) => on_containers(client, args).await,
+        Command::Container(Lazy(args)) => on_containers(client, args).await,
         Command::Attach(args) => on_containers(client, Container::Attach(args)).await,
         Command::Commit(args) => on_containers(client, Container::Commit(args)).await,
         Command::Cp(args) => on_containers(client, Container::Cp(args)).await,
-        Command::Create(args) => on_containers(client, Container::Create(args)).await,
+        Command::Create(Lazy(args)) => on_containers(client, Container::Create(args)).await,
         Command::Diff(args) => on_containers(client, Container::Diff(args)).await,
         Command::Exec(args) => on_containers(client, Container::Exec(args)).await,
         Command::Export(args) => on_containers(client, Container::Export(args)).await,
@@ -184,7 +184,7 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Rename(args) => on_containers(client, Container::Rename(args)).await,
         Command::Restart(args) => on_containers(client, Container::Restart(args)).await,
         Command::Rm(args) => on_containers(client, Container::Rm(args)).await,
-        Command::Run(args) => on_containers(client, Container::Run(args)).await,
+        Command::Run(Lazy(args)) => on_containers(client, Container::Run(args)).await,
         Command::Start(args) => on_containers(client, Container::Start(args)).await,
         Command::Stats(args) => on_containers(client, Container::Stats(args)).await,
         Command::Stop(args) => on_containers(client, Container::Stop(args)).await,
@@ -192,7 +192,7 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Unpause(args) => on_containers(client, Container::Unpause(args)).await,
         Command::Update(args) => on_containers(client, Container::Update(args)).await,
         Command::Wait(args) => on_containers(client, Container::Wait(args)).await,
-        Command::System(args) => on_system(client, args).await,
+        Command::System(Lazy(args)) => on_system(client, args).await,
         Command::Events(args) => on_system(client, System::Events(args)).await,
         Command::Info(args) => on_system(client, System::Info(args)).await,
         Command::Import(args) => image_from::import(client, args).await,

@@ -368,11 +368,13 @@ async fn diagnose(cluster: &Client, added: &[(NodeId, String)]) -> Result<()> {
 mod tests {
     use super::*;
     use crate::args::node::Node;
-    use crate::args::{Command, parse};
+    use crate::args::{Command, Lazy, parse};
 
     fn addresses(flags: &str) -> Result<Vec<String>> {
         let line = format!("rswarm node add {flags}");
-        let Command::Node(Node::Add(args)) = parse(line.split(' ').map(Into::into)).unwrap().command else { panic!() };
+        let Command::Node(Lazy(Node::Add(args))) = parse(line.split(' ').map(Into::into)).unwrap().command else {
+            panic!()
+        };
         Ok(read_flags(&args)?.0.into_iter().map(|(_, address)| address).collect())
     }
 

@@ -7,6 +7,7 @@ use rswarm_types::sort::SortExt;
 use super::{
     list_tasks, names_for, placement, service_change, service_logs, service_named, some_networks, some_services,
 };
+use crate::args::Lazy;
 use crate::args::service::{Inspect, Ls, Ps, Rm, Service};
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
@@ -18,11 +19,11 @@ use crate::{docker_json, inspect, render};
 
 pub async fn run(client: &Client, command: Service) -> Result<()> {
     match command {
-        Service::Create(args) => service_change::create(client, *args).await,
+        Service::Create(Lazy(args)) => service_change::create(client, *args).await,
         Service::Ls(args) => ls(client, args).await,
         Service::Inspect(args) => inspect(client, args).await,
         Service::Ps(args) => ps(client, args).await,
-        Service::Update(args) => service_change::update(client, *args).await,
+        Service::Update(Lazy(args)) => service_change::update(client, *args).await,
         Service::Promote(args) => service_change::promote(client, &args.service, &args.wait).await,
         Service::Rollback(args) => {
             service_change::rollback(client, &args.service, args.to, &args.consent.accept_data, &args.wait).await

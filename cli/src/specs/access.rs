@@ -105,7 +105,7 @@ mod tests {
     use super::*;
     use crate::args::cluster::Swarm;
     use crate::args::stack::Stack;
-    use crate::args::{Command, parse};
+    use crate::args::{Command, Lazy, parse};
     use crate::specs::{Surroundings, change_cluster};
 
     fn command(line: &str) -> Command {
@@ -113,7 +113,9 @@ mod tests {
     }
 
     fn allowed(flags: &str) -> Result<Vec<pb::Allowed>> {
-        let Command::Stack(Stack::Allow(args)) = command(&format!("rswarm stack allow {flags} shop")) else { panic!() };
+        let Command::Stack(Lazy(Stack::Allow(args))) = command(&format!("rswarm stack allow {flags} shop")) else {
+            panic!()
+        };
         allowances(&args)
     }
 
@@ -150,7 +152,7 @@ mod tests {
     #[test]
     fn the_dashboards_settings_are_changed_one_by_one() {
         let change = |flags: &str, spec: &mut ClusterSpec| {
-            let Command::Swarm(Swarm::Update(args)) = command(&format!("rswarm swarm update {flags}")) else {
+            let Command::Swarm(Lazy(Swarm::Update(args))) = command(&format!("rswarm swarm update {flags}")) else {
                 panic!()
             };
             change_cluster(&args, spec, &Surroundings { env: &|_| None, read: &crate::files::read_text })

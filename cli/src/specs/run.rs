@@ -212,11 +212,12 @@ pub fn not_run(error: Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::args::Lazy;
 
     fn run(line: &str) -> Result<RunSpec> {
         let words = ["rswarm", "run"].into_iter().chain(line.split_whitespace()).map(Into::into);
         let cli = crate::args::parse(words).map_err(|error| Error::Usage(error.to_string()))?;
-        let crate::args::Command::Run(args) = cli.command else { panic!("it is run") };
+        let crate::args::Command::Run(Lazy(args)) = cli.command else { panic!("it is run") };
         let around = Surroundings { env: &|_| None, read: &|_| Err(std::io::ErrorKind::NotFound.into()) };
         run_spec(&args, &around)
     }
@@ -329,7 +330,7 @@ mod tests {
     #[test]
     fn an_empty_entrypoint_clears_that_of_the_image() {
         let cli = crate::args::parse(["rswarm", "run", "--entrypoint", "", "busybox", "ls"].map(Into::into)).unwrap();
-        let crate::args::Command::Run(args) = cli.command else { panic!("it is run") };
+        let crate::args::Command::Run(Lazy(args)) = cli.command else { panic!("it is run") };
         let around = Surroundings { env: &|_| None, read: &|_| Err(std::io::ErrorKind::NotFound.into()) };
         let container = run_spec(&args, &around).unwrap().spec.task.container;
         assert_eq!(container.command, rswarm_types::spec::no_entrypoint());

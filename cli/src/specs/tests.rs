@@ -5,7 +5,7 @@ use rswarm_types::{Bytes, NanoCpus, Ratio};
 
 use super::*;
 use crate::args::service::Service;
-use crate::args::{self, Command};
+use crate::args::{self, Command, Lazy};
 
 fn around() -> Surroundings<'static> {
     Surroundings {
@@ -23,8 +23,8 @@ fn command(line: &str) -> Command {
 }
 
 fn create(flags: &str) -> Result<ServiceSpec> {
-    let Command::Service(service) = command(&format!("rswarm service create {flags}")) else { panic!() };
-    let Service::Create(args) = *service else { panic!() };
+    let Command::Service(Lazy(service)) = command(&format!("rswarm service create {flags}")) else { panic!() };
+    let Service::Create(Lazy(args)) = *service else { panic!() };
     service_spec(&args, &around())
 }
 
@@ -33,8 +33,8 @@ fn created(flags: &str) -> ServiceSpec {
 }
 
 fn update(spec: &ServiceSpec, flags: &str) -> Result<ServiceSpec> {
-    let Command::Service(service) = command(&format!("rswarm service update {flags} web")) else { panic!() };
-    let Service::Update(args) = *service else { panic!() };
+    let Command::Service(Lazy(service)) = command(&format!("rswarm service update {flags} web")) else { panic!() };
+    let Service::Update(Lazy(args)) = *service else { panic!() };
     let mut spec = spec.clone();
     let id = |name: &str| (name == "front").then(|| "frontid".to_owned());
     change_service(&args, &mut spec, &id, &around())?;
@@ -180,13 +180,13 @@ fn parse_and_validation_errors_are_reported_together_for_every_change() {
     check(create("--name -bad- --limit-memory lots nginx"), &["--limit-memory", "-bad-"]);
     let old = created("--endpoint-mode dnsrr");
     check(update(&old, "--publish-add 80:80 --limit-memory lots"), &["--limit-memory", "dnsrr"]);
-    let Command::Network(args::network::Network::Create(network)) =
+    let Command::Network(Lazy(args::network::Network::Create(network))) =
         command("rswarm network create -d overlay --gateway x --opt =y b@d")
     else {
         panic!()
     };
     check(network_spec(&network), &["--gateway", "--opt", "b@d"]);
-    let Command::Node(args::node::Node::Update(node)) =
+    let Command::Node(Lazy(args::node::Node::Update(node))) =
         command("rswarm node update --availability gone --label-add =1 n1")
     else {
         panic!()
@@ -303,8 +303,8 @@ fn updates_add_replace_and_remove() {
 fn publish_rm_without_a_match_names_the_port_by_its_target() {
     let spec = created("-p 8080:80 -p 9090:90/udp");
     let told = |line: &str| {
-        let Command::Service(service) = command(&format!("rswarm service update {line} web")) else { panic!() };
-        let Service::Update(args) = *service else { panic!() };
+        let Command::Service(Lazy(service)) = command(&format!("rswarm service update {line} web")) else { panic!() };
+        let Service::Update(Lazy(args)) = *service else { panic!() };
         super::removes_nothing(&args, &spec, &|_| None).join("\n")
     };
     assert_eq!(told("--publish-rm 80 --publish-rm 90/udp --publish-rm 8080:80"), "");
@@ -320,8 +320,8 @@ fn publish_rm_without_a_match_names_the_port_by_its_target() {
 fn removing_an_absent_setting_gives_a_warning() {
     let spec = created("-e A=1 --label b --mount dst=/c --constraint node.role==worker --dns 10.0.0.1");
     let told = |line: &str| {
-        let Command::Service(service) = command(&format!("rswarm service update {line} web")) else { panic!() };
-        let Service::Update(args) = *service else { panic!() };
+        let Command::Service(Lazy(service)) = command(&format!("rswarm service update {line} web")) else { panic!() };
+        let Service::Update(Lazy(args)) = *service else { panic!() };
         super::removes_nothing(&args, &spec, &|_| None)
     };
     assert_eq!(
@@ -404,15 +404,16 @@ fn networks_are_added_once_and_removing_an_absent_one_is_no_error() {
     assert!(update(&old, "--network-add front").unwrap_err().to_string().contains("already"));
     let line = "--network-rm back --secret-rm gone --config-rm gone";
     assert_eq!(update(&old, line).unwrap(), old);
-    let Command::Service(service) = command(&format!("rswarm service update {line} web")) else { panic!() };
-    let Service::Update(args) = *service else { panic!() };
+    let Command::Service(Lazy(service)) = command(&format!("rswarm service update {line} web")) else { panic!() };
+    let Service::Update(Lazy(args)) = *service else { panic!() };
     assert_eq!(super::removes_nothing(&args, &old, &|_| None).len(), 3);
 }
 
 #[test]
 fn networks_are_read_with_gateways_and_ranges_in_their_subnets() {
     let network = |flags: &str| {
-        let Command::Network(args::network::Network::Create(args)) = command(&format!("rswarm network create {flags}"))
+        let Command::Network(Lazy(args::network::Network::Create(args))) =
+            command(&format!("rswarm network create {flags}"))
         else {
             panic!()
         };
@@ -558,6 +559,7 @@ fn an_existing_cluster_applies_or_refuses_every_flag_of_init() {
         "force",
         "max-snapshots",
         "external-ca",
+        "help",
     ];
     let tree = args::command();
     for flag in tree.find_subcommand("init").unwrap().get_arguments().filter_map(|arg| arg.get_long()) {
@@ -569,7 +571,8 @@ fn an_existing_cluster_applies_or_refuses_every_flag_of_init() {
 #[test]
 fn nodes_are_changed_field_by_field() {
     let change = |flags: &str, spec: &mut NodeSpec| {
-        let Command::Node(args::node::Node::Update(args)) = command(&format!("rswarm node update {flags} n1")) else {
+        let Command::Node(Lazy(args::node::Node::Update(args))) = command(&format!("rswarm node update {flags} n1"))
+        else {
             panic!()
         };
         change_node(&args, spec)
@@ -646,7 +649,7 @@ fn devices_are_set_by_name_and_new_gpus_replace_the_old_ones() {
 #[test]
 fn the_clusters_settings_are_changed_one_by_one() {
     let change = |flags: &str, spec: &mut ClusterSpec| {
-        let Command::Swarm(args::cluster::Swarm::Update(args)) = command(&format!("rswarm swarm update {flags}"))
+        let Command::Swarm(Lazy(args::cluster::Swarm::Update(args))) = command(&format!("rswarm swarm update {flags}"))
         else {
             panic!()
         };

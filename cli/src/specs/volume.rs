@@ -117,7 +117,7 @@ fn backup(flags: &SettingFlags, own: &mut BackupSettings, problems: &mut Problem
 mod tests {
     use super::*;
     use crate::args::volume::Volume;
-    use crate::args::{Command, parse};
+    use crate::args::{Command, Lazy, parse};
 
     /// Applies each line of flags in turn, and returns the settings or the error.
     fn after(lines: &[&str]) -> String {
@@ -125,7 +125,7 @@ mod tests {
         for line in lines {
             let words = split_words(&format!("rswarm volume update data {line}")).unwrap();
             let command = parse(words.into_iter().map(Into::into)).unwrap().command;
-            let Command::Volume(Volume::Update(update)) = command else { panic!("{line}") };
+            let Command::Volume(Lazy(Volume::Update(update))) = command else { panic!("{line}") };
             if let Err(error) = change_volume(&update.settings, &mut settings) {
                 return error.to_string();
             }

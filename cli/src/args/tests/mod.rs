@@ -24,6 +24,17 @@ fn the_command_tree_passes_claps_checks() {
 }
 
 #[test]
+fn a_command_line_builds_only_a_small_part_of_all_flags() {
+    fn flags(tree: &Tree) -> usize {
+        tree.get_arguments().count() + tree.get_subcommands().map(flags).sum::<usize>()
+    }
+    let mut tree = lazy_command();
+    tree.try_get_matches_from_mut(["rswarm", "service", "ps", "--no-trunc=false", "web"]).unwrap();
+    let (built, all) = (flags(&tree), flags(&command()));
+    assert!(5 * built < all, "{built} of {all}");
+}
+
+#[test]
 fn the_help_of_every_command_has_an_example_of_that_command() {
     let tree = command();
     let mut all = Vec::new();
@@ -58,7 +69,7 @@ fn boolean_flags_accept_the_same_values_as_in_go() {
     for (line, detach) in
         [("rswarm stack rm s", true), ("rswarm stack rm -d s", true), ("rswarm stack rm --detach=false s", false)]
     {
-        let Command::Stack(stack::Stack::Rm(rm)) = parse_line(line).unwrap().command else { panic!("{line}") };
+        let Command::Stack(Lazy(stack::Stack::Rm(rm))) = parse_line(line).unwrap().command else { panic!("{line}") };
         assert_eq!(rm.detach, detach, "{line}");
     }
     let Command::Leave(leave) = parse_line("rswarm leave --force=false").unwrap().command else { panic!() };
@@ -70,8 +81,8 @@ fn boolean_flags_accept_the_same_values_as_in_go() {
 #[test]
 fn arguments_after_the_image_go_to_the_container() {
     let line = "rswarm service create -d --name web --host a:10.0.0.1 nginx --name x -d";
-    let Command::Service(service) = parse_line(line).unwrap().command else { panic!() };
-    let Service::Create(create) = *service else { panic!() };
+    let Command::Service(Lazy(service)) = parse_line(line).unwrap().command else { panic!() };
+    let Service::Create(Lazy(create)) = *service else { panic!() };
     assert_eq!(create.name, "web");
     assert_eq!(create.image_and_args, ["nginx", "--name", "x", "-d"]);
     assert!(create.flags.wait.detach);
@@ -87,8 +98,8 @@ fn a_word_with_a_leading_dash_is_a_flag_and_never_the_image() {
     }
     assert!(parse_line("rswarm service create nginx --privileged -z").is_ok(), "the container's own");
     let line = "rswarm service create --entrypoint -x --env -A=1 --tty --name --odd nginx --privileged";
-    let Command::Service(service) = parse_line(line).unwrap().command else { panic!() };
-    let Service::Create(create) = *service else { panic!() };
+    let Command::Service(Lazy(service)) = parse_line(line).unwrap().command else { panic!() };
+    let Service::Create(Lazy(create)) = *service else { panic!() };
     assert_eq!(create.flags.entrypoint.as_deref(), Some("-x"), "a flag's value may begin with a dash");
     assert_eq!((create.name.as_str(), create.env.env.as_slice()), ("--odd", ["-A=1".to_owned()].as_slice()));
     assert_eq!(create.image_and_args, ["nginx", "--privileged"]);
@@ -100,8 +111,8 @@ fn a_word_with_a_leading_dash_is_a_flag_and_never_the_image() {
 fn the_last_value_of_a_repeated_flag_wins_and_lists_add_up() {
     let line = "rswarm service create --replicas 1 --name a --replicas 2 --name b --env A=1 --env B=2 --read-only \
                 --read-only=false --detach --detach=false --quiet -q --secret a --secret b nginx";
-    let Command::Service(service) = parse_line(line).unwrap().command else { panic!() };
-    let Service::Create(create) = *service else { panic!() };
+    let Command::Service(Lazy(service)) = parse_line(line).unwrap().command else { panic!() };
+    let Service::Create(Lazy(create)) = *service else { panic!() };
     assert_eq!((create.name.as_str(), create.flags.replicas), ("b", Some(2)));
     assert_eq!(create.env.env, ["A=1", "B=2"]);
     assert_eq!((create.flags.read_only, create.flags.wait.detach, create.flags.wait.quiet), (Some(false), false, true));
@@ -128,8 +139,8 @@ fn every_flag_and_argument_has_a_help_text() {
 #[test]
 fn unsupported_flags_are_refused_by_name() {
     let line = "rswarm service create --credential-spec -1 nginx";
-    let Command::Service(service) = parse_line(line).unwrap().command else { panic!() };
-    let Service::Create(create) = *service else { panic!() };
+    let Command::Service(Lazy(service)) = parse_line(line).unwrap().command else { panic!() };
+    let Service::Create(Lazy(create)) = *service else { panic!() };
     let error = create.later.refuse().unwrap_err();
     assert_eq!(error.code(), 2);
     assert!(error.to_string().contains("--credential-spec is not supported"), "{error}");
@@ -227,7 +238,7 @@ fn a_timeout_is_seconds_or_a_duration() {
     for (text, seconds) in [("90", Some(90)), ("1m30s", Some(90)), ("0", Some(0)), ("x", None), ("-5s", None)] {
         let parsed = parse_line(&format!("rswarm stack deploy -c a.yml --timeout {text} s"));
         match (parsed.map(|cli| cli.command), seconds) {
-            (Ok(Command::Stack(Stack::Deploy(deploy))), Some(seconds)) => {
+            (Ok(Command::Stack(Lazy(Stack::Deploy(deploy)))), Some(seconds)) => {
                 assert_eq!(deploy.wait.timeout, Some(std::time::Duration::from_secs(seconds)));
             }
             (Err(error), None) => {
