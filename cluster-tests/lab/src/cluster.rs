@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::{Host, Lab, Output, Process, image, until};
+pub use super::lists::{Node, Task};
+use super::{Host, Lab, Output, Process, image, lists, until};
 
 /// Maximum time for a condition. The slowest machine needs only a fraction of it.
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -39,56 +40,6 @@ pub struct Cluster {
     managers: Vec<String>,
     workers: Vec<String>,
     underlay: Underlay,
-}
-
-/// Line in the output of `node ls`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Node {
-    pub id: String,
-    pub name: String,
-    pub status: String,
-    pub availability: String,
-    /// Leader, Reachable, Unreachable, or empty for a worker.
-    pub manager: String,
-}
-
-/// Line in the output of `service ps --no-trunc`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Task {
-    pub id: String,
-    /// Name such as `web.1`, without the prefix that marks older tasks.
-    pub name: String,
-    pub image: String,
-    pub node: String,
-    pub desired: String,
-    /// State without its age, e.g. `Running`.
-    pub state: String,
-    pub error: String,
-    pub ports: String,
-}
-
-impl Task {
-    fn parse(line: &str) -> Option<Task> {
-        let mut words = line.split('\t').map(|word| word.trim().to_owned());
-        let mut next = || words.next();
-        let (id, name, image, node, desired) = (next()?, next()?, next()?, next()?, next()?);
-        let name = name.trim_start_matches(['\\', '_', ' ']).to_owned();
-        let state = next()?.split(' ').next().unwrap_or_default().to_owned();
-        let (error, ports) = (next()?, next()?);
-        Some(Task { id, name, image, node, desired, state, error, ports })
-    }
-
-    /// Returns whether the task is running and should run.
-    #[must_use]
-    pub fn is_running(&self) -> bool {
-        self.desired == "Running" && self.state == "Running"
-    }
-
-    /// Returns whether the task has ended.
-    #[must_use]
-    pub fn has_ended(&self) -> bool {
-        ["Complete", "Shutdown", "Failed", "Rejected", "Remove", "Orphaned"].contains(&self.state.as_str())
-    }
 }
 
 /// Result of a command that was refused.
@@ -347,26 +298,10 @@ impl Cluster {
         }
     }
 
-    /// Returns the output of `node ls` on a host, or nothing if the command fails.
+    /// Returns the nodes as a host lists them, or nothing if it cannot.
     #[must_use]
     pub fn nodes_as_seen_by(&self, name: &str) -> Vec<Node> {
-        let format = r"{{.ID}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}";
-        let output = rswarm(self.host(name), &format!("node ls --format '{format}'"));
-        if !output.is_success() {
-            return Vec::new();
-        }
-        let nodes = output.stdout.lines().filter_map(|line| {
-            let mut words = line.split('\t').map(|word| word.trim().to_owned());
-            let id = words.next()?.trim_end_matches([' ', '*']).to_owned();
-            Some(Node {
-                id,
-                name: words.next()?,
-                status: words.next()?,
-                availability: words.next()?,
-                manager: words.next()?,
-            })
-        });
-        nodes.collect()
+        lists::nodes(self.host(name)).unwrap_or_default()
     }
 
     /// Returns a node as a running manager sees it.
@@ -397,11 +332,7 @@ impl Cluster {
     /// Returns all tasks of a service, including ended ones. Empty if no manager answers.
     #[must_use]
     pub fn tasks(&self, service: &str) -> Vec<Task> {
-        const FORMAT: &str =
-            r"{{.ID}}\t{{.Name}}\t{{.Image}}\t{{.Node}}\t{{.DesiredState}}\t{{.CurrentState}}\t{{.Error}}\t{{.Ports}}";
-        let Some(manager) = self.any_manager() else { return Vec::new() };
-        let output = rswarm(manager, &format!("service ps --no-trunc --format '{FORMAT}' {service}"));
-        if output.is_success() { output.stdout.lines().filter_map(Task::parse).collect() } else { Vec::new() }
+        self.any_manager().and_then(|manager| lists::tasks(manager, service).ok()).unwrap_or_default()
     }
 
     /// Returns the tasks of a service that are running and should run.
@@ -544,14 +475,5 @@ mod tests {
         ] {
             assert_eq!(words(line), wanted, "{line}");
         }
-    }
-
-    #[test]
-    fn a_line_of_service_ps_is_a_task_without_age_and_tree() {
-        let task =
-            Task::parse("id\t \\_ web.1\tbusybox:1.35\tw1\tShutdown\tFailed 3 seconds ago\t\"task: x\"\t").unwrap();
-        assert_eq!((task.name.as_str(), task.state.as_str(), task.error.as_str()), ("web.1", "Failed", "\"task: x\""));
-        assert!(task.has_ended() && !task.is_running());
-        assert_eq!(Task::parse("half\ta line"), None);
     }
 }

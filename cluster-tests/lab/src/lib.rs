@@ -14,6 +14,7 @@ pub mod docker;
 mod files;
 mod host;
 mod listeners;
+mod lists;
 pub mod load;
 mod outside;
 pub mod page;

@@ -24,6 +24,9 @@ fn five_hosts_join_with_tokens_and_every_manager_sees_them_all() {
         );
     }
     let table = cluster.run("node ls");
+    for (text, count) in [(" Ready ", 5), (" Active ", 5), (" Leader ", 1), (" Reachable ", 2)] {
+        assert_eq!(table.matches(text).count(), count, "{table}");
+    }
     let header = table.lines().next().unwrap();
     for column in ["ID", "HOSTNAME", "STATUS", "AVAILABILITY", "MANAGER STATUS", "ENGINE VERSION"] {
         assert!(header.contains(column), "{column}: {table}");

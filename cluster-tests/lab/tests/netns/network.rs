@@ -49,7 +49,8 @@ fn every_node_answers_on_a_published_port_and_the_container_sees_the_true_client
     cluster.until("w1 answers on its own port", || cluster.visit("w1", 8090, "").is_some());
     assert_eq!(cluster.visit("w1", 8090, "cgi-bin/client").as_deref(), Some(client.as_str()));
     assert!(cluster.visit("m1", 8090, "").is_none() && cluster.visit("w2", 8090, "").is_none());
-    assert!(cluster.running("host")[0].ports.contains("*:8090->80/tcp"), "{:?}", cluster.running("host"));
+    let ports = cluster.run("service ps --filter desired-state=running --format {{.Ports}} host");
+    assert!(ports.contains("*:8090->80/tcp"), "{ports}");
 
     // A port that is already published is refused with the name of its service. Changing the published port closes the
     // old one.

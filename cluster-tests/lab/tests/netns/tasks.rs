@@ -20,6 +20,13 @@ fn tasks_run_only_when_healthy_and_unhealthy_ones_are_replaced() {
         tasks.iter().any(|t| t.id == first && t.state == "Failed" && t.error.contains("unhealthy"))
             && cluster.running("sick").iter().any(|t| t.id != first)
     });
+    let table = cluster.run("service ps --no-trunc sick");
+    let [_, new, .., old] = table.lines().collect::<Vec<_>>()[..] else { panic!("{table}") };
+    assert!([" sick.1 ", " m1 ", " Running "].iter().all(|text| new.contains(text)), "{table}");
+    assert!(
+        [&first, r"\_ sick.1", " Shutdown ", " Failed ", "unhealthy"].iter().all(|text| old.contains(text)),
+        "{table}"
+    );
     cluster.run("service rm sick");
 
     // With a health check from the command line, the task does not reach RUNNING until the check succeeds.
