@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
@@ -78,6 +79,26 @@ pub fn processes(path: &str) -> BTreeSet<u32> {
     found
 }
 
+/// Returns the cgroups of a lab, except those of its hosts' own processes, in the hierarchy that can freeze them.
+pub(crate) fn containers(lab: &str) -> Result<Vec<PathBuf>> {
+    let all = hierarchies()?;
+    let hierarchy = all.iter().find(|hierarchy| hierarchy.ends_with("freezer")).or(all.first());
+    let mut found = tree(below(hierarchy.context("no cgroup file system is mounted")?, &parent(lab, "")));
+    found.retain(|folder| !folder.ends_with("system"));
+    Ok(found)
+}
+
+/// Returns the threads in one of the [`containers`]. Returns none if version 1 has frozen them, because they would seem to
+/// wait for a disk.
+pub(crate) fn thawed_threads(folder: &Path) -> Vec<u32> {
+    let read = |file: &str| std::fs::read_to_string(folder.join(file));
+    if read("freezer.state").is_ok_and(|state| state.trim() != "THAWED") {
+        return Vec::new();
+    }
+    let threads = read("tasks").or_else(|_| read("cgroup.threads")).unwrap_or_default();
+    threads.lines().filter_map(|line| line.parse().ok()).collect()
+}
+
 /// Unfreezes the processes in a cgroup, so that they can be killed.
 pub fn thaw(path: &str) {
     for folder in folders(path).unwrap_or_default() {
@@ -110,18 +131,19 @@ pub fn remove_root_if_empty() {
 
 /// Returns the folders of a cgroup in all hierarchies, children before parents.
 fn folders(path: &str) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for hierarchy in hierarchies()? {
-        let from = found.len();
-        let mut open = vec![below(&hierarchy, path)];
-        while let Some(folder) = open.pop() {
-            let Ok(entries) = std::fs::read_dir(&folder) else { continue };
-            open.extend(entries.flatten().filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
-            found.push(folder);
-        }
-        found[from..].reverse();
+    Ok(hierarchies()?.iter().flat_map(|hierarchy| tree(below(hierarchy, path))).collect())
+}
+
+/// Returns a folder and all below it, children before parents.
+fn tree(top: PathBuf) -> Vec<PathBuf> {
+    let (mut found, mut open) = (Vec::new(), vec![top]);
+    while let Some(folder) = open.pop() {
+        let Ok(entries) = std::fs::read_dir(&folder) else { continue };
+        open.extend(entries.flatten().filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
+        found.push(folder);
     }
-    Ok(found)
+    found.reverse();
+    found
 }
 
 fn below(hierarchy: &Path, path: &str) -> PathBuf {
@@ -132,10 +154,14 @@ fn write_existing(path: &Path, text: &str) -> std::io::Result<()> {
     if path.exists() { std::fs::write(path, text) } else { Ok(()) }
 }
 
-/// Returns where the hierarchies are mounted.
+/// Returns where the hierarchies are mounted. Every command asks, so the long list of mounts is read only once.
 fn hierarchies() -> Result<Vec<PathBuf>> {
+    static FOUND: OnceLock<Vec<PathBuf>> = OnceLock::new();
+    if let Some(found) = FOUND.get() {
+        return Ok(found.clone());
+    }
     let mounts = std::fs::read_to_string("/proc/self/mounts").context("cannot read /proc/self/mounts")?;
-    Ok(cgroup_mounts(&mounts))
+    Ok(FOUND.get_or_init(|| cgroup_mounts(&mounts)).clone())
 }
 
 fn cgroup_mounts(mounts: &str) -> Vec<PathBuf> {

@@ -103,7 +103,7 @@ pub fn rswarm(host: &Host, line: &str) -> Output {
     }
 }
 
-/// Runs `rswarm LINE` on a host and returns its standard output.
+/// Runs `rswarm LINE` on a host and returns its standard output. Also waits for the programs in new containers.
 ///
 /// # Panics
 /// Panics if the command fails.
@@ -118,6 +118,7 @@ pub fn must(host: &Host, line: &str) -> String {
         output.stdout,
         output.stderr
     );
+    host.await_programs().unwrap_or_else(|error| panic!("{error:#}"));
     output.stdout
 }
 
@@ -273,13 +274,13 @@ impl Cluster {
         self.run(&format!("service create --update-monitor 300ms --rollback-monitor 300ms {line}"))
     }
 
-    /// Waits until `condition` is true.
+    /// Waits until `condition` is true, and then for the programs in new containers.
     ///
     /// # Panics
     /// Panics with the state of the cluster if the time runs out.
     #[track_caller]
     pub fn until(&self, what: &str, condition: impl FnMut() -> bool) -> Duration {
-        match until(what, DEADLINE, condition) {
+        match until(what, DEADLINE, condition).and_then(|took| self.lab.client().await_programs().map(|()| took)) {
             Ok(took) => took,
             Err(error) => panic!("{error:#}\n{}", self.state()),
         }

@@ -228,6 +228,14 @@ impl Host {
         found.filter_map(Identity::of).collect()
     }
 
+    /// Waits until the programs in the containers of all the lab's hosts have finished starting.
+    ///
+    /// # Errors
+    /// Returns an error if the time runs out.
+    pub fn await_programs(&self) -> Result<()> {
+        super::started::await_programs(&self.lab)
+    }
+
     /// Returns the log file of the daemon or of a process from [`Host::spawn`].
     #[must_use]
     pub fn log(&self, name: &str) -> PathBuf {
@@ -370,6 +378,16 @@ impl Host {
     /// its exit code and errors.
     pub fn exec(&self, args: &[&str]) -> Result<Output> {
         self.exec_within(args, DEADLINE)
+    }
+
+    /// Like [`Host::exec`], for a command that may start containers. Also waits for their programs.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Host::exec`] and [`Host::await_programs`].
+    pub fn exec_and_await(&self, args: &[&str]) -> Result<Output> {
+        let output = self.exec(args)?;
+        self.await_programs()?;
+        Ok(output)
     }
 
     /// Runs a command on this host with a time limit.

@@ -22,6 +22,7 @@ pub mod postgres;
 mod process;
 mod remove;
 pub mod ssh;
+mod started;
 pub mod switch;
 pub mod volume;
 mod wait;

@@ -1,5 +1,4 @@
-//! Waits for programs to listen. A task counts as running as soon as its first process has started, which can be
-//! seconds earlier on a busy machine.
+//! Waits for programs to listen, also for those outside containers.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const MOVING: &str = include_str!("../../../../docs/start/migrate-from-swarm.md");
 
 fn sh(host: &Host, line: &str) -> String {
-    host.exec(&["sh", "-c", line]).unwrap().text().unwrap()
+    host.exec_and_await(&["sh", "-c", line]).unwrap().text().unwrap()
 }
 
 #[test]

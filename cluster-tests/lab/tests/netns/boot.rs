@@ -12,7 +12,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 #[track_caller]
 fn sh(host: &Host, script: &str) -> String {
-    host.exec(&["sh", "-ec", script]).unwrap().text().unwrap()
+    host.exec_and_await(&["sh", "-ec", script]).unwrap().text().unwrap()
 }
 
 fn text(file: impl AsRef<Path>) -> String {

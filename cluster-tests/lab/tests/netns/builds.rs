@@ -27,7 +27,7 @@ RUN --mount=type=secret,id=key --mount=type=cache,target=/cache --mount=target=/
 ";
 
 fn sh(host: &Host, script: &str) -> String {
-    host.exec(&["sh", "-ec", script]).unwrap().text().unwrap().trim().to_owned()
+    host.exec_and_await(&["sh", "-ec", script]).unwrap().text().unwrap().trim().to_owned()
 }
 
 /// Writes a context, and returns its folder.

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use rswarm_lab::await_listeners;
 use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, must, refused};
 
 const HOSTS: [&str; 5] = ["m1", "w1", "w2", "w3", "w4"];
@@ -28,7 +27,6 @@ fn a_published_port_works_on_five_nodes_over_ipv4_and_ipv6_with_the_client_addre
         "--name web --replicas 2 --publish 8080:80 --constraint node.hostname!=m1 --constraint node.hostname!=w1 \
          --constraint node.hostname!=w2 {BUSYBOX} {HTTPD}"
     ));
-    await_listeners(&[cluster.host("w3"), cluster.host("w4")], 80, 2).unwrap();
     let client = cluster.lab.client();
     let own = [client.address(), client.address_v6()];
     for host in HOSTS {
@@ -103,7 +101,6 @@ fn a_dual_stack_network_has_names_and_vips_of_both_families() {
     assert!(pooled.contains("/24") && pooled.contains("\"fd"), "{pooled}");
     cluster.create(&format!("--name web --replicas 2 --network both --constraint node.role==worker {BUSYBOX} {HTTPD}"));
     cluster.create(&format!("--name ask --network both --constraint node.hostname==m1 {BUSYBOX} sleep 100000"));
-    await_listeners(&[cluster.host("w1"), cluster.host("w2")], 80, 2).unwrap();
     let ask = |line: &str| cluster.answer("m1", "sleep", line);
     let vips = cluster.run("service inspect --format '{{json .Endpoint.VirtualIPs}}' web");
     assert!(vips.contains("10.5.0.") && vips.contains("fd05::"), "{vips}");

@@ -8,7 +8,7 @@ use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, must, refused, rswarm};
 
 /// Runs a shell command on a host and returns its output. The command must succeed.
 fn shell(host: &Host, line: &str) -> String {
-    host.exec(&["sh", "-c", line]).unwrap().text().unwrap_or_else(|e| panic!("{line}: {e}"))
+    host.exec_and_await(&["sh", "-c", line]).unwrap().text().unwrap_or_else(|e| panic!("{line}: {e}"))
 }
 
 /// Runs a command on a terminal, and enters `typed` after it has printed `ready`. Returns the exit code and the output.

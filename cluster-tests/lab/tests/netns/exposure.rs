@@ -58,7 +58,7 @@ impl World {
 
     /// Returns all that a script prints, whether it succeeds or not.
     fn sh(&self, host: &str, script: &str) -> String {
-        let output = self.0.host(host).exec(&["sh", "-c", script]).unwrap();
+        let output = self.0.host(host).exec_and_await(&["sh", "-c", script]).unwrap();
         format!("{}{}", output.stdout, without_waits(&output.stderr))
     }
 

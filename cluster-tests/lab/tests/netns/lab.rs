@@ -241,3 +241,16 @@ impl Drop for Removed {
         lab::remove(&self.0).unwrap();
     }
 }
+
+#[test]
+fn a_test_continues_when_a_starved_server_listens_and_a_busy_program_does_not_hold_it() {
+    use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD};
+
+    let cluster = Cluster::new(1, 0);
+    // With a fiftieth of a core, this shell needs seconds to start the server.
+    let slow = format!("sh -c 'i=0; while [ $i -lt 15000 ]; do i=$((i+1)); done; exec {HTTPD}'");
+    cluster.create(&format!("--name web --limit-cpu 0.02 {BUSYBOX} {slow}"));
+    let sockets = cluster.answer("m1", "httpd", "netstat -ltn").unwrap();
+    assert!(sockets.contains(":80 "), "{sockets}");
+    cluster.run(&format!("run --detach --name busy {BUSYBOX} sh -c 'while :; do :; done'"));
+}

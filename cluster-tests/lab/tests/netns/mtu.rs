@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster, rswarm};
-use rswarm_lab::{Host, await_listeners, until};
+use rswarm_lab::{Host, until};
 
 const BYTES: usize = 20_000_000;
 
@@ -70,7 +70,6 @@ fn large_files_cross_a_path_with_a_small_mtu_and_a_joining_node_is_warned() {
 
     let web = server();
     cluster.create(&format!("--name web --network back --publish 8080:80 --constraint node.hostname==w2 {web}"));
-    await_listeners(&[cluster.host("w2")], 80, 1).unwrap();
     cluster.create(&format!("--name client --network back --constraint node.hostname==w1 {BUSYBOX} sleep 1000"));
     cluster.until("the MTU of both is what the path carries", || {
         [("w1", "sleep"), ("w2", "httpd")].iter().all(|(host, process)| {
@@ -113,7 +112,6 @@ fn all_nodes_follow_when_the_mtu_of_a_host_shrinks_and_grows() {
     cluster.run("network create --driver overlay back");
     cluster.create(&format!("--name all --network back --mode global {BUSYBOX} sleep 1000"));
     cluster.create(&format!("--name web --publish 8080:80 --constraint node.hostname==m1 {}", server()));
-    await_listeners(&[cluster.host("m1")], 80, 1).unwrap();
     let w1 = cluster.host("w1");
     let url = format!("http://{}:8080/big", w1.address());
     // Published ports also work with IPv6, which requires an MTU of at least 1,280 inside the network. On smaller

@@ -164,7 +164,6 @@ fn services_on_one_network_find_each_other_by_name_and_share_work_across_hosts()
     cluster.create(&format!(
         "--name alone --network front --constraint node.hostname==w1 {BUSYBOX} sh -c 'exec tail -f /dev/null'"
     ));
-    cluster.until("the shell has started tail", || cluster.host("w1").container_processes("tail").len() == 1);
     assert!(cluster.inside("w1", "tail", &["nslookup", "web"]).stdout.split("Name:").nth(1).is_none());
     let reach = cluster.inside("w1", "tail", &["timeout", "2", "wget", "-q", "-O", "-", &format!("http://{vip}/")]);
     assert!(!reach.is_success());

@@ -168,7 +168,6 @@ fn logs_volumes_mounts_users_and_limits_of_a_service_match_its_spec() {
     assert!(prefixed.starts_with("box.1.") && prefixed.contains("@m1    | "), "{prefixed}");
     let stamped = last("--raw --timestamps");
     assert!(stamped.starts_with("20") && stamped.contains("Z "), "{stamped}");
-    cluster.until("the shell has started sleep", || !box_.container_processes("sleep").is_empty());
     let sleeper = *box_.container_processes("sleep").first().unwrap();
     let cgroups = std::fs::read_to_string(format!("/proc/{}/cgroup", sleeper.pid)).unwrap();
     let memory = cgroups.lines().find_map(|l| l.split_once(":memory:")).unwrap().1.to_owned();

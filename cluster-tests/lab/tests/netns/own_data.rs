@@ -32,7 +32,7 @@ fn nodes_protect_the_data_of_projects() {
 
 #[track_caller]
 fn sh(host: &Host, script: &str) -> String {
-    host.exec(&["sh", "-ec", script]).unwrap().text().unwrap().trim().to_owned()
+    host.exec_and_await(&["sh", "-ec", script]).unwrap().text().unwrap().trim().to_owned()
 }
 
 fn plug(cluster: &Cluster, folder: &Path) {

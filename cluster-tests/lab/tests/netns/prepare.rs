@@ -29,6 +29,7 @@ impl<'a> Project<'a> {
         let (folder, docker) = (self.folder.display(), docker::cli().unwrap());
         let script = format!("exec 2>&1; cd {folder}; PATH=$(dirname {docker}):$PATH\n{script}");
         let output = self.cluster.manager().exec_within(&["sh", "-ec", &script], Duration::from_secs(180)).unwrap();
+        self.cluster.manager().await_programs().unwrap();
         if output.is_success() { Ok(output.stdout) } else { Err(output.stdout) }
     }
 

@@ -2,8 +2,8 @@
 //! version.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use rswarm_lab::Host;
 use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, must, refused};
-use rswarm_lab::{Host, await_listeners};
 
 const STACK: &str = "
 services:
@@ -42,7 +42,6 @@ fn a_secret_stays_in_the_memory_of_its_nodes_and_services_follow_its_versions() 
     assert_eq!(answer("stat -c '%a %u' /run/secrets/key"), "400 0");
     assert_eq!(answer("sh -c 'echo x > /run/secrets/key'"), "", "nobody writes it");
     assert_eq!(answer("hostname"), "w1-1");
-    await_listeners(&[w1], 80, 1).unwrap();
     assert_eq!(cluster.visit("m1", 8080, "page.txt").as_deref(), Some("canary-one on w1"));
     for host in [m1, w1] {
         assert_eq!(holders(host, "canary-one"), "", "{}", host.name());

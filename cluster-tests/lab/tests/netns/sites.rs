@@ -35,7 +35,7 @@ impl Sites {
     }
 
     fn sh(&self, host: &str, script: &str) -> String {
-        let output = self.lab.host(host).exec(&["sh", "-ec", script]).unwrap();
+        let output = self.lab.host(host).exec_and_await(&["sh", "-ec", script]).unwrap();
         format!("{}{}", output.stdout, without_waits(&output.stderr))
     }
 

@@ -14,7 +14,7 @@ const REMAPPED: &str = "165536";
 
 /// Runs a shell script on a host, and returns its output without the last line break.
 fn sh(host: &Host, script: &str) -> String {
-    let output = host.exec(&["sh", "-ec", script]).and_then(|output| output.text());
+    let output = host.exec_and_await(&["sh", "-ec", script]).and_then(|output| output.text());
     output.unwrap_or_else(|error| panic!("{script}: {error:#}")).trim_end().to_owned()
 }
 

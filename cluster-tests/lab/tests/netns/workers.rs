@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, load, must, start};
-use rswarm_lab::{Host, await_listeners, until};
+use rswarm_lab::{Host, until};
 
 /// Returns whether each slot has exactly one live task, which is also running.
 fn has_one_per_slot(cluster: &Cluster, service: &str, slots: usize) -> bool {
@@ -29,7 +29,6 @@ fn tasks_of_a_dead_worker_are_replaced_and_its_return_starts_nothing_twice() {
         let running = cluster.running("web");
         running.len() == 4 && running.iter().all(|t| t.node == "w2")
     });
-    await_listeners(&[cluster.host("w2")], 80, 4).unwrap();
     let survivors = cluster.processes("httpd");
     for host in ["m1", "w2"] {
         for _ in 0..20 {

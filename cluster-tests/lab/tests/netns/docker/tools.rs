@@ -5,7 +5,7 @@ use rswarm_lab::cluster::{BUSYBOX, Cluster, must, refused};
 
 fn sh(host: &Host, line: &str) -> String {
     let all = ["env", "DOCKER_HOST=unix:///run/rswarm/docker.sock", "sh", "-ec", line];
-    host.exec(&all).unwrap().text().unwrap().trim().to_owned()
+    host.exec_and_await(&all).unwrap().text().unwrap().trim().to_owned()
 }
 
 #[test]

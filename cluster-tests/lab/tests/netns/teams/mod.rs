@@ -204,7 +204,7 @@ fn run(host: &Host, token: &str, line: &str) -> Output {
 }
 
 fn sh(host: &Host, line: &str) -> String {
-    host.exec(&["sh", "-c", line]).unwrap().text().unwrap()
+    host.exec_and_await(&["sh", "-c", line]).unwrap().text().unwrap()
 }
 
 fn least_role(call: &Call) -> AccessRole {

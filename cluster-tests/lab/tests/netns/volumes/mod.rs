@@ -30,7 +30,7 @@ fn step(cluster: &Cluster, name: &str, run: impl FnOnce(&Cluster)) {
 /// Runs a script on a host, and returns its output.
 #[track_caller]
 fn sh(host: &Host, script: &str) -> String {
-    host.exec(&["sh", "-e", "-c", script]).unwrap().text().unwrap()
+    host.exec_and_await(&["sh", "-e", "-c", script]).unwrap().text().unwrap()
 }
 
 /// Checks that a text contains all words.
