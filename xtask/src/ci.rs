@@ -1,70 +1,67 @@
-//! `cargo xtask ci`: runs all checks that a change must pass, starting with the fast ones.
+//! `cargo xtask check` and `cargo xtask ci`: the checks for each commit, and all checks that a change must pass.
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
 use crate::rights::Rights;
-use crate::{Result, client, cross, deps, docs, fuzz, lab, npm, sh, stacks, test, tidy};
+use crate::test::{self, Request, Suite};
+use crate::times::Times;
+use crate::{Result, bytecode, deps, docs, fuzz, lab, npm, sh, stacks, tidy};
 
-type Check = fn() -> Result<ExitCode>;
+type Check = (&'static str, fn() -> Result<ExitCode>);
 
-/// The checks that a time limit can exclude, the most useful one first. Each has the minutes that it needs on two slow
-/// cores, including the compiler's first run.
-const SLOW: [(&str, u64, Check); 4] = [
-    ("heavy tests", 25, || test::run(test::Suite::Heavy)),
-    ("doc", 8, document),
-    ("arm64", 12, cross::check_arm64),
-    ("macos", 8, client::check_macos),
+const OF_COMMITS: &[Check] = &[("fmt", format), ("tidy", tidy::run)];
+/// The checks that install something. They run one after the other, because apt allows only one installation at a time.
+const WITH_TOOLS: &[Check] = &[
+    ("deps", deps::run),
+    ("docs", docs::build),
+    ("bytecode", bytecode::run),
+    ("web", npm::check),
+    ("tools", || test::tools::provide_all().map(|()| ExitCode::SUCCESS)),
 ];
+const OF_PROGRAM: &[Check] = &[("size", report_size), ("stacks", || stacks::run(None, stacks::Client::Rswarm))];
 
-/// Runs all checks, even if one fails. With a limit in minutes, it starts no slow check that may exceed the limit.
-pub fn run(limit: Option<&str>) -> Result<ExitCode> {
-    let minutes =
-        |text: &str| text.parse::<u64>().map_err(|_| format!("invalid --minutes {text:?}: use a whole number"));
-    let (limit, began) = (limit.map(minutes).transpose()?, Instant::now());
-    let (mut failed, mut skipped) = (Vec::new(), Vec::new());
-    let mut check = |name: &'static str, result: &mut dyn FnMut() -> Result<ExitCode>| {
-        eprintln!("\n== {name}");
-        let began = Instant::now();
-        let is_good = match result() {
-            Ok(code) => code == ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("error: {error}");
-                false
-            }
-        };
-        eprintln!("== {name}: {} after {:.0?}", if is_good { "passed" } else { "FAILED" }, began.elapsed());
-        if !is_good {
-            failed.push(name);
-        }
-    };
-    let cargo = |args: &[&str]| sh::run(&mut sh::command("cargo", args)).map(|()| ExitCode::SUCCESS);
-    let clippy = ["clippy", "--locked", "--workspace", "--all-targets", fuzz::FEATURE, "--", "-D", "warnings"];
-    check("tools", &mut add_components);
-    check("fmt", &mut || cargo(&["fmt", "--all", "--check"]));
-    check("tidy", &mut tidy::run);
-    check("deps", &mut deps::run);
-    check("docs", &mut docs::build);
-    check("bytecode", &mut crate::bytecode::run);
-    check("web", &mut npm::check);
-    check("clippy", &mut || cargo(&clippy));
-    check("size", &mut report_size);
-    match Rights::Hosts.require("accept-stacks") {
-        Ok(()) => check("stacks", &mut || stacks::run(None, stacks::Client::Rswarm)),
-        // If `CI` is set, the tests fail for the same reason.
-        Err(reason) => eprintln!("\n== stacks: skipped: {reason}"),
+/// `cargo xtask check`: checks the formatting, the project's rules, and that all code compiles without a lint.
+pub fn check() -> Result<ExitCode> {
+    add_components()?;
+    verdict(&beside_clippy(OF_COMMITS))
+}
+
+/// Runs all checks and the tests of a suite. Nothing may be skipped.
+pub fn run(suite: Suite) -> Result<ExitCode> {
+    Rights::Hosts.require("ci")?;
+    add_components()?;
+    let mut times = Times::default();
+    // The tests take much longer, so any failure here ends the run.
+    verdict(&times.step("checks of the source", || beside_clippy(&[OF_COMMITS, WITH_TOOLS].concat())))?;
+    let mut failed = times.step("checks of the program", || failures(OF_PROGRAM));
+    let request = Request { suite: Some(suite), names: Vec::new(), refuses_skipped: true };
+    if !times.step("tests", || has_passed("tests", test::run(&request))) {
+        failed.push("tests");
     }
-    check("test", &mut || test::run(test::Suite::Ci));
-    for (name, needed, mut slow) in SLOW {
-        if fits(needed, began.elapsed(), limit) {
-            check(name, &mut slow);
-        } else {
-            skipped.push(name);
-        }
-    }
-    if !skipped.is_empty() {
-        eprintln!("\nwarning: the time limit left no room for these checks: {}", skipped.join(", "));
-    }
+    times.show();
+    verdict(&failed)
+}
+
+/// Runs clippy, and meanwhile checks that use only one processor. Returns the names of those that have failed.
+fn beside_clippy(checks: &[Check]) -> Vec<&'static str> {
+    std::thread::scope(|scope| {
+        let clippy = scope.spawn(|| failures(&[("clippy", lint)]));
+        [failures(checks), clippy.join().unwrap_or_else(|_| vec!["clippy"])].concat()
+    })
+}
+
+/// Runs all these checks, and returns the names of those that have failed.
+fn failures(checks: &[Check]) -> Vec<&'static str> {
+    checks.iter().filter(|(name, check)| !has_passed(name, check())).map(|(name, _)| *name).collect()
+}
+
+fn has_passed(name: &str, result: Result<ExitCode>) -> bool {
+    let is_good = result.inspect_err(|error| eprintln!("error: {error}")).is_ok_and(|code| code == ExitCode::SUCCESS);
+    eprintln!("== {name}: {}", if is_good { "passed" } else { "FAILED" });
+    is_good
+}
+
+fn verdict(failed: &[&str]) -> Result<ExitCode> {
     if failed.is_empty() {
         Ok(ExitCode::SUCCESS)
     } else {
@@ -72,18 +69,15 @@ pub fn run(limit: Option<&str>) -> Result<ExitCode> {
     }
 }
 
-/// Returns whether a check that needs these minutes ends within the limit.
-fn fits(needed: u64, elapsed: Duration, limit: Option<u64>) -> bool {
-    limit.is_none_or(|limit| elapsed.as_secs().div_ceil(60) + needed <= limit)
+fn format() -> Result<ExitCode> {
+    sh::run(&mut sh::command("cargo", &["fmt", "--all", "--check"]))
+        .map_err(|error| format!("{error}\n       to correct the formatting: cargo fmt --all"))?;
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Builds the documentation of the libraries, and fails on warnings such as broken links.
-///
-/// Leaves out the programs: their comments are help texts, in which `[:PORT]` is not a link.
-fn document() -> Result<ExitCode> {
-    let mut command = sh::command("cargo", &["doc", "--locked", "--workspace", "--lib", "--no-deps", "--keep-going"]);
-    // rustdoc does not get the flags of .cargo/config.toml.
-    sh::run(command.env("RUSTDOCFLAGS", "--deny warnings --cfg tokio_unstable"))?;
+fn lint() -> Result<ExitCode> {
+    let clippy = ["clippy", "--locked", "--workspace", "--all-targets", fuzz::FEATURE, "--", "-D", "warnings"];
+    sh::run(&mut sh::command("cargo", &clippy))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -96,14 +90,14 @@ fn report_size() -> Result<ExitCode> {
 }
 
 /// Installs rustfmt and clippy if they are missing, as in Rust's container images.
-fn add_components() -> Result<ExitCode> {
+fn add_components() -> Result<()> {
     for (command, component) in [("fmt", "rustfmt"), ("clippy", "clippy")] {
         if sh::output(&mut sh::command("cargo", &[command, "--version"])).is_err() {
             sh::run(&mut sh::command("rustup", &["component", "add", component]))
                 .map_err(|error| format!("{component} is not installed: {error}"))?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -111,10 +105,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_time_limit_excludes_a_slow_check() {
-        let hour = Duration::from_secs(3_600);
-        assert!(fits(25, hour, Some(85)) && fits(25, 9 * hour, None));
-        assert!(!fits(25, hour + Duration::from_secs(1), Some(85)));
+    fn a_failed_check_is_named_and_does_not_hide_the_next() {
+        let checks: [Check; 3] =
+            [("a", || Err("broken".into())), ("b", || Ok(ExitCode::SUCCESS)), ("c", || Ok(ExitCode::FAILURE))];
+        assert_eq!(verdict(&failures(&checks)).unwrap_err().to_string(), "these checks failed: a, c");
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! The program without the daemon: builds it for the tests, and type-checks it for macOS.
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use crate::cross::RUSTUP_TIMEOUT_S;
 use crate::{Result, manifest, sh};
@@ -25,7 +24,7 @@ pub fn build() -> Result<()> {
 }
 
 /// `cargo xtask check-macos`: type-checks the program as `cargo install` builds it on a Mac.
-pub fn check_macos() -> Result<ExitCode> {
+pub fn check_macos() -> Result<()> {
     let (target, folder) = (format!("--target={MACOS}"), sh::target_dir().join("macos"));
     check_crates(&target)?;
     let mut cargo = sh::command("cargo", &["check", "--locked", "--package=rswarm", &target, "--target-dir"]);
@@ -34,8 +33,7 @@ pub fn check_macos() -> Result<ExitCode> {
     for library in ["zstd".to_owned(), ring_library()?] {
         cargo.arg(format!("--config=target.{MACOS}.{library}.rustc-link-lib=[]"));
     }
-    sh::run(&mut cargo)?;
-    Ok(ExitCode::SUCCESS)
+    sh::run(&mut cargo)
 }
 
 /// Checks that the program has none of the daemon's crates with this option for Cargo.

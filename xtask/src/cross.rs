@@ -1,7 +1,7 @@
 //! Compiles static programs, also for the other processor.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
 use crate::arch::Arch;
 use crate::unpacked::Lists;
@@ -20,9 +20,8 @@ pub struct Compiler {
 }
 
 /// `cargo xtask check-arm64`: type-checks rswarm for arm64.
-pub fn check_arm64() -> Result<ExitCode> {
-    sh::run(Compiler::prepare(Arch::Arm64)?.cargo("check").args(["--package", "rswarm"]))?;
-    Ok(ExitCode::SUCCESS)
+pub fn check_arm64() -> Result<()> {
+    sh::run(Compiler::prepare(Arch::Arm64)?.cargo("check").args(["--package", "rswarm"]))
 }
 
 impl Compiler {

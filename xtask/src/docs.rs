@@ -25,6 +25,16 @@ pub fn serve() -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Builds the documentation of the libraries, and fails on warnings such as broken links.
+///
+/// Leaves out the programs and the command line: their comments are help texts, in which `[:PORT]` is not a link.
+pub fn check_libraries() -> Result<()> {
+    let mut command = sh::command("cargo", &["doc", "--locked", "--workspace", "--lib", "--no-deps", "--keep-going"]);
+    command.arg("--exclude=rswarm-cli");
+    // rustdoc does not get the flags of .cargo/config.toml.
+    sh::run(command.env("RUSTDOCFLAGS", "--deny warnings --cfg tokio_unstable"))
+}
+
 fn mkdocs(action: &str) -> Result<Command> {
     install::ensure(&[install::DOCS])?;
     let mut command = sh::command(install::MKDOCS, &[action, "--config-file", "xtask/site/mkdocs.yml"]);

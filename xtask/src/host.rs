@@ -26,11 +26,14 @@ struct System(String);
 /// # Errors
 /// Returns an error that says what to do instead.
 pub fn require_supported() -> Result<()> {
+    obstacle().map_or(Ok(()), |why| Err(format!("this command {why}").into()))
+}
+
+/// Returns the end of a sentence that says why this system is not supported, and what to do instead.
+pub fn obstacle() -> Option<String> {
     let system = System::own();
-    if system.is_supported() || std::env::var(ANY_SYSTEM).is_ok_and(|value| value == "1") {
-        return Ok(());
-    }
-    Err(system.refusal(sh::has("apt-get")).into())
+    let is_allowed = system.is_supported() || std::env::var(ANY_SYSTEM).is_ok_and(|value| value == "1");
+    (!is_allowed).then(|| system.refusal(sh::has("apt-get")))
 }
 
 /// Checks that this system can download Debian's packages.
@@ -38,7 +41,7 @@ pub fn require_supported() -> Result<()> {
 /// # Errors
 /// Returns an error that says what to do instead.
 pub fn require_apt() -> Result<()> {
-    if sh::has("apt-get") { Ok(()) } else { Err(System::own().refusal(false).into()) }
+    if sh::has("apt-get") { Ok(()) } else { Err(format!("this command {}", System::own().refusal(false)).into()) }
 }
 
 /// Returns a name such as `trixie`, if this system is Debian.
@@ -78,7 +81,7 @@ impl System {
     fn refusal(&self, has_apt: bool) -> String {
         let name = self.get("PRETTY_NAME").unwrap_or(std::env::consts::OS);
         let anyway = if has_apt { format!(" To try this system anyway, set {ANY_SYSTEM}=1.") } else { String::new() };
-        format!("this command needs Debian 12, Debian 13 or Ubuntu 24.04, but this is {name}\n\n{CONTAINER}{anyway}")
+        format!("needs Debian 12, Debian 13 or Ubuntu 24.04, but this is {name}\n\n{CONTAINER}{anyway}")
     }
 }
 

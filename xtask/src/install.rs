@@ -39,6 +39,17 @@ pub const DEMO: &[Package] = &[
     package("zstd", "zstd"),
 ];
 
+/// Packages for the tests with whole clusters that `cargo xtask test` runs by default.
+pub const MAIN_TESTS: &[Package] = &[
+    BUSYBOX,
+    package("curl", "curl"),
+    package("iproute2", "ip"),
+    package("nftables", "nft"),
+    package("procps", "ps"),
+    package("tcpdump", "tcpdump"),
+    package("util-linux", "nsenter"),
+];
+
 /// Packages for the tests that any user can run.
 pub const TESTS: &[Package] = &[
     package("apache2-utils", "htpasswd"),
@@ -46,6 +57,7 @@ pub const TESTS: &[Package] = &[
     package("docker-registry", "docker-registry"),
     package("git", "git"),
     package("procps", "ps"),
+    package("tar", "tar"),
     package("xz-utils", "xz"),
 ];
 
@@ -181,15 +193,21 @@ pub const VAGRANT: &[Package] = &[
 const SERVICES: &[(&str, &[&str])] =
     &[("docker-registry", &["docker-registry"]), ("knot", &["knot"]), ("prometheus", &["prometheus"])];
 
+/// Returns the names of the packages that are not installed.
+pub fn missing(packages: &[&[Package]]) -> Vec<&'static str> {
+    let mut missing: Vec<&str> =
+        packages.iter().flat_map(|list| list.iter()).filter(|p| !sh::has(p.program)).map(|p| p.name).collect();
+    missing.sort_unstable();
+    missing.dedup();
+    missing
+}
+
 /// Installs missing packages without starting their services.
 ///
 /// # Errors
 /// Returns an error if a package is missing and the process does not run as root, or if apt fails.
 pub fn ensure(packages: &[&[Package]]) -> Result<()> {
-    let mut missing: Vec<&str> =
-        packages.iter().flat_map(|list| list.iter()).filter(|p| !sh::has(p.program)).map(|p| p.name).collect();
-    missing.sort_unstable();
-    missing.dedup();
+    let missing = missing(packages);
     if missing.is_empty() {
         // Dropping the guard removes the file of an interrupted run.
         drop(NoServices { is_ours: is_policy_ours() });

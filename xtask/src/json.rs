@@ -39,6 +39,14 @@ impl Json {
         }
     }
 
+    /// Returns the members of an object, or an empty slice for other values.
+    pub fn members(&self) -> &[(String, Json)] {
+        match self {
+            Json::Object(members) => members,
+            _ => &[],
+        }
+    }
+
     /// Returns the items of a list, or an empty slice for other values.
     pub fn items(&self) -> &[Json] {
         match self {

@@ -38,6 +38,7 @@ mod spdx;
 mod stacks;
 mod test;
 mod tidy;
+mod times;
 mod unpacked;
 mod vagrant;
 mod vm;
@@ -56,12 +57,18 @@ cargo xtask COMMAND
                       create hosts, do this in a virtual machine
   demo --link         print a new link to the demo's dashboard
   demo --down         remove everything that the demo created
-  test [--quick]      run the tests that this user may run, and name the others; --quick
-                      skips those with whole clusters
+  test                run the main tests: the unit tests, a few simulated clusters, and 15
+                      real ones; skips by name what this machine does not allow
+  test NAME…          build and run only the tests with one of these parts in their name,
+                      such as dns:: or rswarm-store; the options below narrow the choice
+  test --all          run all tests of ci
+  test --quick        run the tests without whole clusters and long simulations
   test --long         run the slow tests: the browser, canaries, sites, 100 simulated
                       clusters, PostgreSQL under faults, `node add`, the tutorial, `prove`
                       and the hollow workers; needs root
   test --heavy        run the part of --long that ci includes
+  test --no-skip      fail if a test is skipped; works with all forms of test
+  check               run fmt, tidy and clippy; use it before each commit
   tools               install or unpack the programs and images that the tests use
   bench scale [--nodes=N] [--phases=NAME,…] [--workload=full|published]
                       measure three managers with N hollow workers [default: 5000] and 30
@@ -80,9 +87,8 @@ cargo xtask COMMAND
   fuzz [TARGET [FILE]]
                       search for inputs that break a parser until you stop it, or repeat the
                       input in FILE; without TARGET, list the targets
-  ci [--minutes N]    run fmt, tidy, deps, docs, check-web, clippy, accept-stacks and the tests;
-                      then test --heavy, doc, check-arm64 and check-macos, as far as they fit
-                      into N minutes [default: no limit]
+  ci [--rest]         run check, deps, docs, bytecode, check-web, accept-stacks and test --all,
+                      and skip nothing; --rest leaves out what a plain `test` runs
   check-web           check the types, lints and formatting of the dashboard's JavaScript;
                       unpacks Node.js if the machine has no recent one
   check-arm64         type-check rswarm for arm64; installs the cross compiler
@@ -111,7 +117,8 @@ cargo xtask COMMAND
                       processor [default: this machine's], and their checksums; --program
                       packages an existing binary [default folder: target/packages]
   vagrant             check the folder vagrant/ without starting a machine
-  release-check [--program FILE] [install|upgrade|lab]…
+  release-check [--program FILE] [rustdoc|arm64|macos|install|upgrade|lab]…
+                      check the libraries' documentation, run check-arm64 and check-macos,
                       build the packages, install and upgrade the .deb in a Debian 13 machine
                       with systemd and Docker, and run all tests of the lab with its program
                       [default: all parts]; the same command continues an interrupted run;
@@ -148,13 +155,7 @@ fn main() -> ExitCode {
 
 fn run(args: &[String]) -> Result<ExitCode> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    if matches!(
-        args[..],
-        ["demo" | "test" | "tools" | "ci" | "release-check"]
-            | ["ci", "--minutes", _]
-            | ["demo", "--keep"]
-            | ["test", "--quick" | "--heavy" | "--long"]
-    ) {
+    if matches!(args[..], ["demo" | "tools" | "ci" | "release-check"] | ["ci", "--rest"] | ["demo", "--keep"]) {
         host::require_supported()?;
     }
     match args.as_slice() {
@@ -162,18 +163,20 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["demo", "--keep"] => demo::up(true),
         ["demo", "--link"] => demo::link(),
         ["demo", "--down"] => demo::down(),
-        ["test"] => test::run(test::Suite::Usual),
-        ["test", "--quick"] => test::run(test::Suite::Quick),
-        ["test", "--heavy"] => test::run(test::Suite::Heavy),
-        ["test", "--long"] => test::run(test::Suite::Long),
-        ["tools"] => test::tools::prepare(rights::Rights::of_this_process().0, false).map(|_| ExitCode::SUCCESS),
+        [] | ["help" | "--help" | "-h"] | ["test" | "check" | "ci", "--help" | "-h"] => {
+            print!("{HELP}");
+            Ok(ExitCode::SUCCESS)
+        }
+        ["test", rest @ ..] => test::run(&test::Request::parse(rest)?),
+        ["tools"] => test::tools::provide_all().map(|()| ExitCode::SUCCESS),
         ["bench", rest @ ..] => bench::run(rest),
         ["prove", rest @ ..] => prove::run(rest),
-        ["ci"] => ci::run(None),
-        ["ci", "--minutes", limit] => ci::run(Some(limit)),
+        ["check"] => ci::check(),
+        ["ci"] => ci::run(test::Suite::All),
+        ["ci", "--rest"] => ci::run(test::Suite::Rest),
         ["fuzz", rest @ ..] => fuzz::run(rest),
-        ["check-arm64"] => cross::check_arm64(),
-        ["check-macos"] => client::check_macos(),
+        ["check-arm64"] => cross::check_arm64().map(|()| ExitCode::SUCCESS),
+        ["check-macos"] => client::check_macos().map(|()| ExitCode::SUCCESS),
         ["client"] => client::build().map(|()| ExitCode::SUCCESS),
         ["check-web"] => npm::check(),
         ["docs"] => docs::build(),
@@ -196,15 +199,11 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["vm-agent", port] => vm::agent(port),
         ["vm-demo", port] => demo::in_machine(port),
         ["lab", rest @ ..] => lab::run(rest),
-        [] | ["help" | "--help" | "-h"] => {
-            print!("{HELP}");
-            Ok(ExitCode::SUCCESS)
-        }
         [command, rest @ ..] => {
             let known = [
                 "accept-stacks",
                 "demo",
-                "test",
+                "check",
                 "tools",
                 "ci",
                 "check-arm64",

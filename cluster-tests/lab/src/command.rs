@@ -190,6 +190,6 @@ mod tests {
         let output = sh("sleep 30 & echo $!", Duration::from_secs(10)).unwrap();
         let pid: u32 = output.stdout.trim().parse().unwrap();
         assert!(output.took < Duration::from_secs(10));
-        tool(&["kill", &pid.to_string()]).unwrap();
+        tool(&["sh", "-c", &format!("kill {pid}")]).unwrap();
     }
 }

@@ -58,6 +58,11 @@ pub fn build_for_demo() -> Result<()> {
     build_if_stale(recipes::all().into_iter().filter(|image| image.name != "restic").collect())
 }
 
+/// Builds only the images of busybox, which most tests with clusters use.
+pub fn build_busybox() -> Result<()> {
+    build_if_stale(recipes::all().into_iter().filter(|image| image.name.starts_with("busybox")).collect())
+}
+
 /// Builds the image of PostgreSQL, and unpacks its clients for the lab. Only the long tests and the benchmark need them.
 pub fn build_postgres() -> Result<()> {
     // Debian has pgbench only in the server's package.

@@ -1,4 +1,4 @@
-//! `cargo xtask release-check`: tests the packages as users get them.
+//! `cargo xtask release-check`: runs the checks that seldom fail alone, and tests the packages as users get them.
 
 mod machine;
 mod progress;
@@ -13,9 +13,9 @@ use progress::Progress;
 use crate::arch::Arch;
 use crate::prove::release;
 use crate::rights::Rights;
-use crate::{Result, package, sh, test};
+use crate::{Result, client, cross, docs, package, sh, test};
 
-const PARTS: [&str; 3] = ["install", "upgrade", "lab"];
+const PARTS: [&str; 6] = ["rustdoc", "arm64", "macos", "install", "upgrade", "lab"];
 
 /// The files of one version for this machine's processor.
 struct Packages {
@@ -47,6 +47,19 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     if let [_, program] = package_options {
         check_version(program)?;
     }
+    let mut of_packages = Vec::new();
+    for &part in if args.is_empty() { &PARTS } else { args } {
+        match part {
+            "rustdoc" => docs::check_libraries()?,
+            "arm64" => cross::check_arm64()?,
+            "macos" => client::check_macos()?,
+            _ => of_packages.push(part),
+        }
+    }
+    if of_packages.is_empty() { Ok(ExitCode::SUCCESS) } else { check_packages(&of_packages, package_options) }
+}
+
+fn check_packages(parts: &[&str], package_options: &[&str]) -> Result<ExitCode> {
     Rights::Hosts.require("the release check")?;
     println!(
         "On two cores, all parts take about 75 minutes, after as long to compile. You can interrupt and continue them."
@@ -55,7 +68,6 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     let new = Packages::new(&sh::target_dir().join("packages"), env!("CARGO_PKG_VERSION"))?;
     // The previous release takes long to compile, so only the parts that need it wait for that.
     let old = || Packages::new(&release::packages()?, release::VERSION);
-    let parts = if args.is_empty() { &PARTS } else { args };
     for part in parts {
         println!("\n== {part}");
         match *part {

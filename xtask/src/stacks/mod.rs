@@ -82,7 +82,7 @@ pub fn run(published: Option<&str>, client: Client) -> Result<ExitCode> {
     let mut stacks = stacks_in(&absolute(&sh::root().join(OWN))?)?;
     match &published {
         Some(folder) => stacks.extend(stacks_in(folder)?),
-        None => println!("skipped: the stack files of other projects, because {VARIABLE} names no folder"),
+        None => println!("deploying the stacks in {OWN}; {VARIABLE} can name a folder with more"),
     }
     Rights::Hosts.require("accept-stacks")?;
     if let Some(folder) = &published

@@ -5,24 +5,19 @@
 
 use std::time::Duration;
 
+use crate::times::{TICKS_PER_S, Ticks};
+
 /// Number of clusters on a machine with two or more idle processors.
 pub const LABS_MAX: u64 = 6;
 const LABS_PER_IDLE_CPU: u64 = 3;
 const SAMPLE_S: u64 = 2;
-/// The unit of /proc/stat.
-const TICKS_PER_S: u64 = 100;
 
 /// Returns the number of clusters for the processors that other work leaves idle now.
 pub fn labs_at_once() -> u64 {
-    let read = || idle_ticks(&std::fs::read_to_string("/proc/stat").ok()?);
+    let read = || Ticks::read().map(|ticks| ticks.idle);
     let before = read();
     std::thread::sleep(Duration::from_secs(SAMPLE_S));
     before.zip(read()).map_or(LABS_MAX, |(before, after)| labs_for(after.saturating_sub(before)))
-}
-
-/// Adds up the columns "idle" and "iowait" of all processors.
-fn idle_ticks(stat: &str) -> Option<u64> {
-    stat.strip_prefix("cpu ")?.split_whitespace().skip(3).take(2).map(|ticks| ticks.parse::<u64>().ok()).sum()
 }
 
 fn labs_for(idle_ticks: u64) -> u64 {
@@ -35,7 +30,6 @@ mod tests {
 
     #[test]
     fn a_busy_machine_runs_fewer_clusters() {
-        assert_eq!(idle_ticks("cpu  7 1 5 380 10 0 2 0 0 0\ncpu0 3 1 2 190 5 0 1 0 0 0\n"), Some(390));
         assert_eq!([0, 195, 390, 3_200].map(labs_for), [3, 3, 6, 6]);
     }
 }

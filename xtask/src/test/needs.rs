@@ -1,44 +1,42 @@
-//! Lists the tests that need rights that a normal user lacks.
+//! What tests need: rights, tools and other programs. Each list in this file has parts of the names that nextest prints.
 
-use std::io::Read as _;
-use std::process::Stdio;
+use std::collections::BTreeSet;
 
+use super::nextest::Test;
+use super::tiers::MAIN_CLUSTERS;
 use crate::rights::Rights;
-use crate::{Result, sh};
 
-/// Tests that need the same rights.
-struct Group {
-    rights: Rights,
-    /// Integration tests, as file names without `.rs`. A star stands for any ending.
-    programs: &'static [&'static str],
-    /// Parts of the names of single tests.
-    tests: &'static [&'static str],
-}
+/// Tests that create hosts with the lab.
+pub const LABS: &[&str] = &["::netns ", "::netns_tools "];
 
 /// All tests that need rights. The others run without any, even if xtask has them. A new test that needs rights
-/// therefore fails until it is listed here.
-const GROUPS: &[Group] = &[
-    Group {
-        rights: Rights::Root,
-        programs: &[],
-        tests: &[
+/// therefore fails until it is listed here, unless it only creates files that belong to root.
+pub const RIGHTS: &[(Rights, &[&str])] = &[
+    (
+        Rights::Root,
+        &[
             "echo::tests::a_host_answers_its_own_probe",
             "fast::frames::tests::",
             "copy::tests::a_whole_archive_is_unpacked_into_an_existing_folder",
-            "layer::unpack::tests::a_layer_is_unpacked_with_owners_modes_times_links_devices_and_attributes",
+            "copy::tests::a_folder_is_replaced_by_a_file_only_on_request",
+            "copy::tests::nothing_is_written_outside_the_destination",
+            "layer::unpack::tests::",
+            "layer::writer::tests::a_folder_keeps_its_access_control_lists",
             "copy::tests::a_linked_layer_depends_only_on_the_folders_at_its_destination",
             "copy::tests::existing_folders_stay_and_new_ones_are_those_of_docker",
             "copy::tests::folders_keep_their_attributes_and_only_those_with_new_entries_get_a_new_time",
             "copy::tests::of_several_files_for_one_destination_the_last_one_remains",
+            "::images ",
             "links_in_lower_layers_are_followed_but_never_out_of_the_image",
             "path_mtu::tests::the_path_to_this_host_carries_the_full_size",
             "rootfs::tests::an_empty_volume_is_filled_from_the_image_once",
         ],
-    },
-    Group {
-        rights: Rights::Namespaces,
-        programs: &["copier", "kernel", "package", "process", "tunnel"],
-        tests: &[
+    ),
+    (Rights::Namespaces, &["::copier ", "::kernel ", "::package ", "::process ", "::tunnel "]),
+    (
+        Rights::Namespaces,
+        &[
+            "apparmor::tests::apparmor_accepts_the_profile",
             "tests::builds_leave_no_layer_that",
             "tests::builds_never_use_a_file_whose",
             "tests::builds_release_their_locks",
@@ -65,147 +63,78 @@ const GROUPS: &[Group] = &[
             "shim::attributes::tests::a_detached_mount_is_executable_and_read_only_on_every_kernel",
             "shim::exec::tests::unused_streams_are_on_a_read_only_mount",
         ],
-    },
-    Group {
-        rights: Rights::Hosts,
-        programs: &["containers", LABS],
-        tests: &["netd_moves_to_the_cgroups_it_is_given", "version_2_opens_only_the_devices_that_rules_allow"],
-    },
+    ),
+    (Rights::Hosts, LABS),
+    (
+        Rights::Hosts,
+        &[
+            "::containers ",
+            "netd_moves_to_the_cgroups_it_is_given",
+            "version_2_opens_only_the_devices_that_rules_allow",
+        ],
+    ),
 ];
 
-/// Tests that create hosts with the lab.
-pub const LABS: &str = "netns*";
-
-/// Set of tests that nextest can select.
-#[derive(Debug, Default, PartialEq)]
-pub struct Selection {
-    pub programs: Vec<&'static str>,
-    pub tests: Vec<&'static str>,
+/// Something that xtask installs or builds for tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// Common commands that a minimal Linux lacks, such as `git`, `tar` and `curl`.
+    Commands,
+    /// A few packages, and the images of busybox.
+    Lab,
+    /// The tools of all tests with namespaces.
+    HostTools,
+    /// All usual images, Docker's clients and an S3 server.
+    ClusterTools,
+    Node,
+    Browser,
+    Postgres,
+    /// `rswarm` itself.
+    Program,
+    /// `rswarm` without the daemon.
+    Client,
+    /// The programs `hollow`, `backend` and `copier`.
+    Helpers,
+    /// The overlay's examples `converge` and `netd`.
+    Examples,
 }
 
-impl Selection {
-    /// Returns the tests whose rights meet a condition. All other tests need no rights.
-    pub fn by_rights(is_wanted: impl Fn(Rights) -> bool) -> Selection {
-        let groups = || GROUPS.iter().filter(|group| is_wanted(group.rights));
-        Selection {
-            programs: groups().flat_map(|group| group.programs).copied().collect(),
-            tests: groups().flat_map(|group| group.tests).copied().collect(),
-        }
-    }
+/// The needs that do not follow from a test's rights.
+pub const NEEDS: &[(Need, &[&str])] = &[
+    (
+        Need::Commands,
+        &[
+            "::images ",
+            "::docker_api port::",
+            "xtask release::tests::",
+            "compression::tests::streams_of_several_parts",
+            "layer::changed::tests::an_export_matches",
+            "layer::unpack::tests::gnu_tar_reads",
+            "layer::unpack::tests::sparse_files",
+            "interrupt::tests::a_cancelled_process",
+        ],
+    ),
+    (Need::Lab, LABS),
+    (Need::Node, &["::netns dashboard::", "::netns sign_in::"]),
+    (Need::Browser, &["::netns dashboard::"]),
+    (Need::Postgres, &["::netns volumes::postgres::"]),
+    (Need::Program, LABS),
+    (Need::Program, &["::package "]),
+    (Need::Client, &["::netns laptop::", "::netns node_add::", "::netns sign_in::"]),
+    (Need::Helpers, &["::netns_tools "]),
+    (Need::Examples, &["::kernel "]),
+];
 
-    pub fn without(mut self, program: &str) -> Selection {
-        self.programs.retain(|other| *other != program);
-        self
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.programs.is_empty() && self.tests.is_empty()
-    }
-
-    /// Returns a filterset for nextest.
-    pub fn filter(&self) -> String {
-        let programs = self.programs.iter().map(|name| format!("binary({name})"));
-        let terms: Vec<String> = programs.chain(self.tests.iter().map(|name| format!("test({name})"))).collect();
-        if terms.is_empty() { "none()".to_owned() } else { terms.join(" | ") }
-    }
+pub fn rights(test: &Test) -> Rights {
+    RIGHTS.iter().filter(|(_, parts)| test.is_in(parts)).map(|(rights, _)| *rights).max().unwrap_or(Rights::User)
 }
 
-/// Returns the names of all tests that need more than `rights`, as `PROGRAM::TEST`. Builds the tests if necessary.
-pub fn beyond(rights: Rights) -> Result<Vec<String>> {
-    // Both streams use one pipe: cargo announces each program in one, and the program prints its tests to the other.
-    let (mut reader, writer) = std::io::pipe()?;
-    let mut command = sh::command("cargo", &["test", "--workspace", "--lib", "--bins", "--tests", "--", "--list"]);
-    let mut child = command
-        .env("CARGO_TERM_COLOR", "never")
-        .stdin(Stdio::null())
-        .stdout(writer.try_clone()?)
-        .stderr(writer)
-        .spawn()?;
-    drop(command);
-    let mut text = String::new();
-    reader.read_to_string(&mut text)?;
-    if child.wait()?.success() {
-        Ok(listed(&text, rights))
-    } else {
-        Err(format!("cannot list the tests:\n{text}").into())
-    }
-}
-
-/// Reads the output of `cargo test -- --list`.
-fn listed(text: &str, rights: Rights) -> Vec<String> {
-    let mut program = "";
-    let mut found = Vec::new();
-    for line in text.lines() {
-        if let Some(path) = line.trim_start().strip_prefix("Running ") {
-            // The path ends with the name of the program and a checksum.
-            program = path.rsplit('/').next().and_then(|file| file.rsplit_once('-')).map_or("", |(name, _)| name);
-        } else if let Some(test) = line.strip_suffix(": test")
-            && needed(program, test) > rights
-        {
-            found.push(format!("{program}::{test}"));
-        }
-    }
-    found
-}
-
-fn needed(program: &str, test: &str) -> Rights {
-    let is_in = |group: &&Group| {
-        group.programs.iter().any(|pattern| matches(pattern, program))
-            || group.tests.iter().any(|part| test.contains(part))
+pub fn of(test: &Test) -> BTreeSet<Need> {
+    let tools: &[Need] = match rights(test) {
+        _ if test.is_in(MAIN_CLUSTERS) => &[],
+        _ if test.is_in(LABS) => &[Need::Commands, Need::HostTools, Need::ClusterTools],
+        Rights::Namespaces | Rights::Hosts => &[Need::Commands, Need::HostTools],
+        Rights::Root | Rights::User => &[],
     };
-    GROUPS.iter().filter(is_in).map(|group| group.rights).max().unwrap_or(Rights::User)
-}
-
-fn matches(pattern: &str, program: &str) -> bool {
-    pattern.strip_suffix('*').map_or(pattern == program, |start| program.starts_with(start))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-    use std::path::Path;
-
-    use super::*;
-
-    /// Returns the names of the workspace's integration tests: `tests/NAME.rs` and `tests/NAME/main.rs` of each crate.
-    fn programs() -> Result<BTreeSet<String>> {
-        let mut found = BTreeSet::new();
-        for path in sh::files(&sh::root(), &[".rs"])? {
-            let Some(folder) = path.parent() else { continue };
-            let is_tests = |folder: &Path| folder.ends_with("tests") && folder.with_file_name("Cargo.toml").exists();
-            let name = if is_tests(folder) {
-                path.file_stem()
-            } else if path.ends_with("main.rs") && folder.parent().is_some_and(is_tests) {
-                folder.file_name()
-            } else {
-                None
-            };
-            found.extend(name.map(|name| name.to_string_lossy().into_owned()));
-        }
-        Ok(found)
-    }
-
-    #[test]
-    fn a_selection_becomes_a_filterset() {
-        let some = Selection { programs: vec!["kernel", "netns_*"], tests: vec!["echo::tests::"] };
-        assert_eq!(some.filter(), "binary(kernel) | binary(netns_*) | test(echo::tests::)");
-        assert_eq!(Selection::default().filter(), "none()");
-    }
-
-    #[test]
-    fn skipped_tests_are_listed_with_their_program() {
-        let text = "    Finished `test` profile\n     Running unittests src/lib.rs (target/debug/deps/rswarm_types-1a)\na::b: test\n\n\
-                    1 test, 0 benchmarks\n     Running tests/netns_run.rs (/t/debug/deps/netns_run-2b)\nc: test\n";
-        assert_eq!(listed(text, Rights::Namespaces), ["netns_run::c"]);
-        assert!(listed(text, Rights::Hosts).is_empty());
-    }
-
-    #[test]
-    fn all_groups_exist() {
-        let all = Selection::by_rights(|_| true);
-        let programs = programs().unwrap();
-        for pattern in all.programs {
-            assert!(programs.iter().any(|program| matches(pattern, program)), "no test is called {pattern}");
-        }
-    }
+    NEEDS.iter().filter(|(_, parts)| test.is_in(parts)).map(|(need, _)| *need).chain(tools.iter().copied()).collect()
 }

@@ -1,30 +1,96 @@
 //! Provides the programs that tests use. Those that would change a machine's network or logins are only unpacked.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::process::Command;
 
+use super::needs::{self, Need};
+use super::nextest::Test;
 use crate::npm::Node;
 use crate::rights::Rights;
-use crate::{Result, backup, browser, docker, images, install, sh, unpacked};
+use crate::{Result, backup, browser, client, docker, host, images, install, sh, unpacked};
 
-const NEXTEST: &str = "cargo-nextest@0.9.143";
 /// The firewalls, and the essential packages that they use without naming them.
 const FIREWALLS: &[&str] =
     &["firewalld", "ufw", "nftables", "base-files", "coreutils", "dash", "grep", "netbase", "sed"];
 
-/// Provides the programs for the tests that these rights allow. Returns Node.js if these tests need it.
-pub fn prepare(rights: Rights, is_quick: bool) -> Result<Option<Node>> {
-    install::ensure(&[install::TESTS])?;
-    if rights >= Rights::Namespaces {
-        for_hosts()?;
+/// What this process has provided so far.
+#[derive(Default)]
+pub struct Tools {
+    provided: BTreeSet<Need>,
+    node: Option<Node>,
+}
+
+impl Tools {
+    /// Returns what these tests need, and is not provided yet.
+    pub fn missing(&self, tests: &[&Test]) -> BTreeSet<Need> {
+        tests.iter().flat_map(|test| needs::of(test)).filter(|need| !self.provided.contains(need)).collect()
     }
-    if is_quick || rights < Rights::Hosts {
-        return Ok(None);
+
+    pub fn provide(&mut self, needs: impl IntoIterator<Item = Need>) -> Result<()> {
+        let build = |targets: &[&str]| sh::run(sh::command("cargo", &["build", "--workspace"]).args(targets));
+        for need in needs {
+            match need {
+                Need::Commands => install::ensure(&[install::TESTS])?,
+                Need::Lab => {
+                    install::ensure(&[install::MAIN_TESTS])?;
+                    images::build_busybox()?;
+                }
+                Need::HostTools => for_hosts()?,
+                Need::ClusterTools => {
+                    images::build()?;
+                    docker::unpack_clients()?;
+                    backup::unpack_s3()?;
+                }
+                Need::Node => self.node = Some(Node::prepare()?),
+                Need::Browser => browser::prepare()?,
+                Need::Postgres => {
+                    install::ensure(&[install::DATABASE])?;
+                    images::build_postgres()?;
+                }
+                Need::Program => build(&["--bin=rswarm"])?,
+                Need::Client => client::build()?,
+                Need::Helpers => build(&["--bin=hollow", "--bin=backend", "--bin=copier"])?,
+                Need::Examples => build(&["--example=converge", "--example=netd"])?,
+            }
+            self.provided.insert(need);
+        }
+        Ok(())
     }
-    browser::prepare()?;
-    images::build()?;
-    docker::unpack_clients()?;
-    backup::unpack_s3()?;
-    Node::prepare().map(Some)
+
+    /// Lets a command find the tools that are not installed.
+    pub fn add_to(&self, command: &mut Command) {
+        if let Some(node) = &self.node {
+            node.add_to(command);
+        }
+    }
+}
+
+/// `cargo xtask tools`: provides the tools for all tests of CI that this process has the rights for.
+pub fn provide_all() -> Result<()> {
+    let needs: &[Need] = match Rights::of_this_process().0 {
+        Rights::User | Rights::Root => &[Need::Commands],
+        Rights::Namespaces => &[Need::Commands, Need::HostTools],
+        Rights::Hosts => &[Need::Commands, Need::HostTools, Need::ClusterTools, Need::Node, Need::Browser],
+    };
+    Tools::default().provide(needs.iter().copied())
+}
+
+/// Returns why this machine cannot get a tool, and what to do about it.
+pub fn obstacle(need: Need) -> Option<String> {
+    match need {
+        Need::Commands => {
+            let (missing, can_install) =
+                (install::missing(&[install::TESTS]), sh::is_root() && host::obstacle().is_none());
+            let advice = || {
+                format!("tools are missing.\nOn Debian, root installs them with: apt-get install {}", missing.join(" "))
+            };
+            (!missing.is_empty() && !can_install).then(advice)
+        }
+        Need::Lab | Need::HostTools | Need::ClusterTools | Need::Node | Need::Browser | Need::Postgres => {
+            host::obstacle().map(|why| format!("each of them {why}"))
+        }
+        Need::Program | Need::Client | Need::Helpers | Need::Examples => None,
+    }
 }
 
 /// Provides the programs for tests with network namespaces.
@@ -37,16 +103,4 @@ pub fn for_hosts() -> Result<()> {
         unpacked::system_of(release, &format!("firewalls-{release}"), FIREWALLS)?;
     }
     Ok(())
-}
-
-/// Returns the path of nextest. If the machine has none, compiles it once into the target folder.
-pub fn nextest() -> Result<PathBuf> {
-    let root = sh::target_dir().join("unpacked").join(NEXTEST);
-    let program = sh::find("cargo-nextest").unwrap_or_else(|| root.join("bin/cargo-nextest"));
-    if !program.is_file() {
-        eprintln!("compiling nextest, which takes a few minutes once");
-        let mut install = sh::command("cargo", &["install", "--locked", "--debug", NEXTEST, "--root"]);
-        sh::run(install.arg(&root).env("CARGO_PROFILE_DEV_DEBUG", "false").env_remove("CARGO_TARGET_DIR"))?;
-    }
-    Ok(program)
 }
