@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use prost::Message as _;
 use rswarm_api::Wire;
@@ -351,7 +352,6 @@ struct Stand {
     orders: mpsc::UnboundedSender<(Instant, u64)>,
 }
 
-#[async_trait]
 impl Host for Stand {
     fn wall(&self) -> TimestampMs {
         TimestampMs(1_000)
@@ -361,24 +361,29 @@ impl Host for Stand {
         0
     }
 
-    async fn prepare(&self, _: &AssignedTask) -> Result<u16, PrepareError> {
-        Ok(0)
+    fn prepare<'a>(&'a self, _: &'a AssignedTask) -> BoxFuture<'a, Result<u16, PrepareError>> {
+        Box::pin(async move { Ok(0) })
     }
 
-    async fn start(&self, _: &AssignedTask, _: &Assignments) -> Result<(), StartFailure> {
-        Ok(())
+    fn start<'a>(&'a self, _: &'a AssignedTask, _: &'a Assignments) -> BoxFuture<'a, Result<(), StartFailure>> {
+        Box::pin(async move { Ok(()) })
     }
 
-    async fn check(&self, _: &AssignedTask) -> Option<Check> {
-        None
+    fn check<'a>(&'a self, _: &'a AssignedTask) -> BoxFuture<'a, Option<Check>> {
+        Box::pin(async move { None })
     }
 
-    async fn signal(&self, _: TaskId, _: Option<&AssignedTask>, _: StopSignal) -> Result<(), String> {
-        Ok(())
+    fn signal<'a>(
+        &'a self,
+        _: TaskId,
+        _: Option<&'a AssignedTask>,
+        _: StopSignal,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { Ok(()) })
     }
 
-    async fn remove(&self, _: TaskId, _: VolumeRemoval) -> Result<(), String> {
-        Ok(())
+    fn remove(&self, _: TaskId, _: VolumeRemoval) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { Ok(()) })
     }
 
     fn containers(&self) -> Containers {
@@ -399,21 +404,29 @@ impl Host for Stand {
         stream::pending().boxed()
     }
 
-    async fn converge(&self, assignments: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Result<Networks, String> {
-        // The receiver is dropped at the end of the measurement.
-        let _ = self.orders.send((Instant::now(), assignments.log_id.index));
-        Ok(Networks { is_whole: true, sandboxes: sandboxes.clone(), ..Networks::default() })
+    fn converge<'a>(
+        &'a self,
+        assignments: &'a Arc<Assignments>,
+        sandboxes: &'a BTreeSet<TaskId>,
+    ) -> BoxFuture<'a, Result<Networks, String>> {
+        Box::pin(async move {
+            // The receiver is dropped at the end of the measurement.
+            let _ = self.orders.send((Instant::now(), assignments.log_id.index));
+            Ok(Networks { is_whole: true, sandboxes: sandboxes.clone(), ..Networks::default() })
+        })
     }
 
-    async fn repair(&self) -> Result<bool, String> {
-        Ok(false)
+    fn repair(&self) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move { Ok(false) })
     }
 
-    async fn disturbed(&self) {
-        std::future::pending().await
+    fn disturbed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
     }
 
-    async fn set_gossip_keys(&self, _: GossipKeys) {}
+    fn set_gossip_keys(&self, _: GossipKeys) -> BoxFuture<'_, ()> {
+        Box::pin(async move {})
+    }
 
     fn is_dead(&self, _: NodeId) -> Option<bool> {
         None
@@ -423,19 +436,19 @@ impl Host for Stand {
         self.running.clone()
     }
 
-    async fn probe(&self, _: TaskId, _: &[String], _: Duration) -> ProbeResult {
-        ProbeResult::healthy()
+    fn probe<'a>(&'a self, _: TaskId, _: &'a [String], _: Duration) -> BoxFuture<'a, ProbeResult> {
+        Box::pin(async move { ProbeResult::healthy() })
     }
 
     fn logs(&self, _: &StreamRequest) -> BoxStream<'static, LogBatch> {
         stream::empty().boxed()
     }
 
-    async fn examine(&self, _: &ExamineRequest) -> Examination {
-        Examination::default()
+    fn examine<'a>(&'a self, _: &'a ExamineRequest) -> BoxFuture<'a, Examination> {
+        Box::pin(async move { Examination::default() })
     }
 
-    async fn teardown(&self) -> Vec<String> {
-        Vec::new()
+    fn teardown(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move { Vec::new() })
     }
 }

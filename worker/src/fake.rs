@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
@@ -93,7 +94,6 @@ impl FakeHost {
     }
 }
 
-#[async_trait]
 impl Host for FakeHost {
     fn wall(&self) -> TimestampMs {
         TimestampMs(u64::try_from(self.began.elapsed().as_millis()).unwrap())
@@ -103,34 +103,45 @@ impl Host for FakeHost {
         0
     }
 
-    async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError> {
-        self.note(format!("prepare {}", task.id.0));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        self.world().prepare.clone().map_or(Ok(0), Err)
+    fn prepare<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Result<u16, PrepareError>> {
+        Box::pin(async move {
+            self.note(format!("prepare {}", task.id.0));
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            self.world().prepare.clone().map_or(Ok(0), Err)
+        })
     }
 
-    async fn start(&self, task: &AssignedTask, _: &Assignments) -> Result<(), StartFailure> {
-        self.note(format!("start {}", task.id.0));
-        assert!(self.world().sandboxes.contains(&task.id), "a container starts in its sandbox");
-        if let Some(text) = self.world().start_errors.pop() {
-            return Err(StartFailure { text, exit_code: None });
-        }
-        self.world().containers.insert(task.id, Container::Running { pid: 7, started_at_ms: 1 });
-        Ok(())
+    fn start<'a>(&'a self, task: &'a AssignedTask, _: &'a Assignments) -> BoxFuture<'a, Result<(), StartFailure>> {
+        Box::pin(async move {
+            self.note(format!("start {}", task.id.0));
+            assert!(self.world().sandboxes.contains(&task.id), "a container starts in its sandbox");
+            if let Some(text) = self.world().start_errors.pop() {
+                return Err(StartFailure { text, exit_code: None });
+            }
+            self.world().containers.insert(task.id, Container::Running { pid: 7, started_at_ms: 1 });
+            Ok(())
+        })
     }
 
-    async fn check(&self, _: &AssignedTask) -> Option<Check> {
-        self.world().check.clone()
+    fn check<'a>(&'a self, _: &'a AssignedTask) -> BoxFuture<'a, Option<Check>> {
+        Box::pin(async move { self.world().check.clone() })
     }
 
-    async fn signal(&self, id: TaskId, _: Option<&AssignedTask>, signal: StopSignal) -> Result<(), String> {
-        self.note(format!("{signal:?} {}", id.0));
-        if signal == StopSignal::Kill {
-            self.end(id, 137);
-        } else if !self.world().ignores_stop {
-            self.end(id, 143);
-        }
-        Ok(())
+    fn signal<'a>(
+        &'a self,
+        id: TaskId,
+        _: Option<&'a AssignedTask>,
+        signal: StopSignal,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            self.note(format!("{signal:?} {}", id.0));
+            if signal == StopSignal::Kill {
+                self.end(id, 137);
+            } else if !self.world().ignores_stop {
+                self.end(id, 143);
+            }
+            Ok(())
+        })
     }
 
     fn exchange_files(&self, task: &AssignedTask, _: &Assignments) -> Result<(), String> {
@@ -139,13 +150,15 @@ impl Host for FakeHost {
         Ok(())
     }
 
-    async fn remove(&self, id: TaskId, volumes: VolumeRemoval) -> Result<(), String> {
-        self.note(format!("remove {}", id.0));
-        for volume in volumes.names.into_iter().flatten().filter(|name| !volumes.in_use.contains(name)) {
-            self.note(format!("remove volume {volume}"));
-        }
-        self.world().containers.remove(&id);
-        Ok(())
+    fn remove(&self, id: TaskId, volumes: VolumeRemoval) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.note(format!("remove {}", id.0));
+            for volume in volumes.names.into_iter().flatten().filter(|name| !volumes.in_use.contains(name)) {
+                self.note(format!("remove volume {volume}"));
+            }
+            self.world().containers.remove(&id);
+            Ok(())
+        })
     }
 
     fn containers(&self) -> Containers {
@@ -168,34 +181,44 @@ impl Host for FakeHost {
         WatchStream::new(self.changes.subscribe()).boxed()
     }
 
-    async fn converge(&self, _: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Result<Networks, String> {
-        tokio::time::sleep(Duration::from_millis(2)).await;
-        let mut world = self.world();
-        world.converged += 1;
-        if let Some(error) = &world.converge_error {
-            return Err(error.clone());
-        }
-        if let Some(why) = &world.sandbox_refusal {
-            let failures = sandboxes.iter().map(|id| (*id, (why.clone(), true))).collect();
-            return Ok(Networks { is_whole: true, failures, ..Networks::default() });
-        }
-        world.sandboxes.clone_from(sandboxes);
-        Ok(Networks { is_whole: true, sandboxes: sandboxes.clone(), ..Networks::default() })
+    fn converge<'a>(
+        &'a self,
+        _: &'a Arc<Assignments>,
+        sandboxes: &'a BTreeSet<TaskId>,
+    ) -> BoxFuture<'a, Result<Networks, String>> {
+        Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            let mut world = self.world();
+            world.converged += 1;
+            if let Some(error) = &world.converge_error {
+                return Err(error.clone());
+            }
+            if let Some(why) = &world.sandbox_refusal {
+                let failures = sandboxes.iter().map(|id| (*id, (why.clone(), true))).collect();
+                return Ok(Networks { is_whole: true, failures, ..Networks::default() });
+            }
+            world.sandboxes.clone_from(sandboxes);
+            Ok(Networks { is_whole: true, sandboxes: sandboxes.clone(), ..Networks::default() })
+        })
     }
 
-    async fn repair(&self) -> Result<bool, String> {
-        Ok(false)
+    fn repair(&self) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move { Ok(false) })
     }
 
-    async fn disturbed(&self) {
-        let disturbance = self.world().disturbance.take();
-        match disturbance {
-            Some(meanwhile) => meanwhile(),
-            None => std::future::pending().await,
-        }
+    fn disturbed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let disturbance = self.world().disturbance.take();
+            match disturbance {
+                Some(meanwhile) => meanwhile(),
+                None => std::future::pending().await,
+            }
+        })
     }
 
-    async fn set_gossip_keys(&self, _: GossipKeys) {}
+    fn set_gossip_keys(&self, _: GossipKeys) -> BoxFuture<'_, ()> {
+        Box::pin(async move {})
+    }
 
     fn is_dead(&self, _: NodeId) -> Option<bool> {
         None
@@ -205,8 +228,8 @@ impl Host for FakeHost {
         self.world().sandboxes.clone()
     }
 
-    async fn probe(&self, _: TaskId, _: &[String], _: Duration) -> ProbeResult {
-        ProbeResult { code: Some(i32::from(!self.world().is_healthy)), output: "asked".into() }
+    fn probe<'a>(&'a self, _: TaskId, _: &'a [String], _: Duration) -> BoxFuture<'a, ProbeResult> {
+        Box::pin(async move { ProbeResult { code: Some(i32::from(!self.world().is_healthy)), output: "asked".into() } })
     }
 
     fn logs(&self, request: &StreamRequest) -> BoxStream<'static, LogBatch> {
@@ -214,14 +237,18 @@ impl Host for FakeHost {
         stream::iter([LogBatch::Lines(vec![line])]).boxed()
     }
 
-    async fn examine(&self, request: &ExamineRequest) -> Examination {
-        let reach = |address: &SocketAddr| ManagerReach { address: *address, error: String::new() };
-        Examination { managers: request.managers.iter().map(reach).collect(), ..Examination::default() }
+    fn examine<'a>(&'a self, request: &'a ExamineRequest) -> BoxFuture<'a, Examination> {
+        Box::pin(async move {
+            let reach = |address: &SocketAddr| ManagerReach { address: *address, error: String::new() };
+            Examination { managers: request.managers.iter().map(reach).collect(), ..Examination::default() }
+        })
     }
 
-    async fn teardown(&self) -> Vec<String> {
-        self.note("teardown");
-        Vec::new()
+    fn teardown(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            self.note("teardown");
+            Vec::new()
+        })
     }
 }
 

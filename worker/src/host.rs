@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use imbl::OrdMap;
 use ipnet::Ipv4Net;
@@ -120,7 +120,9 @@ pub enum StopSignal {
 }
 
 /// Everything that a worker does outside its own memory. Every method may be called again with the same arguments.
-#[async_trait]
+///
+/// This trait and that for volumes return boxed futures. With `#[async_trait]`, the compiler would prove again for each
+/// method that the whole host is `Send`, which doubles the time to check an implementation's crate.
 pub trait Host: Send + Sync + 'static {
     /// Returns the wall time, for display.
     fn wall(&self) -> TimestampMs;
@@ -136,11 +138,11 @@ pub trait Host: Send + Sync + 'static {
     /// Pulls the image and creates the volumes. Can be cancelled at any time, and then leaves nothing half-finished.
     ///
     /// Returns the only TCP port that the image exposes; 0 = it exposes none or several.
-    async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError>;
+    fn prepare<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Result<u16, PrepareError>>;
 
     /// Gets the image for the successors of running tasks. Can be cancelled at any time.
-    async fn fetch_image(&self, _image: &NextImage) -> Result<(), FetchFailure> {
-        Ok(())
+    fn fetch_image<'a>(&'a self, _image: &'a NextImage) -> BoxFuture<'a, Result<(), FetchFailure>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Returns the installed volume plugins, sorted.
@@ -164,36 +166,52 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Mounts the container's volumes. This can take long if a file server is slow.
-    async fn mount(&self, _task: &AssignedTask) -> Result<(), StartFailure> {
-        Ok(())
+    fn mount<'a>(&'a self, _task: &'a AssignedTask) -> BoxFuture<'a, Result<(), StartFailure>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Starts the container in its sandbox, with the volumes from [`Host::mount`].
-    async fn start(&self, task: &AssignedTask, assignments: &Assignments) -> Result<(), StartFailure>;
+    fn start<'a>(
+        &'a self,
+        task: &'a AssignedTask,
+        assignments: &'a Assignments,
+    ) -> BoxFuture<'a, Result<(), StartFailure>>;
 
     /// Returns the settings of the container's health check.
-    async fn check(&self, task: &AssignedTask) -> Option<Check>;
+    fn check<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Option<Check>>;
 
     /// Waits until a container has answered all open requests, but not longer than `_patience`.
-    async fn let_answer(&self, _id: TaskId, _patience: Duration) {}
+    fn let_answer(&self, _id: TaskId, _patience: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {})
+    }
 
     /// Sends a signal. Succeeds if the container has already exited. `task` is the container's task, if it is known.
-    async fn signal(&self, id: TaskId, task: Option<&AssignedTask>, signal: StopSignal) -> Result<(), String>;
+    fn signal<'a>(
+        &'a self,
+        id: TaskId,
+        task: Option<&'a AssignedTask>,
+        signal: StopSignal,
+    ) -> BoxFuture<'a, Result<(), String>>;
 
     /// Pauses or resumes all processes in a running container.
-    async fn pause(&self, _id: TaskId, _is_paused: bool) -> Result<(), String> {
-        Err("this host cannot pause containers".to_owned())
+    fn pause(&self, _id: TaskId, _is_paused: bool) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { Err("this host cannot pause containers".to_owned()) })
     }
 
     /// Like [`Host::pause`], while the container's files are read. If this daemon ends in the meantime, the next one
     /// resumes the container.
-    async fn hold(&self, id: TaskId, is_held: bool) -> Result<(), String> {
-        self.pause(id, is_held).await
+    fn hold(&self, id: TaskId, is_held: bool) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(self.pause(id, is_held))
     }
 
     /// Changes the limits of a running container. Does nothing if the container does not run.
-    async fn limit(&self, _id: TaskId, _limits: Resources, _processors: ProcessorChange) -> Result<(), String> {
-        Ok(())
+    fn limit(
+        &self,
+        _id: TaskId,
+        _limits: Resources,
+        _processors: ProcessorChange,
+    ) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Replaces secrets and configs in a running container with their current versions, if their settings allow it.
@@ -206,11 +224,11 @@ pub trait Host: Send + Sync + 'static {
     fn runs_again(&self, _id: TaskId) {}
 
     /// Removes everything that is left of a container, including its logs. Succeeds if nothing is left.
-    async fn remove(&self, id: TaskId, volumes: VolumeRemoval) -> Result<(), String>;
+    fn remove(&self, id: TaskId, volumes: VolumeRemoval) -> BoxFuture<'_, Result<(), String>>;
 
     /// Removes the writable layers that removed containers have left for their successors.
-    async fn discard_layers(&self) -> io::Result<()> {
-        Ok(())
+    fn discard_layers(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Returns all containers of this node.
@@ -238,7 +256,11 @@ pub trait Host: Send + Sync + 'static {
 
     /// Updates the container networks to match the orders, with exactly these sandboxes. May do only a part of the
     /// work, which the result then shows.
-    async fn converge(&self, assignments: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Result<Networks, String>;
+    fn converge<'a>(
+        &'a self,
+        assignments: &'a Arc<Assignments>,
+        sandboxes: &'a BTreeSet<TaskId>,
+    ) -> BoxFuture<'a, Result<Networks, String>>;
 
     /// Records folders that deployers can write, so that no mount follows a link below them.
     ///
@@ -257,23 +279,23 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Returns the edge's metrics in Prometheus' text format.
-    async fn edge_metrics(&self) -> String {
-        String::new()
+    fn edge_metrics(&self) -> BoxFuture<'_, String> {
+        Box::pin(async move { String::new() })
     }
 
     /// Returns how the node uses the fast path.
-    async fn fast_path(&self) -> FastPathState {
-        FastPathState::default()
+    fn fast_path(&self) -> BoxFuture<'_, FastPathState> {
+        Box::pin(async move { FastPathState::default() })
     }
 
     /// Reverts changes that another program has made to the networks. Returns whether there were any.
-    async fn repair(&self) -> Result<bool, String>;
+    fn repair(&self) -> BoxFuture<'_, Result<bool, String>>;
 
     /// Waits for a change that [`Host::repair`] must revert.
-    async fn disturbed(&self);
+    fn disturbed(&self) -> BoxFuture<'_, ()>;
 
     /// Sets the keys with which this node gossips.
-    async fn set_gossip_keys(&self, keys: GossipKeys);
+    fn set_gossip_keys(&self, keys: GossipKeys) -> BoxFuture<'_, ()>;
 
     /// Returns whether another node is dead according to gossip, or `None` if gossip does not know.
     fn is_dead(&self, node: NodeId) -> Option<bool>;
@@ -288,50 +310,65 @@ pub trait Host: Send + Sync + 'static {
     fn sandboxes(&self) -> BTreeSet<TaskId>;
 
     /// Runs a health check once.
-    async fn probe(&self, id: TaskId, argv: &[String], timeout: Duration) -> ProbeResult;
+    fn probe<'a>(&'a self, id: TaskId, argv: &'a [String], timeout: Duration) -> BoxFuture<'a, ProbeResult>;
 
     /// Returns the requested logs in batches, merged by time.
     fn logs(&self, request: &StreamRequest) -> BoxStream<'static, LogBatch>;
 
     /// Creates the files of a container that was never started, so that files can be copied into it.
-    async fn lay_out(&self, _task: &AssignedTask) -> Result<(), String> {
-        Ok(())
+    fn lay_out<'a>(&'a self, _task: &'a AssignedTask) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Carries out a client's order in a container, until it is finished or the client disconnects.
-    async fn enter(&self, _id: TaskId, _order: pb::EnterOrder, caller: Caller) -> Ending {
-        caller.refuse(pb::EnterFailure::Other, "this host does not give access to its containers".to_owned()).await;
-        no_ending()
+    #[expect(clippy::async_yields_async, reason = "the caller awaits the ending later")]
+    fn enter(&self, _id: TaskId, _order: pb::EnterOrder, caller: Caller) -> BoxFuture<'_, Ending> {
+        Box::pin(async move {
+            caller.refuse(pb::EnterFailure::Other, "this host does not give access to its containers".to_owned()).await;
+            no_ending()
+        })
     }
 
     /// Returns the network settings and files for the container of a task whose sandbox exists.
-    async fn sandbox(&self, _task: &AssignedTask, _assignments: &Assignments) -> Result<Sandbox, String> {
-        Err("this host does not build images".to_owned())
+    fn sandbox<'a>(
+        &'a self,
+        _task: &'a AssignedTask,
+        _assignments: &'a Assignments,
+    ) -> BoxFuture<'a, Result<Sandbox, String>> {
+        Box::pin(async move { Err("this host does not build images".to_owned()) })
     }
 
     /// Runs restic for a manager, which tests a backup target or lists its backups.
-    async fn use_repository(&self, _order: pb::RepositoryOrder, caller: Caller) {
-        caller.refuse(pb::EnterFailure::Other, "this host cannot run restic".to_owned()).await;
+    fn use_repository(&self, _order: pb::RepositoryOrder, caller: Caller) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            caller.refuse(pb::EnterFailure::Other, "this host cannot run restic".to_owned()).await;
+        })
     }
 
     /// Passes a request from the build of another node on to this node's builder.
-    async fn order_build(&self, order: BuildOrder) {
-        order.caller.refuse(pb::EnterFailure::Other, "this host does not build images".to_owned()).await;
+    fn order_build(&self, order: BuildOrder) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            order.caller.refuse(pb::EnterFailure::Other, "this host does not build images".to_owned()).await;
+        })
     }
 
     /// Offers a copy of managed volumes from another node to this node.
-    async fn offer_volumes(&self, _order: pb::ReceiveVolumesOrder, caller: Caller) {
-        caller.refuse(pb::EnterFailure::Other, "this host has no managed volumes".to_owned()).await;
+    fn offer_volumes(&self, _order: pb::ReceiveVolumesOrder, caller: Caller) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            caller.refuse(pb::EnterFailure::Other, "this host has no managed volumes".to_owned()).await;
+        })
     }
 
     /// Returns the named volumes that are plain folders on this node, without their containers.
-    async fn list_volumes(&self, _order: pb::ListVolumesOrder) -> Result<Vec<pb::NodeVolume>, String> {
-        Ok(Vec::new())
+    fn list_volumes(&self, _order: pb::ListVolumesOrder) -> BoxFuture<'_, Result<Vec<pb::NodeVolume>, String>> {
+        Box::pin(async move { Ok(Vec::new()) })
     }
 
     /// Sends a part of a local image to another node.
-    async fn give_part(&self, _part: pb::ReadBlobOrder, caller: Caller) {
-        caller.refuse(pb::EnterFailure::Other, "this host has no images".to_owned()).await;
+    fn give_part(&self, _part: pb::ReadBlobOrder, caller: Caller) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            caller.refuse(pb::EnterFailure::Other, "this host has no images".to_owned()).await;
+        })
     }
 
     /// Returns the images of this node and the others, if this node is in a cluster.
@@ -344,10 +381,12 @@ pub trait Host: Send + Sync + 'static {
 
     /// Measures this node and its connections to others. Takes no longer than `EXAMINE_TIMEOUT`, and
     /// changes nothing.
-    async fn examine(&self, request: &ExamineRequest) -> Examination;
+    fn examine<'a>(&'a self, request: &'a ExamineRequest) -> BoxFuture<'a, Examination>;
 
     /// Keeps the log of an ended task for `age`, although its container is about to be removed.
-    async fn keep_log(&self, _id: TaskId, _has_failed: bool, _age: Duration) {}
+    fn keep_log(&self, _id: TaskId, _has_failed: bool, _age: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {})
+    }
 
     /// Adds a task's failure to the node's history.
     fn note_failure(&self, _task: &AssignedTask, _why: &str) {}
@@ -356,8 +395,8 @@ pub trait Host: Send + Sync + 'static {
     fn note_incident(&self, _topic: &str, _words: &str) {}
 
     /// Returns samples of this node's load, and the space on its disk.
-    async fn samples(&self, _question: &LoadQuestion) -> pb::NodeSamples {
-        pb::NodeSamples::default()
+    fn samples<'a>(&'a self, _question: &'a LoadQuestion) -> BoxFuture<'a, pb::NodeSamples> {
+        Box::pin(async move { pb::NodeSamples::default() })
     }
 
     /// Returns the part of the host that handles managed volumes, if it has one and is in a cluster.
@@ -369,10 +408,10 @@ pub trait Host: Send + Sync + 'static {
     fn tell(&self, _kind: &str, _action: String, _id: String, _attributes: BTreeMap<String, String>) {}
 
     /// Stops everything that acts for this node in its cluster. Containers and their networks stay.
-    async fn leave_cluster(&self) -> Result<(), String> {
-        Ok(())
+    fn leave_cluster(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Removes container networks and everything else that only this cluster needed. Returns what could not be removed.
-    async fn teardown(&self) -> Vec<String>;
+    fn teardown(&self) -> BoxFuture<'_, Vec<String>>;
 }

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use rswarm_api::pb;
 use rswarm_types::assignment::{AssignedTask, Assignments};
@@ -326,7 +326,6 @@ fn addresses(task: &AssignedTask, assignments: &Assignments) -> Vec<(NetworkId, 
     all.flat_map(|(network, addresses)| addresses.iter().map(move |address| (network, address))).collect()
 }
 
-#[async_trait]
 impl Host for Handle {
     fn wall(&self) -> TimestampMs {
         self.kernel.wall()
@@ -336,87 +335,105 @@ impl Host for Handle {
         self.kernel.inner.dice.number()
     }
 
-    async fn fetch_image(&self, next: &NextImage) -> Result<(), FetchFailure> {
-        self.take_time(1, 120).await;
-        if self.kernel.goes_wrong(3) {
-            return Err(FetchFailure { state: FetchState::Retrying, text: "the registry hung up".to_owned() });
-        }
-        self.kernel.get_image(&next.image).await
-    }
-
-    async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError> {
-        self.take_time(1, 120).await;
-        self.kernel.get_image(&task.spec.task.container.image).await?;
-        if self.kernel.goes_wrong(3) {
-            return Err(PrepareError::Failed("the registry hung up".to_owned()));
-        }
-        if self.kernel.goes_wrong(5) {
-            return Err(PrepareError::NoSpace("no space left on device".to_owned()));
-        }
-        Ok(0)
-    }
-
-    async fn start(&self, task: &AssignedTask, orders: &Assignments) -> Result<(), StartFailure> {
-        self.take_time(5, 50).await;
-        if self.kernel.goes_wrong(3) {
-            return Err(StartFailure { text: "the shim did not come up".to_owned(), exit_code: None });
-        }
-        let mounts = mounts::of_task(task);
-        if let Some(storage) = self.kernel.inner.storage.get() {
-            let deadline = tokio::time::Instant::now() + CLOSED_WAIT;
-            while mounts.iter().any(|mount| storage.is_closed(self.process.host, &mount.source))
-                && tokio::time::Instant::now() < deadline
-            {
-                self.take_time(10, 30).await;
+    fn fetch_image<'a>(&'a self, next: &'a NextImage) -> BoxFuture<'a, Result<(), FetchFailure>> {
+        Box::pin(async move {
+            self.take_time(1, 120).await;
+            if self.kernel.goes_wrong(3) {
+                return Err(FetchFailure { state: FetchState::Retrying, text: "the registry hung up".to_owned() });
             }
-            storage
-                .mount_all(self.process.host, task, &mounts)
-                .map_err(|text| StartFailure { text, exit_code: None })?;
-        }
-        let file = task.spec.task.container.files.first().and_then(|file| orders.payloads.get((file.id, file.version)));
-        self.kernel.begin(task, file.map(|file| file.content.bytes.to_vec()).unwrap_or_default(), mounts);
-        // The daemon may die after the container has started but before it reports this.
-        self.take_time(1, 30).await;
-        Ok(())
-    }
-
-    async fn check(&self, task: &AssignedTask) -> Option<Check> {
-        let wanted = task.spec.task.container.healthcheck.as_ref()?;
-        let time = |given: Option<Duration>| given.unwrap_or(Duration::from_secs(1));
-        Some(Check {
-            argv: wanted.test.iter().skip(1).cloned().collect(),
-            interval: time(wanted.interval),
-            timeout: time(wanted.timeout),
-            start_period: Duration::ZERO,
-            start_interval: time(wanted.start_interval),
-            retries: wanted.retries.max(1),
+            self.kernel.get_image(&next.image).await
         })
     }
 
-    async fn signal(&self, id: TaskId, _: Option<&AssignedTask>, signal: StopSignal) -> Result<(), String> {
-        self.take_time(1, 5).await;
-        let is_deaf = self.kernel.lock().containers.get(&id).is_none_or(|unit| unit.is_deaf);
-        match signal {
-            StopSignal::Stop | StopSignal::Number(_) if is_deaf => {}
-            StopSignal::Stop | StopSignal::Number(_) => {
-                let lingers = self.kernel.lock().lingers;
-                self.kernel.end_later(id, 143, lingers + self.kernel.inner.dice.millis(5, 200))
+    fn prepare<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Result<u16, PrepareError>> {
+        Box::pin(async move {
+            self.take_time(1, 120).await;
+            self.kernel.get_image(&task.spec.task.container.image).await?;
+            if self.kernel.goes_wrong(3) {
+                return Err(PrepareError::Failed("the registry hung up".to_owned()));
             }
-            StopSignal::Kill => self.kernel.end_later(id, 137, self.kernel.inner.dice.millis(1, 10)),
-        }
-        Ok(())
+            if self.kernel.goes_wrong(5) {
+                return Err(PrepareError::NoSpace("no space left on device".to_owned()));
+            }
+            Ok(0)
+        })
     }
 
-    async fn remove(&self, id: TaskId, _: VolumeRemoval) -> Result<(), String> {
-        self.take_time(1, 20).await;
-        let mut state = self.kernel.lock();
-        if state.containers.get(&id).is_some_and(|unit| unit.container.is_running()) {
-            return Err("the container still runs".to_owned());
-        }
-        state.containers.remove(&id);
-        drop(state);
-        self.kernel.note("remove", id);
-        Ok(())
+    fn start<'a>(&'a self, task: &'a AssignedTask, orders: &'a Assignments) -> BoxFuture<'a, Result<(), StartFailure>> {
+        Box::pin(async move {
+            self.take_time(5, 50).await;
+            if self.kernel.goes_wrong(3) {
+                return Err(StartFailure { text: "the shim did not come up".to_owned(), exit_code: None });
+            }
+            let mounts = mounts::of_task(task);
+            if let Some(storage) = self.kernel.inner.storage.get() {
+                let deadline = tokio::time::Instant::now() + CLOSED_WAIT;
+                while mounts.iter().any(|mount| storage.is_closed(self.process.host, &mount.source))
+                    && tokio::time::Instant::now() < deadline
+                {
+                    self.take_time(10, 30).await;
+                }
+                storage
+                    .mount_all(self.process.host, task, &mounts)
+                    .map_err(|text| StartFailure { text, exit_code: None })?;
+            }
+            let file =
+                task.spec.task.container.files.first().and_then(|file| orders.payloads.get((file.id, file.version)));
+            self.kernel.begin(task, file.map(|file| file.content.bytes.to_vec()).unwrap_or_default(), mounts);
+            // The daemon may die after the container has started but before it reports this.
+            self.take_time(1, 30).await;
+            Ok(())
+        })
+    }
+
+    fn check<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Option<Check>> {
+        Box::pin(async move {
+            let wanted = task.spec.task.container.healthcheck.as_ref()?;
+            let time = |given: Option<Duration>| given.unwrap_or(Duration::from_secs(1));
+            Some(Check {
+                argv: wanted.test.iter().skip(1).cloned().collect(),
+                interval: time(wanted.interval),
+                timeout: time(wanted.timeout),
+                start_period: Duration::ZERO,
+                start_interval: time(wanted.start_interval),
+                retries: wanted.retries.max(1),
+            })
+        })
+    }
+
+    fn signal<'a>(
+        &'a self,
+        id: TaskId,
+        _: Option<&'a AssignedTask>,
+        signal: StopSignal,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            self.take_time(1, 5).await;
+            let is_deaf = self.kernel.lock().containers.get(&id).is_none_or(|unit| unit.is_deaf);
+            match signal {
+                StopSignal::Stop | StopSignal::Number(_) if is_deaf => {}
+                StopSignal::Stop | StopSignal::Number(_) => {
+                    let lingers = self.kernel.lock().lingers;
+                    self.kernel.end_later(id, 143, lingers + self.kernel.inner.dice.millis(5, 200))
+                }
+                StopSignal::Kill => self.kernel.end_later(id, 137, self.kernel.inner.dice.millis(1, 10)),
+            }
+            Ok(())
+        })
+    }
+
+    fn remove(&self, id: TaskId, _: VolumeRemoval) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.take_time(1, 20).await;
+            let mut state = self.kernel.lock();
+            if state.containers.get(&id).is_some_and(|unit| unit.container.is_running()) {
+                return Err("the container still runs".to_owned());
+            }
+            state.containers.remove(&id);
+            drop(state);
+            self.kernel.note("remove", id);
+            Ok(())
+        })
     }
 
     fn named_volumes(&self) -> Option<Vec<HeldVolume>> {
@@ -447,52 +464,61 @@ impl Host for Handle {
         WatchStream::new(self.kernel.inner.changed.subscribe()).map(|_| ()).boxed()
     }
 
-    async fn converge(&self, assignments: &Arc<Assignments>, wanted: &BTreeSet<TaskId>) -> Result<Networks, String> {
-        self.take_time(1, 15).await;
-        if self.kernel.goes_wrong(3) {
-            return Err("the kernel is busy".to_owned());
-        }
-        let name = &self.kernel.inner.name;
-        let mut state = self.kernel.lock();
-        state.ordered = assignments.log_id.index;
-        state.sandboxes.retain(|task, _| wanted.contains(task));
-        let mut host_ports = BTreeMap::new();
-        for task in assignments.tasks.iter().filter(|t| wanted.contains(&t.id)) {
-            state.sandboxes.entry(task.id).or_insert_with(|| addresses(task, assignments));
-            let ports: Vec<PortConfig> = task.ports.iter().filter(|p| p.mode == PublishMode::Host).copied().collect();
-            if !ports.is_empty() {
-                let mut number = |port: &PortConfig| {
-                    state.next_port += 1;
-                    let chosen = CHOSEN_PORTS + state.next_port;
-                    PortConfig { published: if port.published == 0 { chosen } else { port.published }, ..*port }
-                };
-                host_ports.insert(task.id, ports.iter().map(&mut number).collect());
+    fn converge<'a>(
+        &'a self,
+        assignments: &'a Arc<Assignments>,
+        wanted: &'a BTreeSet<TaskId>,
+    ) -> BoxFuture<'a, Result<Networks, String>> {
+        Box::pin(async move {
+            self.take_time(1, 15).await;
+            if self.kernel.goes_wrong(3) {
+                return Err("the kernel is busy".to_owned());
             }
-        }
-        let sandboxes = state.sandboxes.keys().copied().collect();
-        let in_use = state.sandboxes.iter().flat_map(|(task, all)| {
-            all.iter().map(|(network, address)| InUse {
-                host: name.clone(),
-                task: *task,
-                network: *network,
-                address: *address,
-            })
-        });
-        let in_use = in_use.collect();
-        drop(state);
-        self.kernel.inner.witness.uses(name, in_use);
-        Ok(Networks { is_whole: true, sandboxes, host_ports, ..Networks::default() })
+            let name = &self.kernel.inner.name;
+            let mut state = self.kernel.lock();
+            state.ordered = assignments.log_id.index;
+            state.sandboxes.retain(|task, _| wanted.contains(task));
+            let mut host_ports = BTreeMap::new();
+            for task in assignments.tasks.iter().filter(|t| wanted.contains(&t.id)) {
+                state.sandboxes.entry(task.id).or_insert_with(|| addresses(task, assignments));
+                let ports: Vec<PortConfig> =
+                    task.ports.iter().filter(|p| p.mode == PublishMode::Host).copied().collect();
+                if !ports.is_empty() {
+                    let mut number = |port: &PortConfig| {
+                        state.next_port += 1;
+                        let chosen = CHOSEN_PORTS + state.next_port;
+                        PortConfig { published: if port.published == 0 { chosen } else { port.published }, ..*port }
+                    };
+                    host_ports.insert(task.id, ports.iter().map(&mut number).collect());
+                }
+            }
+            let sandboxes = state.sandboxes.keys().copied().collect();
+            let in_use = state.sandboxes.iter().flat_map(|(task, all)| {
+                all.iter().map(|(network, address)| InUse {
+                    host: name.clone(),
+                    task: *task,
+                    network: *network,
+                    address: *address,
+                })
+            });
+            let in_use = in_use.collect();
+            drop(state);
+            self.kernel.inner.witness.uses(name, in_use);
+            Ok(Networks { is_whole: true, sandboxes, host_ports, ..Networks::default() })
+        })
     }
 
-    async fn repair(&self) -> Result<bool, String> {
-        Ok(false)
+    fn repair(&self) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move { Ok(false) })
     }
 
-    async fn disturbed(&self) {
-        std::future::pending().await
+    fn disturbed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
     }
 
-    async fn set_gossip_keys(&self, _: GossipKeys) {}
+    fn set_gossip_keys(&self, _: GossipKeys) -> BoxFuture<'_, ()> {
+        Box::pin(async move {})
+    }
 
     fn is_dead(&self, _: NodeId) -> Option<bool> {
         None
@@ -506,25 +532,29 @@ impl Host for Handle {
         self.kernel.lock().sandboxes.keys().copied().collect()
     }
 
-    async fn probe(&self, _: TaskId, _: &[String], _: Duration) -> ProbeResult {
-        self.take_time(1, 20).await;
-        ProbeResult { code: Some(i32::from(self.kernel.goes_wrong(5))), output: "asked".to_owned() }
+    fn probe<'a>(&'a self, _: TaskId, _: &'a [String], _: Duration) -> BoxFuture<'a, ProbeResult> {
+        Box::pin(async move {
+            self.take_time(1, 20).await;
+            ProbeResult { code: Some(i32::from(self.kernel.goes_wrong(5))), output: "asked".to_owned() }
+        })
     }
 
     fn logs(&self, _: &StreamRequest) -> BoxStream<'static, LogBatch> {
         stream::empty().boxed()
     }
 
-    async fn examine(&self, _: &ExamineRequest) -> Examination {
-        Examination { at: self.wall(), ..Examination::default() }
+    fn examine<'a>(&'a self, _: &'a ExamineRequest) -> BoxFuture<'a, Examination> {
+        Box::pin(async move { Examination { at: self.wall(), ..Examination::default() } })
     }
 
-    async fn samples(&self, question: &LoadQuestion) -> pb::NodeSamples {
-        let (cluster, state) = (self.kernel.inner.witness.newest(), self.kernel.lock());
-        let running = state.containers.values().filter(|unit| unit.container.is_running()).map(|unit| &unit.task);
-        let wanted = running.filter(|task| question.has_tasks && question.services.contains(&task.service));
-        let tasks = wanted.filter_map(|task| super::scaling::sample(&cluster, task.id, task.service)).collect();
-        pb::NodeSamples { tasks, complete_steps: 1, ..pb::NodeSamples::default() }
+    fn samples<'a>(&'a self, question: &'a LoadQuestion) -> BoxFuture<'a, pb::NodeSamples> {
+        Box::pin(async move {
+            let (cluster, state) = (self.kernel.inner.witness.newest(), self.kernel.lock());
+            let running = state.containers.values().filter(|unit| unit.container.is_running()).map(|unit| &unit.task);
+            let wanted = running.filter(|task| question.has_tasks && question.services.contains(&task.service));
+            let tasks = wanted.filter_map(|task| super::scaling::sample(&cluster, task.id, task.service)).collect();
+            pb::NodeSamples { tasks, complete_steps: 1, ..pb::NodeSamples::default() }
+        })
     }
 
     fn volumes(self: Arc<Self>) -> Option<Arc<dyn VolumeHost>> {
@@ -532,9 +562,11 @@ impl Host for Handle {
         Some(storage.open(self.node, self.kernel.clone(), Arc::clone(&self.process), self.network.clone()))
     }
 
-    async fn teardown(&self) -> Vec<String> {
-        self.kernel.lock().sandboxes.clear();
-        self.kernel.inner.witness.uses(&self.kernel.inner.name, Vec::new());
-        Vec::new()
+    fn teardown(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            self.kernel.lock().sandboxes.clear();
+            self.kernel.inner.witness.uses(&self.kernel.inner.name, Vec::new());
+            Vec::new()
+        })
     }
 }

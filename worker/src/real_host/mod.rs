@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-use async_trait::async_trait;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use imbl::ordmap::DiffItem;
 use ipnet::Ipv4Net;
@@ -209,7 +209,6 @@ fn container(state: &ContainerState) -> Container {
     }
 }
 
-#[async_trait]
 impl Host for RealHost {
     fn wall(&self) -> TimestampMs {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -230,24 +229,26 @@ impl Host for RealHost {
         }
     }
 
-    async fn prepare(&self, task: &AssignedTask) -> Result<u16, PrepareError> {
-        let expanded = self.expanded(task).map_err(PrepareError::Rejected)?;
-        let (ordered, task) = (task, &*expanded);
-        self.check_disks(task).await?;
-        outdated::check(task).await?;
-        let held = |why| PrepareError::Waiting(format!("{}{why}", rswarm_types::message::HELD));
-        self.check_folders(ordered).await.map_err(held)?;
-        let image = self.newest_image(task).await?;
-        self.make_volumes(task, &image).await?;
-        // Only check the spec here, so that errors are reported before the start.
-        self.plan(task, &image, &no_sandbox(task)).map_err(|error| PrepareError::Rejected(error.to_string()))?;
-        let tcp = |port: &String| port.strip_suffix("/tcp").unwrap_or(port).parse().ok();
-        let ports: Vec<u16> = image.config.exposed_ports.iter().filter_map(tcp).collect();
-        Ok(if let [only] = ports[..] { only } else { 0 })
+    fn prepare<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Result<u16, PrepareError>> {
+        Box::pin(async move {
+            let expanded = self.expanded(task).map_err(PrepareError::Rejected)?;
+            let (ordered, task) = (task, &*expanded);
+            self.check_disks(task).await?;
+            outdated::check(task).await?;
+            let held = |why| PrepareError::Waiting(format!("{}{why}", rswarm_types::message::HELD));
+            self.check_folders(ordered).await.map_err(held)?;
+            let image = self.newest_image(task).await?;
+            self.make_volumes(task, &image).await?;
+            // Only check the spec here, so that errors are reported before the start.
+            self.plan(task, &image, &no_sandbox(task)).map_err(|error| PrepareError::Rejected(error.to_string()))?;
+            let tcp = |port: &String| port.strip_suffix("/tcp").unwrap_or(port).parse().ok();
+            let ports: Vec<u16> = image.config.exposed_ports.iter().filter_map(tcp).collect();
+            Ok(if let [only] = ports[..] { only } else { 0 })
+        })
     }
 
-    async fn fetch_image(&self, image: &NextImage) -> Result<(), FetchFailure> {
-        self.get_ahead(image).await
+    fn fetch_image<'a>(&'a self, image: &'a NextImage) -> BoxFuture<'a, Result<(), FetchFailure>> {
+        Box::pin(self.get_ahead(image))
     }
 
     fn volume_plugins(&self) -> Vec<String> {
@@ -272,137 +273,160 @@ impl Host for RealHost {
         (devices.names(), distinct.map(resource).collect())
     }
 
-    async fn mount(&self, task: &AssignedTask) -> Result<(), StartFailure> {
-        let failed = |text: String| StartFailure { text, exit_code: None };
-        let expanded = self.expanded(task).map_err(failed)?;
-        let (ordered, task) = (task, &*expanded);
-        self.remember_disks(task).await.map_err(failed)?;
-        outdated::check(task).await.map_err(|error| failed(error.to_string()))?;
-        self.admit_folders(ordered).await.map_err(failed)?;
-        let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
-        let names = self.make_volumes(task, &image).await.map_err(|error| failed(error.to_string()))?;
-        let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let held = self.volumes.hold(&task.id.to_string(), &names).await.map_err(|error| failed(chain(&error)))?;
-        lock(&self.held).insert(task.id, held);
-        Ok(())
-    }
-
-    async fn start(&self, task: &AssignedTask, assignments: &Assignments) -> Result<(), StartFailure> {
-        let held = lock(&self.held).remove(&task.id);
-        let failed = |text: String| StartFailure { text, exit_code: None };
-        let expanded = self.expanded(task).map_err(failed)?;
-        let (ordered, task) = (task, &*expanded);
-        if !task.spec.task.container.mounts.is_empty() {
-            // The attempt at the arrival of the orders may have failed.
-            let added = self.add_deployer_folders(&self.deployer_folders(task, &assignments.node.deployer_folders));
-            added.map_err(|error| failed(format!("cannot record the deployers' folders: {error}")))?;
-        }
-        let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
-        let sandbox = self.sandbox(task, assignments).await.map_err(failed)?;
-        self.check_joined(task, assignments).map_err(failed)?;
-        self.fill_volumes(task, &image, assignments).await.map_err(failed)?;
-        let slot = self.layer_slot(ordered, &image, assignments).map_err(failed)?;
-        let task = &*self.with_volumes_from(task, assignments).map_err(failed)?;
-        let mut plan = self.plan(task, &image, &sandbox).map_err(|error| failed(error.to_string()))?;
-        let image_of =
-            |other: &AssignedTask| self.images.get(&other.spec.task.container.image).map(|image| image.config);
-        plan.env.extend(links::env(task, assignments, |other| image_of(other).unwrap_or_default()));
-        // Hold the lock until the container has started, so that the next one sees which resources are in use.
-        let exclusive = writers::exclusive(task, assignments);
-        let needs_turn = !task.spec.task.generic_resources.is_empty() || !exclusive.is_empty();
-        let _turn = if needs_turn { Some(self.claiming.lock().await) } else { None };
-        writers::check(&self.runtime, task, &exclusive, assignments).map_err(failed)?;
-        let mut devices = task.spec.task.container.devices.clone();
-        if !task.spec.task.generic_resources.is_empty() {
-            let running = self.containers().into_iter().filter(|(id, c)| c.is_running() && *id != task.id);
-            let others: Vec<Vec<String>> = running.map(|(id, _)| self.runtime.env(&id.to_string())).collect();
-            let has: Vec<GenericResource> =
-                self.devices().1.into_iter().chain(self.generic_resources.clone()).collect();
-            let claims = claims::claims(&task.spec.task.generic_resources, &has, &others).map_err(failed)?;
-            plan.env.extend(claims.iter().map(Claim::variable));
-            devices.extend(claims.iter().flat_map(Claim::devices));
-        }
-        if !devices.is_empty() {
-            self.device_specs.devices().give(&mut plan, &devices).map_err(|error| failed(chain(&error)))?;
-        }
-        let container = Labelled {
-            id: task.id.to_string(),
-            name: if task.is_standalone() { task.spec.name.clone() } else { task_name(task) },
-            // The spec of a standalone container contains the image's id, so use the tag.
-            image: match image.repo_tags.first() {
-                Some(tag) if task.is_standalone() => tag.clone(),
-                _ => task.spec.task.container.image.clone(),
-            },
-            image_id: image.id.to_string(),
-            labels: image.config.labels.clone().into_iter().chain(labels(task, self.node)).collect(),
-            created: self.runtime.made_at(&task.id.to_string()).unwrap_or_else(|| self.wall()),
-            ..Labelled::default()
-        };
-        plan.log_to(&driver_of(task.spec.task.log_driver.as_ref(), self.runtime.log_driver()), container);
-        plan.log_owner = logs::owner(task, assignments);
-        if let Some(held) = &held {
-            plan.move_volumes(&held.places);
-        }
-        if task.is_standalone() {
-            lock(&self.standalone).insert(task.id);
-        }
-        let is_again = self.containers().contains_key(&task.id);
-        if is_again {
-            self.overlay.restore(task.id).await.map_err(|error| failed(chain(&error)))?;
-        }
-        self.payloads.write(&subject(task, &self.facts), assignments, plan.host.users.as_ref()).map_err(failed)?;
-        if task.spec.one_off.as_ref().is_some_and(|own| own.is_attached) && !is_again {
-            self.runtime.await_reader(&task.id.to_string());
-        }
-        let started =
-            if is_again { self.runtime.start_again(plan).await } else { self.runtime.start_in(slot, plan).await };
-        self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
-        if started.is_ok() {
-            self.remember_folders(ordered).await;
-        }
-        started.map(drop).map_err(|error| {
-            self.payloads.remove(task.id);
-            StartFailure { exit_code: error.exit_code(), text: chain(&error) }
+    fn mount<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Result<(), StartFailure>> {
+        Box::pin(async move {
+            let failed = |text: String| StartFailure { text, exit_code: None };
+            let expanded = self.expanded(task).map_err(failed)?;
+            let (ordered, task) = (task, &*expanded);
+            self.remember_disks(task).await.map_err(failed)?;
+            outdated::check(task).await.map_err(|error| failed(error.to_string()))?;
+            self.admit_folders(ordered).await.map_err(failed)?;
+            let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
+            let names = self.make_volumes(task, &image).await.map_err(|error| failed(error.to_string()))?;
+            let names: Vec<&str> = names.iter().map(String::as_str).collect();
+            let held = self.volumes.hold(&task.id.to_string(), &names).await.map_err(|error| failed(chain(&error)))?;
+            lock(&self.held).insert(task.id, held);
+            Ok(())
         })
     }
 
-    async fn check(&self, task: &AssignedTask) -> Option<Check> {
-        let spec = &task.spec.task.container;
-        let image = self.image(&spec.image).await;
-        check_of(spec.healthcheck.as_ref(), image.as_ref().and_then(|i| i.config.healthcheck.as_ref()))
+    fn start<'a>(
+        &'a self,
+        task: &'a AssignedTask,
+        assignments: &'a Assignments,
+    ) -> BoxFuture<'a, Result<(), StartFailure>> {
+        Box::pin(async move {
+            let held = lock(&self.held).remove(&task.id);
+            let failed = |text: String| StartFailure { text, exit_code: None };
+            let expanded = self.expanded(task).map_err(failed)?;
+            let (ordered, task) = (task, &*expanded);
+            if !task.spec.task.container.mounts.is_empty() {
+                // The attempt at the arrival of the orders may have failed.
+                let added = self.add_deployer_folders(&self.deployer_folders(task, &assignments.node.deployer_folders));
+                added.map_err(|error| failed(format!("cannot record the deployers' folders: {error}")))?;
+            }
+            let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
+            let sandbox = self.sandbox(task, assignments).await.map_err(failed)?;
+            self.check_joined(task, assignments).map_err(failed)?;
+            self.fill_volumes(task, &image, assignments).await.map_err(failed)?;
+            let slot = self.layer_slot(ordered, &image, assignments).map_err(failed)?;
+            let task = &*self.with_volumes_from(task, assignments).map_err(failed)?;
+            let mut plan = self.plan(task, &image, &sandbox).map_err(|error| failed(error.to_string()))?;
+            let image_of =
+                |other: &AssignedTask| self.images.get(&other.spec.task.container.image).map(|image| image.config);
+            plan.env.extend(links::env(task, assignments, |other| image_of(other).unwrap_or_default()));
+            // Hold the lock until the container has started, so that the next one sees which resources are in use.
+            let exclusive = writers::exclusive(task, assignments);
+            let needs_turn = !task.spec.task.generic_resources.is_empty() || !exclusive.is_empty();
+            let _turn = if needs_turn { Some(self.claiming.lock().await) } else { None };
+            writers::check(&self.runtime, task, &exclusive, assignments).map_err(failed)?;
+            let mut devices = task.spec.task.container.devices.clone();
+            if !task.spec.task.generic_resources.is_empty() {
+                let running = self.containers().into_iter().filter(|(id, c)| c.is_running() && *id != task.id);
+                let others: Vec<Vec<String>> = running.map(|(id, _)| self.runtime.env(&id.to_string())).collect();
+                let has: Vec<GenericResource> =
+                    self.devices().1.into_iter().chain(self.generic_resources.clone()).collect();
+                let claims = claims::claims(&task.spec.task.generic_resources, &has, &others).map_err(failed)?;
+                plan.env.extend(claims.iter().map(Claim::variable));
+                devices.extend(claims.iter().flat_map(Claim::devices));
+            }
+            if !devices.is_empty() {
+                self.device_specs.devices().give(&mut plan, &devices).map_err(|error| failed(chain(&error)))?;
+            }
+            let container = Labelled {
+                id: task.id.to_string(),
+                name: if task.is_standalone() { task.spec.name.clone() } else { task_name(task) },
+                // The spec of a standalone container contains the image's id, so use the tag.
+                image: match image.repo_tags.first() {
+                    Some(tag) if task.is_standalone() => tag.clone(),
+                    _ => task.spec.task.container.image.clone(),
+                },
+                image_id: image.id.to_string(),
+                labels: image.config.labels.clone().into_iter().chain(labels(task, self.node)).collect(),
+                created: self.runtime.made_at(&task.id.to_string()).unwrap_or_else(|| self.wall()),
+                ..Labelled::default()
+            };
+            plan.log_to(&driver_of(task.spec.task.log_driver.as_ref(), self.runtime.log_driver()), container);
+            plan.log_owner = logs::owner(task, assignments);
+            if let Some(held) = &held {
+                plan.move_volumes(&held.places);
+            }
+            if task.is_standalone() {
+                lock(&self.standalone).insert(task.id);
+            }
+            let is_again = self.containers().contains_key(&task.id);
+            if is_again {
+                self.overlay.restore(task.id).await.map_err(|error| failed(chain(&error)))?;
+            }
+            self.payloads.write(&subject(task, &self.facts), assignments, plan.host.users.as_ref()).map_err(failed)?;
+            if task.spec.one_off.as_ref().is_some_and(|own| own.is_attached) && !is_again {
+                self.runtime.await_reader(&task.id.to_string());
+            }
+            let started =
+                if is_again { self.runtime.start_again(plan).await } else { self.runtime.start_in(slot, plan).await };
+            self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
+            if started.is_ok() {
+                self.remember_folders(ordered).await;
+            }
+            started.map(drop).map_err(|error| {
+                self.payloads.remove(task.id);
+                StartFailure { exit_code: error.exit_code(), text: chain(&error) }
+            })
+        })
     }
 
-    async fn let_answer(&self, id: TaskId, patience: Duration) {
-        look::await_edges(&self.runtime, id, &self.edge).await;
-        look::await_silence(&self.runtime, id, patience).await;
+    fn check<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Option<Check>> {
+        Box::pin(async move {
+            let spec = &task.spec.task.container;
+            let image = self.image(&spec.image).await;
+            check_of(spec.healthcheck.as_ref(), image.as_ref().and_then(|i| i.config.healthcheck.as_ref()))
+        })
     }
 
-    async fn signal(&self, id: TaskId, task: Option<&AssignedTask>, signal: StopSignal) -> Result<(), String> {
-        let id = id.to_string();
-        let sent = match signal {
-            StopSignal::Stop => self.runtime.signal(&id, self.stop_signal(task)).and_then(|()| self.runtime.wake(&id)),
-            StopSignal::Kill => self.runtime.kill(&id),
-            StopSignal::Number(number) => self.runtime.signal(&id, number),
-        };
-        match sent {
-            Ok(()) | Err(rswarm_runtime::OperateError::NotFound(_)) => Ok(()),
-            Err(error) => Err(chain(&error)),
-        }
+    fn let_answer(&self, id: TaskId, patience: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            look::await_edges(&self.runtime, id, &self.edge).await;
+            look::await_silence(&self.runtime, id, patience).await;
+        })
     }
 
-    async fn hold(&self, id: TaskId, is_held: bool) -> Result<(), String> {
-        self.runtime.hold(&id.to_string(), is_held).await.map_err(|error| error.to_string())
+    fn signal<'a>(
+        &'a self,
+        id: TaskId,
+        task: Option<&'a AssignedTask>,
+        signal: StopSignal,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let id = id.to_string();
+            let sent = match signal {
+                StopSignal::Stop => {
+                    self.runtime.signal(&id, self.stop_signal(task)).and_then(|()| self.runtime.wake(&id))
+                }
+                StopSignal::Kill => self.runtime.kill(&id),
+                StopSignal::Number(number) => self.runtime.signal(&id, number),
+            };
+            match sent {
+                Ok(()) | Err(rswarm_runtime::OperateError::NotFound(_)) => Ok(()),
+                Err(error) => Err(chain(&error)),
+            }
+        })
     }
 
-    async fn pause(&self, id: TaskId, is_paused: bool) -> Result<(), String> {
-        self.runtime.pause(&id.to_string(), is_paused).await.map_err(|error| error.to_string())
+    fn hold(&self, id: TaskId, is_held: bool) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.runtime.hold(&id.to_string(), is_held).await.map_err(|error| error.to_string()) })
     }
 
-    async fn limit(&self, id: TaskId, limits: Resources, processors: ProcessorChange) -> Result<(), String> {
-        let runtime = self.runtime.clone();
-        // Use a blocking thread: before the kernel lowers a memory limit, it may have to write memory to disk.
-        let limited = rswarm_runtime::blocking(move || runtime.limit(&id.to_string(), &limits, &processors));
-        limited.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    fn pause(&self, id: TaskId, is_paused: bool) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.runtime.pause(&id.to_string(), is_paused).await.map_err(|error| error.to_string()) })
+    }
+
+    fn limit(&self, id: TaskId, limits: Resources, processors: ProcessorChange) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let runtime = self.runtime.clone();
+            // Use a blocking thread: before the kernel lowers a memory limit, it may have to write memory to disk.
+            let limited = rswarm_runtime::blocking(move || runtime.limit(&id.to_string(), &limits, &processors));
+            limited.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        })
     }
 
     fn exchange_files(&self, task: &AssignedTask, assignments: &Assignments) -> Result<(), String> {
@@ -419,10 +443,12 @@ impl Host for RealHost {
         lock(&self.restarting).insert(id);
     }
 
-    async fn keep_log(&self, id: TaskId, has_failed: bool, age: Duration) {
-        if let Err(error) = self.runtime.keep_log(&id.to_string(), has_failed, age).await {
-            tracing::warn!(task.id = %id, %error, "cannot keep the log of a removed task");
-        }
+    fn keep_log(&self, id: TaskId, has_failed: bool, age: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(error) = self.runtime.keep_log(&id.to_string(), has_failed, age).await {
+                tracing::warn!(task.id = %id, %error, "cannot keep the log of a removed task");
+            }
+        })
     }
 
     fn note_failure(&self, task: &AssignedTask, why: &str) {
@@ -433,20 +459,24 @@ impl Host for RealHost {
         self.incidents.note(self.wall(), None, topic, format!("{} {words}", self.facts.hostname));
     }
 
-    async fn remove(&self, id: TaskId, volumes: VolumeRemoval) -> Result<(), String> {
-        self.payloads.remove(id);
-        let id = id.to_string();
-        if !matches!(self.runtime.state(&id), Some(ContainerState::Running { .. })) {
-            self.remove_volumes(&id, volumes).await.map_err(|error| chain(&error))?;
-        }
-        self.runtime.delete(&id, true).await.map_err(|error| chain(&error))?;
-        self.removed.notify_one();
-        Ok(())
+    fn remove(&self, id: TaskId, volumes: VolumeRemoval) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.payloads.remove(id);
+            let id = id.to_string();
+            if !matches!(self.runtime.state(&id), Some(ContainerState::Running { .. })) {
+                self.remove_volumes(&id, volumes).await.map_err(|error| chain(&error))?;
+            }
+            self.runtime.delete(&id, true).await.map_err(|error| chain(&error))?;
+            self.removed.notify_one();
+            Ok(())
+        })
     }
 
-    async fn discard_layers(&self) -> io::Result<()> {
-        let parked = self.runtime.parked_layers()?;
-        self.runtime.discard_layers(parked.into_iter().map(|(_, container)| container).collect()).await
+    fn discard_layers(&self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            let parked = self.runtime.parked_layers()?;
+            self.runtime.discard_layers(parked.into_iter().map(|(_, container)| container).collect()).await
+        })
     }
 
     fn containers(&self) -> Containers {
@@ -514,8 +544,12 @@ impl Host for RealHost {
         .boxed()
     }
 
-    async fn converge(&self, assignments: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Result<Networks, String> {
-        self.converge_networks(assignments, sandboxes).await
+    fn converge<'a>(
+        &'a self,
+        assignments: &'a Arc<Assignments>,
+        sandboxes: &'a BTreeSet<TaskId>,
+    ) -> BoxFuture<'a, Result<Networks, String>> {
+        Box::pin(self.converge_networks(assignments, sandboxes))
     }
 
     fn add_deployer_folders(&self, folders: &[String]) -> io::Result<()> {
@@ -531,29 +565,35 @@ impl Host for RealHost {
         self.edge.is_serving()
     }
 
-    async fn edge_metrics(&self) -> String {
-        self.edge.metrics().await
+    fn edge_metrics(&self) -> BoxFuture<'_, String> {
+        Box::pin(async move { self.edge.metrics().await })
     }
 
-    async fn fast_path(&self) -> FastPathState {
-        self.overlay.fast_path().await
+    fn fast_path(&self) -> BoxFuture<'_, FastPathState> {
+        Box::pin(async move { self.overlay.fast_path().await })
     }
 
-    async fn repair(&self) -> Result<bool, String> {
-        let repaired = self.overlay.repair().await.map_err(|error| chain(&error));
-        self.follow_gateway().await;
-        repaired
+    fn repair(&self) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move {
+            let repaired = self.overlay.repair().await.map_err(|error| chain(&error));
+            self.follow_gateway().await;
+            repaired
+        })
     }
 
-    async fn disturbed(&self) {
-        if let Err(error) = self.overlay.watch().await {
-            tracing::warn!(error = chain(&error), "cannot watch the container networks; retrying");
-            tokio::time::sleep(WATCH_AGAIN).await;
-        }
+    fn disturbed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(error) = self.overlay.watch().await {
+                tracing::warn!(error = chain(&error), "cannot watch the container networks; retrying");
+                tokio::time::sleep(WATCH_AGAIN).await;
+            }
+        })
     }
 
-    async fn set_gossip_keys(&self, keys: GossipKeys) {
-        self.overlay.set_gossip_keys(keys).await;
+    fn set_gossip_keys(&self, keys: GossipKeys) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.overlay.set_gossip_keys(keys).await;
+        })
     }
 
     fn is_dead(&self, node: NodeId) -> Option<bool> {
@@ -576,93 +616,111 @@ impl Host for RealHost {
         })
     }
 
-    async fn probe(&self, id: TaskId, argv: &[String], timeout: Duration) -> ProbeResult {
-        let id = id.to_string();
-        let outcome = loop {
-            // A paused container cannot answer.
-            while self.runtime.is_paused(&id) {
-                tokio::time::sleep(PAUSE_POLL).await;
+    fn probe<'a>(&'a self, id: TaskId, argv: &'a [String], timeout: Duration) -> BoxFuture<'a, ProbeResult> {
+        Box::pin(async move {
+            let id = id.to_string();
+            let outcome = loop {
+                // A paused container cannot answer.
+                while self.runtime.is_paused(&id) {
+                    tokio::time::sleep(PAUSE_POLL).await;
+                }
+                let frozen = self.runtime.frozen_for(&id);
+                let outcome = self.runtime.exec(&id, argv.to_vec(), Vec::new(), None, timeout).await;
+                // A check does not count if it failed because a copy or a lease froze the container.
+                let has_passed = outcome.as_ref().is_ok_and(|outcome| outcome.code == Some(0));
+                if has_passed
+                    || !self.runtime.is_paused(&id)
+                        && self.runtime.frozen_for(&id).saturating_sub(frozen) <= timeout / 2
+                {
+                    break outcome;
+                }
+            };
+            match outcome {
+                Ok(outcome) if outcome.timed_out => {
+                    ProbeResult { code: None, output: format!("the health check took longer than {timeout:?}") }
+                }
+                Ok(outcome) => ProbeResult {
+                    code: Some(outcome.code.unwrap_or(-1)),
+                    output: String::from_utf8_lossy(&outcome.output).into_owned(),
+                },
+                Err(error) => ProbeResult { code: None, output: error.to_string() },
             }
-            let frozen = self.runtime.frozen_for(&id);
-            let outcome = self.runtime.exec(&id, argv.to_vec(), Vec::new(), None, timeout).await;
-            // A check does not count if it failed because a copy or a lease froze the container.
-            let has_passed = outcome.as_ref().is_ok_and(|outcome| outcome.code == Some(0));
-            if has_passed
-                || !self.runtime.is_paused(&id) && self.runtime.frozen_for(&id).saturating_sub(frozen) <= timeout / 2
-            {
-                break outcome;
-            }
-        };
-        match outcome {
-            Ok(outcome) if outcome.timed_out => {
-                ProbeResult { code: None, output: format!("the health check took longer than {timeout:?}") }
-            }
-            Ok(outcome) => ProbeResult {
-                code: Some(outcome.code.unwrap_or(-1)),
-                output: String::from_utf8_lossy(&outcome.output).into_owned(),
-            },
-            Err(error) => ProbeResult { code: None, output: error.to_string() },
-        }
+        })
     }
 
     fn logs(&self, request: &StreamRequest) -> BoxStream<'static, LogBatch> {
         self.merged_logs(request)
     }
 
-    async fn lay_out(&self, task: &AssignedTask) -> Result<(), String> {
-        let image = self.bring_image(task).await.map_err(|error| error.to_string())?;
-        self.make_volumes(task, &image).await.map_err(|error| error.to_string())?;
-        let plan = self.plan(task, &image, &no_sandbox(task)).map_err(|error| error.to_string())?;
-        self.runtime.lay_out(plan).await.map_err(|error| chain(&error))
+    fn lay_out<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let image = self.bring_image(task).await.map_err(|error| error.to_string())?;
+            self.make_volumes(task, &image).await.map_err(|error| error.to_string())?;
+            let plan = self.plan(task, &image, &no_sandbox(task)).map_err(|error| error.to_string())?;
+            self.runtime.lay_out(plan).await.map_err(|error| chain(&error))
+        })
     }
 
-    async fn enter(&self, id: TaskId, order: pb::EnterOrder, caller: Caller) -> Ending {
-        match self.mount_for_copy(id, &order).await {
-            Ok(_mounted) => enter::serve(&self.runtime, id, order, caller).await,
-            Err(why) => {
-                caller.refuse(pb::EnterFailure::Other, why).await;
-                enter::no_ending()
+    #[expect(clippy::async_yields_async, reason = "the caller awaits the ending later")]
+    fn enter(&self, id: TaskId, order: pb::EnterOrder, caller: Caller) -> BoxFuture<'_, Ending> {
+        Box::pin(async move {
+            match self.mount_for_copy(id, &order).await {
+                Ok(_mounted) => enter::serve(&self.runtime, id, order, caller).await,
+                Err(why) => {
+                    caller.refuse(pb::EnterFailure::Other, why).await;
+                    enter::no_ending()
+                }
             }
-        }
+        })
     }
 
-    async fn sandbox(&self, task: &AssignedTask, assignments: &Assignments) -> Result<Sandbox, String> {
-        let mut sandbox = self.network_of(task, assignments).await?;
-        sandbox.host = Arc::clone(&task.host);
-        let hosts = &task.spec.task.container.hosts;
-        if hosts.iter().any(|entry| entry.address == HostAddress::Node) {
-            let addresses = match sandbox.netns {
-                NetNs::Host => vec![Ipv4Addr::LOCALHOST.into()],
-                _ => self.overlay.gateway().await.map(|net| net.addr().into()).into_iter().collect(),
-            };
-            sandbox.hosts.push_str(&files::node_hosts(hosts, &addresses));
-        }
-        Ok(sandbox)
+    fn sandbox<'a>(
+        &'a self,
+        task: &'a AssignedTask,
+        assignments: &'a Assignments,
+    ) -> BoxFuture<'a, Result<Sandbox, String>> {
+        Box::pin(async move {
+            let mut sandbox = self.network_of(task, assignments).await?;
+            sandbox.host = Arc::clone(&task.host);
+            let hosts = &task.spec.task.container.hosts;
+            if hosts.iter().any(|entry| entry.address == HostAddress::Node) {
+                let addresses = match sandbox.netns {
+                    NetNs::Host => vec![Ipv4Addr::LOCALHOST.into()],
+                    _ => self.overlay.gateway().await.map(|net| net.addr().into()).into_iter().collect(),
+                };
+                sandbox.hosts.push_str(&files::node_hosts(hosts, &addresses));
+            }
+            Ok(sandbox)
+        })
     }
 
-    async fn order_build(&self, order: BuildOrder) {
-        // Ignore errors: the daemon is stopping, and the other node sees the connection end.
-        let _ = self.builds.send(order).await;
+    fn order_build(&self, order: BuildOrder) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // Ignore errors: the daemon is stopping, and the other node sees the connection end.
+            let _ = self.builds.send(order).await;
+        })
     }
 
     fn volumes(self: Arc<Self>) -> Option<Arc<dyn VolumeHost>> {
         self.credentials.is_some().then_some(self as _)
     }
 
-    async fn offer_volumes(&self, order: pb::ReceiveVolumesOrder, caller: Caller) {
-        self.take_transfer(order, caller).await;
+    fn offer_volumes(&self, order: pb::ReceiveVolumesOrder, caller: Caller) -> BoxFuture<'_, ()> {
+        Box::pin(self.take_transfer(order, caller))
     }
 
-    async fn use_repository(&self, order: pb::RepositoryOrder, caller: Caller) {
-        self.answer_repository(order, caller).await;
+    fn use_repository(&self, order: pb::RepositoryOrder, caller: Caller) -> BoxFuture<'_, ()> {
+        Box::pin(self.answer_repository(order, caller))
     }
 
-    async fn list_volumes(&self, order: pb::ListVolumesOrder) -> Result<Vec<pb::NodeVolume>, String> {
-        crate::volume_list::folders(&self.volumes, order).await
+    fn list_volumes(&self, order: pb::ListVolumesOrder) -> BoxFuture<'_, Result<Vec<pb::NodeVolume>, String>> {
+        Box::pin(async move { crate::volume_list::folders(&self.volumes, order).await })
     }
 
-    async fn give_part(&self, part: pb::ReadBlobOrder, caller: Caller) {
-        neighbours::give(&self.images, &self.handover, self.credentials.as_ref(), part, caller).await;
+    fn give_part(&self, part: pb::ReadBlobOrder, caller: Caller) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            neighbours::give(&self.images, &self.handover, self.credentials.as_ref(), part, caller).await;
+        })
     }
 
     fn cluster_images(&self) -> Option<crate::ClusterImages> {
@@ -676,23 +734,27 @@ impl Host for RealHost {
         let _ = self.managers.set(managers);
     }
 
-    async fn examine(&self, request: &ExamineRequest) -> Examination {
-        // Only managers send this request, so the node is in a cluster.
-        let Some(credentials) = &self.credentials else { return Examination::default() };
-        examine::node(request, self.wall(), &self.overlay, &self.disk, credentials).await
+    fn examine<'a>(&'a self, request: &'a ExamineRequest) -> BoxFuture<'a, Examination> {
+        Box::pin(async move {
+            // Only managers send this request, so the node is in a cluster.
+            let Some(credentials) = &self.credentials else { return Examination::default() };
+            examine::node(request, self.wall(), &self.overlay, &self.disk, credentials).await
+        })
     }
 
-    async fn samples(&self, question: &LoadQuestion) -> pb::NodeSamples {
-        if question.is_of_splits {
-            let splits = self.edge.split_samples(&question.services).await;
-            return pb::NodeSamples { splits, ..pb::NodeSamples::default() };
-        }
-        if question.is_of_logs || question.incidents_since.is_some() {
-            let history =
-                pb::NodeHistory { incidents: self.incidents.answer(question), logs: self.logged_tasks(question) };
-            return pb::NodeSamples { history: Some(history), ..pb::NodeSamples::default() };
-        }
-        self.samples.answer(question).await
+    fn samples<'a>(&'a self, question: &'a LoadQuestion) -> BoxFuture<'a, pb::NodeSamples> {
+        Box::pin(async move {
+            if question.is_of_splits {
+                let splits = self.edge.split_samples(&question.services).await;
+                return pb::NodeSamples { splits, ..pb::NodeSamples::default() };
+            }
+            if question.is_of_logs || question.incidents_since.is_some() {
+                let history =
+                    pb::NodeHistory { incidents: self.incidents.answer(question), logs: self.logged_tasks(question) };
+                return pb::NodeSamples { history: Some(history), ..pb::NodeSamples::default() };
+            }
+            self.samples.answer(question).await
+        })
     }
 
     fn tell(&self, kind: &str, action: String, id: String, attributes: BTreeMap<String, String>) {
@@ -702,27 +764,31 @@ impl Host for RealHost {
         self.events.tell(Event { kind: kind.to_owned(), action, id, attributes, at, missing: 0 });
     }
 
-    async fn leave_cluster(&self) -> Result<(), String> {
-        let edge = self.edge.stop().await.map_err(|error| format!("the edge's files: {error}"));
-        self.overlay.end_netd().await.map_err(|error| chain(&error)).and(edge)
+    fn leave_cluster(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let edge = self.edge.stop().await.map_err(|error| format!("the edge's files: {error}"));
+            self.overlay.end_netd().await.map_err(|error| chain(&error)).and(edge)
+        })
     }
 
-    async fn teardown(&self) -> Vec<String> {
-        let mut left = Vec::new();
-        if let Err(error) = self.edge.stop().await {
-            left.push(format!("the edge's files: {error}"));
-        }
-        if let Err(errors) = self.overlay.teardown().await {
-            left.extend(errors.iter().map(|error| chain(error)));
-        }
-        if let Err(error) = self.payloads.close() {
-            left.push(format!("the folder of secrets: {error}"));
-        }
-        for cgroup in &self.own_cgroups {
-            if let Err(error) = cgroups::remove(cgroup) {
-                left.push(format!("cgroup {}: {error}", cgroup.display()));
+    fn teardown(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            let mut left = Vec::new();
+            if let Err(error) = self.edge.stop().await {
+                left.push(format!("the edge's files: {error}"));
             }
-        }
-        left
+            if let Err(errors) = self.overlay.teardown().await {
+                left.extend(errors.iter().map(|error| chain(error)));
+            }
+            if let Err(error) = self.payloads.close() {
+                left.push(format!("the folder of secrets: {error}"));
+            }
+            for cgroup in &self.own_cgroups {
+                if let Err(error) = cgroups::remove(cgroup) {
+                    left.push(format!("cgroup {}: {error}", cgroup.display()));
+                }
+            }
+            left
+        })
     }
 }

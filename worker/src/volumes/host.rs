@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use rswarm_types::id::{GroupId, KeptId};
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::volume::{
@@ -118,46 +119,45 @@ pub trait Offer: Send {
 
 /// Everything that a worker does to managed volumes. A method that changes the disk has synced it when it returns. After
 /// a crash, its change is complete or absent. Such a future must not be dropped; the others may be.
-#[async_trait]
 pub trait VolumeHost: Send + Sync + 'static {
     /// Returns the time since the host started, including sleep.
     fn uptime(&self) -> Duration;
 
     /// Returns what the disk has. It does not measure folders, so it is cheap.
-    async fn holdings(&self) -> Result<BTreeMap<GroupId, Holding>, String>;
+    fn holdings(&self) -> BoxFuture<'_, Result<BTreeMap<GroupId, Holding>, String>>;
 
     /// Measures the disk space of volumes.
-    async fn size(&self, volumes: &[String]) -> Result<Bytes, String>;
+    fn size<'a>(&'a self, volumes: &'a [String]) -> BoxFuture<'a, Result<Bytes, String>>;
 
     /// Writes a mark without moving any folder. With an owner's mark, the volumes of these names become managed as they
     /// are, also if they had the mark of another group. Fails if one of them is not a plain folder.
-    async fn write_mark(&self, mark: &Mark) -> Result<(), String>;
+    fn write_mark<'a>(&'a self, mark: &'a Mark) -> BoxFuture<'a, Result<(), String>>;
 
     /// Puts folders in place and writes an owner's mark. Volumes of the same names become a kept copy. Fails while a
     /// container uses one of them.
-    async fn take_over(&self, mark: &Mark, source: Source) -> Result<(), String>;
+    fn take_over<'a>(&'a self, mark: &'a Mark, source: Source) -> BoxFuture<'a, Result<(), String>>;
 
     /// Moves the volumes aside and writes a standby's mark. Fails while a container uses one of them.
-    async fn step_down(&self, mark: &Mark, leftover: Leftover) -> Result<(), String>;
+    fn step_down<'a>(&'a self, mark: &'a Mark, leftover: Leftover) -> BoxFuture<'a, Result<(), String>>;
 
     /// Turns the node's copy into a kept copy. Leaves the mark and the volumes.
-    async fn keep_copy(&self, group: GroupId, reason: &str) -> Result<(), String>;
+    fn keep_copy<'a>(&'a self, group: GroupId, reason: &'a str) -> BoxFuture<'a, Result<(), String>>;
 
     /// Deletes the node's copy with its drafts. Leaves the mark, volumes and kept copies.
-    async fn remove_copy(&self, group: GroupId) -> Result<(), String>;
+    fn remove_copy(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>>;
 
     /// Deletes what the node remembers about its transfers to other nodes than these. This future may be dropped.
-    async fn forget_receivers(&self, _group: GroupId, _except: Vec<NodeId>) -> Result<(), String> {
-        Ok(())
+    fn forget_receivers(&self, _group: GroupId, _except: Vec<NodeId>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Deletes the folder of a restore and its delivered data, whether or not they are complete.
-    async fn remove_restore(&self, group: GroupId) -> Result<(), String>;
+    fn remove_restore(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>>;
 
     /// Deletes the mark and the copy. An owner's volumes become ordinary ones, or are deleted with `removes_data`.
-    async fn release(&self, group: GroupId, removes_data: bool) -> Result<(), String>;
+    fn release(&self, group: GroupId, removes_data: bool) -> BoxFuture<'_, Result<(), String>>;
 
-    async fn remove_kept(&self, group: GroupId, id: KeptId) -> Result<(), String>;
+    fn remove_kept(&self, group: GroupId, id: KeptId) -> BoxFuture<'_, Result<(), String>>;
 
     /// Returns the containers that mount one of these volumes and run, are frozen or are starting.
     fn users(&self, volumes: &[String]) -> Vec<TaskId>;
@@ -174,56 +174,56 @@ pub trait VolumeHost: Send + Sync + 'static {
     /// freezes them at that time. `None` ends the lease, so that they run without one.
     ///
     /// Returns whether the lease is enforced. It is not if the node has no mark for these volumes.
-    async fn set_lease(&self, group: GroupId, until: Option<Duration>) -> Result<bool, String>;
+    fn set_lease(&self, group: GroupId, until: Option<Duration>) -> BoxFuture<'_, Result<bool, String>>;
 
     /// Kills the containers that mount these volumes, without letting frozen ones run again.
-    async fn kill_users(&self, volumes: &[String]) -> Result<(), String>;
+    fn kill_users<'a>(&'a self, volumes: &'a [String]) -> BoxFuture<'a, Result<(), String>>;
 
     /// Sends a copy, and returns when the receiver has synced it. Returns the error of the `after` hook, if any.
-    async fn send(
+    fn send(
         &self,
         transfer: Transfer,
         progress: watch::Sender<Progress>,
-    ) -> Result<Option<String>, TransferError>;
+    ) -> BoxFuture<'_, Result<Option<String>, TransferError>>;
 
     /// Waits for the next transfer to this node. Cancel safe.
-    async fn next_offer(&self) -> Box<dyn Offer>;
+    fn next_offer(&self) -> BoxFuture<'_, Box<dyn Offer>>;
 
     /// Pulls an image for the tasks that will move here.
-    async fn pull(&self, image: &str, auth: &RegistryAuth) -> Result<(), String>;
+    fn pull<'a>(&'a self, image: &'a str, auth: &'a RegistryAuth) -> BoxFuture<'a, Result<(), String>>;
 
     /// Backs up the node's copy, for the run in the orders. Newer copies may arrive as soon as `progress` has changed.
-    async fn back_up(
+    fn back_up(
         &self,
         orders: Arc<VolumeOrders>,
         settings: BackupSettings,
         progress: watch::Sender<Progress>,
-    ) -> BackupResult;
+    ) -> BoxFuture<'_, BackupResult>;
 
     /// Completes the copy of the folders in place that a filled restore replaces or converts. No container runs.
-    async fn save_folders(
-        &self,
-        _orders: &VolumeOrders,
-        _restore: &Restore,
+    fn save_folders<'a>(
+        &'a self,
+        _orders: &'a VolumeOrders,
+        _restore: &'a Restore,
         _progress: watch::Sender<Progress>,
-    ) -> Result<(), TransferError> {
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), TransferError>> {
+        Box::pin(async move { Ok(()) })
     }
 
     /// Reads the backup of a restore unless an earlier attempt has done so, and sends its data to the restoring node.
     /// Returns when that node has synced it.
-    async fn deliver(
-        &self,
-        orders: &VolumeOrders,
-        restore: &Restore,
+    fn deliver<'a>(
+        &'a self,
+        orders: &'a VolumeOrders,
+        restore: &'a Restore,
         progress: watch::Sender<Progress>,
-    ) -> Result<(), TransferError>;
+    ) -> BoxFuture<'a, Result<(), TransferError>>;
 
     /// Fills a new folder, from the restore's source or with the delivered data. After that, [`Holding::restored`] names the restore.
-    async fn restore(
+    fn restore(
         &self,
         orders: Arc<VolumeOrders>,
         restore: Restore,
         progress: watch::Sender<Progress>,
-    ) -> Result<(), TransferError>;
+    ) -> BoxFuture<'_, Result<(), TransferError>>;
 }

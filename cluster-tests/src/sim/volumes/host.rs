@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use rswarm_api::pb::StoredBackup;
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::volume::MarkRole;
@@ -135,131 +136,151 @@ fn put_mark(folders: &mut Folders, mark: &Mark) {
     (group.mark, group.existing) = (Some(mark.clone()), existing);
 }
 
-#[async_trait]
 impl VolumeHost for Access {
     fn uptime(&self) -> Duration {
         self.disk.storage.uptime(self.disk.process.host)
     }
 
-    async fn holdings(&self) -> Result<BTreeMap<GroupId, Holding>, String> {
-        self.disk.take_time(1, 5).await;
-        let mut holdings = BTreeMap::new();
-        self.disk.read(|folders| {
-            for (id, group) in &folders.groups {
-                let is_gone = group.existing.iter().any(|name| !folders.volumes.contains_key(name));
-                let holding = Holding {
-                    mark: group.mark.clone().filter(|_| !is_gone),
-                    copy: group.copy.as_ref().map(|copy| copy.0),
-                    restored: group.restored.as_ref().map(|restored| restored.0),
-                    kept: group.kept.iter().map(|kept| kept.0.clone()).collect(),
-                    invalid_mark: group.mark.as_ref().filter(|_| is_gone).map(|mark| mark.entry),
-                    stuck: None,
-                };
-                holdings.extend((holding != Holding::default()).then_some((*id, holding)));
-            }
-        });
-        // The answer may be outdated when it arrives.
-        self.disk.take_time(1, 5).await;
-        Ok(holdings)
-    }
-
-    async fn size(&self, names: &[String]) -> Result<Bytes, String> {
-        self.disk.take_time(1, 50).await;
-        Ok(Bytes(self.disk.read(|folders| folders.copy(names))?.values().flatten().count() as u64))
-    }
-
-    async fn write_mark(&self, mark: &Mark) -> Result<(), String> {
-        self.note(&format!("marks {:?} at {}", mark.role, mark.entry.index));
-        let change = |folders: &mut Folders| {
-            put_mark(folders, mark);
-            Ok(())
-        };
-        self.disk.change(change).await
-    }
-
-    async fn take_over(&self, mark: &Mark, source: Source) -> Result<(), String> {
-        self.note(&format!("takes over {source:?}"));
-        let change = |folders: &mut Folders| {
-            self.check_unused(folders, mark)?;
-            let new = match source {
-                Source::Copy => folders.of(mark.group).copy.take().map(|copy| copy.1),
-                Source::Restored(_) => folders.of(mark.group).restored.take().map(|restored| restored.1),
-            };
-            let new = new.ok_or("there is nothing to put in place")?;
-            let is_replaced = |name: &&String| source == Source::Copy || new.contains_key(*name);
-            // A folder that the new mark lacks stays as it is, and a volume gets the data.
-            let place = |name: &String| mark.folder(name).map_or(name, |folder| &folder.path).clone();
-            let replaced = mark.volumes.iter().filter(is_replaced);
-            let old = replaced.filter_map(|name| Some((name.clone(), folders.volumes.remove(&place(name))?))).collect();
-            self.set_aside(folders, mark.group, old, "replaced");
-            let own = new.into_iter().filter(|(name, _)| mark.volumes.contains(name));
-            folders.volumes.extend(own.map(|(name, writes)| (place(&name), writes)));
-            put_mark(folders, mark);
-            Ok(())
-        };
-        self.disk.change(change).await
-    }
-
-    async fn step_down(&self, mark: &Mark, leftover: Leftover) -> Result<(), String> {
-        self.note(&format!("steps down to {leftover:?}"));
-        let change = |folders: &mut Folders| {
-            self.check_unused(folders, mark)?;
-            match &leftover {
-                Leftover::Copy(label) => folders.of(mark.group).copy = Some((*label, folders.take(&mark.volumes))),
-                Leftover::Kept(reason) => {
-                    let old = folders.take(&mark.volumes);
-                    self.set_aside(folders, mark.group, old, reason);
+    fn holdings(&self) -> BoxFuture<'_, Result<BTreeMap<GroupId, Holding>, String>> {
+        Box::pin(async move {
+            self.disk.take_time(1, 5).await;
+            let mut holdings = BTreeMap::new();
+            self.disk.read(|folders| {
+                for (id, group) in &folders.groups {
+                    let is_gone = group.existing.iter().any(|name| !folders.volumes.contains_key(name));
+                    let holding = Holding {
+                        mark: group.mark.clone().filter(|_| !is_gone),
+                        copy: group.copy.as_ref().map(|copy| copy.0),
+                        restored: group.restored.as_ref().map(|restored| restored.0),
+                        kept: group.kept.iter().map(|kept| kept.0.clone()).collect(),
+                        invalid_mark: group.mark.as_ref().filter(|_| is_gone).map(|mark| mark.entry),
+                        stuck: None,
+                    };
+                    holdings.extend((holding != Holding::default()).then_some((*id, holding)));
                 }
-            }
-            put_mark(folders, mark);
-            Ok(())
-        };
-        self.disk.change(change).await
+            });
+            // The answer may be outdated when it arrives.
+            self.disk.take_time(1, 5).await;
+            Ok(holdings)
+        })
     }
 
-    async fn remove_copy(&self, group: GroupId) -> Result<(), String> {
-        let change = |folders: &mut Folders| {
-            folders.of(group).copy = None;
-            Ok(())
-        };
-        self.disk.change(change).await
+    fn size<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Result<Bytes, String>> {
+        Box::pin(async move {
+            self.disk.take_time(1, 50).await;
+            Ok(Bytes(self.disk.read(|folders| folders.copy(names))?.values().flatten().count() as u64))
+        })
     }
 
-    async fn keep_copy(&self, group: GroupId, reason: &str) -> Result<(), String> {
-        let change = |folders: &mut Folders| {
-            let old = folders.of(group).copy.take().map(|copy| copy.1).unwrap_or_default();
-            self.set_aside(folders, group, old, reason);
-            Ok(())
-        };
-        self.disk.change(change).await
+    fn write_mark<'a>(&'a self, mark: &'a Mark) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            self.note(&format!("marks {:?} at {}", mark.role, mark.entry.index));
+            let change = |folders: &mut Folders| {
+                put_mark(folders, mark);
+                Ok(())
+            };
+            self.disk.change(change).await
+        })
     }
 
-    async fn remove_restore(&self, group: GroupId) -> Result<(), String> {
-        let change = |folders: &mut Folders| {
-            folders.of(group).restored = None;
-            Ok(())
-        };
-        self.disk.change(change).await
+    fn take_over<'a>(&'a self, mark: &'a Mark, source: Source) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            self.note(&format!("takes over {source:?}"));
+            let change = |folders: &mut Folders| {
+                self.check_unused(folders, mark)?;
+                let new = match source {
+                    Source::Copy => folders.of(mark.group).copy.take().map(|copy| copy.1),
+                    Source::Restored(_) => folders.of(mark.group).restored.take().map(|restored| restored.1),
+                };
+                let new = new.ok_or("there is nothing to put in place")?;
+                let is_replaced = |name: &&String| source == Source::Copy || new.contains_key(*name);
+                // A folder that the new mark lacks stays as it is, and a volume gets the data.
+                let place = |name: &String| mark.folder(name).map_or(name, |folder| &folder.path).clone();
+                let replaced = mark.volumes.iter().filter(is_replaced);
+                let old =
+                    replaced.filter_map(|name| Some((name.clone(), folders.volumes.remove(&place(name))?))).collect();
+                self.set_aside(folders, mark.group, old, "replaced");
+                let own = new.into_iter().filter(|(name, _)| mark.volumes.contains(name));
+                folders.volumes.extend(own.map(|(name, writes)| (place(&name), writes)));
+                put_mark(folders, mark);
+                Ok(())
+            };
+            self.disk.change(change).await
+        })
     }
 
-    async fn release(&self, group: GroupId, removes_data: bool) -> Result<(), String> {
-        self.note("releases");
-        let change = |folders: &mut Folders| {
-            let own = folders.of(group);
-            (own.mark, own.copy) = (None, None);
-            let placed = std::mem::take(&mut own.existing);
-            folders.volumes.retain(|name, _| !(removes_data && placed.contains(name)));
-            Ok(())
-        };
-        self.disk.change(change).await
+    fn step_down<'a>(&'a self, mark: &'a Mark, leftover: Leftover) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            self.note(&format!("steps down to {leftover:?}"));
+            let change = |folders: &mut Folders| {
+                self.check_unused(folders, mark)?;
+                match &leftover {
+                    Leftover::Copy(label) => folders.of(mark.group).copy = Some((*label, folders.take(&mark.volumes))),
+                    Leftover::Kept(reason) => {
+                        let old = folders.take(&mark.volumes);
+                        self.set_aside(folders, mark.group, old, reason);
+                    }
+                }
+                put_mark(folders, mark);
+                Ok(())
+            };
+            self.disk.change(change).await
+        })
     }
 
-    async fn remove_kept(&self, group: GroupId, id: KeptId) -> Result<(), String> {
-        let change = |folders: &mut Folders| {
-            folders.of(group).kept.retain(|kept| kept.0.id != id);
-            Ok(())
-        };
-        self.disk.change(change).await
+    fn remove_copy(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let change = |folders: &mut Folders| {
+                folders.of(group).copy = None;
+                Ok(())
+            };
+            self.disk.change(change).await
+        })
+    }
+
+    fn keep_copy<'a>(&'a self, group: GroupId, reason: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let change = |folders: &mut Folders| {
+                let old = folders.of(group).copy.take().map(|copy| copy.1).unwrap_or_default();
+                self.set_aside(folders, group, old, reason);
+                Ok(())
+            };
+            self.disk.change(change).await
+        })
+    }
+
+    fn remove_restore(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let change = |folders: &mut Folders| {
+                folders.of(group).restored = None;
+                Ok(())
+            };
+            self.disk.change(change).await
+        })
+    }
+
+    fn release(&self, group: GroupId, removes_data: bool) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.note("releases");
+            let change = |folders: &mut Folders| {
+                let own = folders.of(group);
+                (own.mark, own.copy) = (None, None);
+                let placed = std::mem::take(&mut own.existing);
+                folders.volumes.retain(|name, _| !(removes_data && placed.contains(name)));
+                Ok(())
+            };
+            self.disk.change(change).await
+        })
+    }
+
+    fn remove_kept(&self, group: GroupId, id: KeptId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let change = |folders: &mut Folders| {
+                folders.of(group).kept.retain(|kept| kept.0.id != id);
+                Ok(())
+            };
+            self.disk.change(change).await
+        })
     }
 
     fn users(&self, volumes: &[String]) -> Vec<TaskId> {
@@ -275,129 +296,158 @@ impl VolumeHost for Access {
         }
     }
 
-    async fn set_lease(&self, group: GroupId, until: Option<Duration>) -> Result<bool, String> {
-        self.disk.take_time(1, 10).await;
-        let mut disks = self.disk.storage.disks();
-        let machine = disks.of(self.disk.process.host);
-        for name in machine.folders.of(group).mark.iter().flat_map(|mark| &mark.volumes) {
-            machine.leases.remove(name);
-            machine.leases.extend(until.map(|until| (name.clone(), until)));
-        }
-        Ok(true)
+    fn set_lease(&self, group: GroupId, until: Option<Duration>) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move {
+            self.disk.take_time(1, 10).await;
+            let mut disks = self.disk.storage.disks();
+            let machine = disks.of(self.disk.process.host);
+            for name in machine.folders.of(group).mark.iter().flat_map(|mark| &mark.volumes) {
+                machine.leases.remove(name);
+                machine.leases.extend(until.map(|until| (name.clone(), until)));
+            }
+            Ok(true)
+        })
     }
 
-    async fn kill_users(&self, volumes: &[String]) -> Result<(), String> {
-        self.disk.take_time(1, 10).await;
-        self.users(volumes).into_iter().for_each(|task| self.kernel.end(task, 137));
-        Ok(())
+    fn kill_users<'a>(&'a self, volumes: &'a [String]) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            self.disk.take_time(1, 10).await;
+            self.users(volumes).into_iter().for_each(|task| self.kernel.end(task, 137));
+            Ok(())
+        })
     }
 
-    async fn send(
+    fn send(
         &self,
         transfer: Transfer,
         progress: watch::Sender<Progress>,
-    ) -> Result<Option<String>, TransferError> {
-        let (storage, here) = (&self.disk.storage, self.disk.process.host);
-        let broken = |why: &str| TransferError::Interrupted(why.to_owned());
-        let is_draft = transfer.kind == TransferKind::Draft;
-        progress.send_modify(|progress| progress.pass = 1);
-        self.disk.take_time(20, if is_draft { 1_200 } else { 150 }).await;
-        let contents = self.disk.read(|folders| folders.copy(&transfer.volumes)).map_err(TransferError::Failed)?;
-        let writes = (!is_draft).then_some(contents);
-        let parcel = Parcel { group: transfer.group, from: self.node, label: transfer.label, writes };
-        let there = storage.disks().host_of(transfer.to).ok_or_else(|| broken("the receiver is unknown"))?;
-        if !self.network.travel(here, there).await {
-            return Err(broken("the receiver is unreachable"));
-        }
-        self.note(&format!("sends {:?} {} to {}", transfer.kind, parcel.label.id.number, there.0));
-        let answer = {
-            let mut disks = storage.disks();
-            if !is_draft {
-                disks.history.note_copy(parcel.label);
-                disks.sent.push((there, parcel.clone()));
+    ) -> BoxFuture<'_, Result<Option<String>, TransferError>> {
+        Box::pin(async move {
+            let (storage, here) = (&self.disk.storage, self.disk.process.host);
+            let broken = |why: &str| TransferError::Interrupted(why.to_owned());
+            let is_draft = transfer.kind == TransferKind::Draft;
+            progress.send_modify(|progress| progress.pass = 1);
+            self.disk.take_time(20, if is_draft { 1_200 } else { 150 }).await;
+            let contents = self.disk.read(|folders| folders.copy(&transfer.volumes)).map_err(TransferError::Failed)?;
+            let writes = (!is_draft).then_some(contents);
+            let parcel = Parcel { group: transfer.group, from: self.node, label: transfer.label, writes };
+            let there = storage.disks().host_of(transfer.to).ok_or_else(|| broken("the receiver is unknown"))?;
+            if !self.network.travel(here, there).await {
+                return Err(broken("the receiver is unreachable"));
             }
-            disks.deliver(there, parcel)
-        };
-        let answer = timeout(ANSWER_WITHIN, answer).await.ok().and_then(Result::ok);
-        let arrives = self.network.travel(there, here).await;
-        self.disk.take_time(1, 5).await;
-        let answer = answer.filter(|_| arrives).ok_or_else(|| broken("the connection broke"))?;
-        answer.map(|()| None).map_err(TransferError::Interrupted)
+            self.note(&format!("sends {:?} {} to {}", transfer.kind, parcel.label.id.number, there.0));
+            let answer = {
+                let mut disks = storage.disks();
+                if !is_draft {
+                    disks.history.note_copy(parcel.label);
+                    disks.sent.push((there, parcel.clone()));
+                }
+                disks.deliver(there, parcel)
+            };
+            let answer = timeout(ANSWER_WITHIN, answer).await.ok().and_then(Result::ok);
+            let arrives = self.network.travel(there, here).await;
+            self.disk.take_time(1, 5).await;
+            let answer = answer.filter(|_| arrives).ok_or_else(|| broken("the connection broke"))?;
+            answer.map(|()| None).map_err(TransferError::Interrupted)
+        })
     }
 
-    async fn next_offer(&self) -> Box<dyn Offer> {
-        let delivery = self.offers.lock().await.recv().await;
-        match delivery {
-            Some(delivery) => Box::new(Incoming { disk: self.disk.clone(), delivery }),
-            // A later worker has taken the host over.
-            None => std::future::pending().await,
-        }
+    fn next_offer(&self) -> BoxFuture<'_, Box<dyn Offer>> {
+        Box::pin(async move {
+            let delivery = self.offers.lock().await.recv().await;
+            match delivery {
+                Some(delivery) => Box::new(Incoming { disk: self.disk.clone(), delivery }) as Box<dyn Offer>,
+                // A later worker has taken the host over.
+                None => std::future::pending().await,
+            }
+        })
     }
 
-    async fn pull(&self, _: &str, _: &RegistryAuth) -> Result<(), String> {
-        self.disk.take_time(1, 800).await;
-        Ok(())
-    }
-
-    async fn back_up(&self, orders: Arc<VolumeOrders>, _: BackupSettings, _: watch::Sender<Progress>) -> BackupResult {
-        let (group, storage) = (&orders.group, &self.disk.storage);
-        let copy = self.disk.read(|folders| folders.groups.get(&group.id)?.copy.clone());
-        self.disk.take_time(100, 1_200).await;
-        let (entry, wall) =
-            (group.backup.running.as_ref().map(|run| run.entry).unwrap_or_default(), wall(&storage.trace));
-        let Some((_, contents)) = copy else {
-            return BackupResult { entry, wall, error: "this node has no copy".into(), ..BackupResult::default() };
-        };
-        let backup = StoredBackup {
-            id: format!("{:032x}{:032x}", storage.dice.wide(), storage.dice.wide()),
-            at: wall.0,
-            volumes: contents.keys().cloned().collect(),
-            paths: contents.keys().cloned().collect(),
-            cluster: CLUSTER.to_string(),
-            group: group.id.to_string(),
-            era: entry.era,
-            index: entry.index,
-            repository: group.name.clone(),
-            ..StoredBackup::default()
-        };
-        let snapshot = backup.id.clone();
-        storage.disks().backups.push((backup, contents));
-        BackupResult { entry, wall, snapshot, has_repository: true, ..BackupResult::default() }
-    }
-
-    async fn save_folders(
-        &self,
-        orders: &VolumeOrders,
-        restore: &Restore,
-        _: watch::Sender<Progress>,
-    ) -> Result<(), TransferError> {
-        let change = |folders: &mut Folders| {
-            let converted = folders.copy(restore.converts().cloned().as_slice())?;
-            let (_, restored) = folders.of(orders.group.id).restored.as_mut().ok_or("the restore is gone")?;
-            restored.extend(converted);
+    fn pull<'a>(&'a self, _: &'a str, _: &'a RegistryAuth) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            self.disk.take_time(1, 800).await;
             Ok(())
-        };
-        self.disk.change(change).await.map_err(TransferError::Failed)
+        })
     }
 
-    async fn deliver(&self, _: &VolumeOrders, _: &Restore, _: watch::Sender<Progress>) -> Result<(), TransferError> {
-        Err(TransferError::Failed("every node can read the simulated target, so none needs a delivery".into()))
+    fn back_up(
+        &self,
+        orders: Arc<VolumeOrders>,
+        _: BackupSettings,
+        _: watch::Sender<Progress>,
+    ) -> BoxFuture<'_, BackupResult> {
+        Box::pin(async move {
+            let (group, storage) = (&orders.group, &self.disk.storage);
+            let copy = self.disk.read(|folders| folders.groups.get(&group.id)?.copy.clone());
+            self.disk.take_time(100, 1_200).await;
+            let (entry, wall) =
+                (group.backup.running.as_ref().map(|run| run.entry).unwrap_or_default(), wall(&storage.trace));
+            let Some((_, contents)) = copy else {
+                return BackupResult { entry, wall, error: "this node has no copy".into(), ..BackupResult::default() };
+            };
+            let backup = StoredBackup {
+                id: format!("{:032x}{:032x}", storage.dice.wide(), storage.dice.wide()),
+                at: wall.0,
+                volumes: contents.keys().cloned().collect(),
+                paths: contents.keys().cloned().collect(),
+                cluster: CLUSTER.to_string(),
+                group: group.id.to_string(),
+                era: entry.era,
+                index: entry.index,
+                repository: group.name.clone(),
+                ..StoredBackup::default()
+            };
+            let snapshot = backup.id.clone();
+            storage.disks().backups.push((backup, contents));
+            BackupResult { entry, wall, snapshot, has_repository: true, ..BackupResult::default() }
+        })
     }
 
-    async fn restore(
+    fn save_folders<'a>(
+        &'a self,
+        orders: &'a VolumeOrders,
+        restore: &'a Restore,
+        _: watch::Sender<Progress>,
+    ) -> BoxFuture<'a, Result<(), TransferError>> {
+        Box::pin(async move {
+            let change = |folders: &mut Folders| {
+                let converted = folders.copy(restore.converts().cloned().as_slice())?;
+                let (_, restored) = folders.of(orders.group.id).restored.as_mut().ok_or("the restore is gone")?;
+                restored.extend(converted);
+                Ok(())
+            };
+            self.disk.change(change).await.map_err(TransferError::Failed)
+        })
+    }
+
+    fn deliver<'a>(
+        &'a self,
+        _: &'a VolumeOrders,
+        _: &'a Restore,
+        _: watch::Sender<Progress>,
+    ) -> BoxFuture<'a, Result<(), TransferError>> {
+        Box::pin(async move {
+            Err(TransferError::Failed("every node can read the simulated target, so none needs a delivery".into()))
+        })
+    }
+
+    fn restore(
         &self,
         orders: Arc<VolumeOrders>,
         restore: Restore,
         _: watch::Sender<Progress>,
-    ) -> Result<(), TransferError> {
-        self.disk.take_time(100, 1_200).await;
-        let writes = self.stored(&restore.source).ok_or_else(|| TransferError::Failed("the source is gone".into()))?;
-        writes.values().for_each(|volume| self.disk.storage.disks().history.note_restore(volume.clone()));
-        let change = |folders: &mut Folders| {
-            folders.of(orders.group.id).restored = Some((restore.began, writes));
-            Ok(())
-        };
-        self.disk.change(change).await.map_err(TransferError::Failed)
+    ) -> BoxFuture<'_, Result<(), TransferError>> {
+        Box::pin(async move {
+            self.disk.take_time(100, 1_200).await;
+            let writes =
+                self.stored(&restore.source).ok_or_else(|| TransferError::Failed("the source is gone".into()))?;
+            writes.values().for_each(|volume| self.disk.storage.disks().history.note_restore(volume.clone()));
+            let change = |folders: &mut Folders| {
+                folders.of(orders.group.id).restored = Some((restore.began, writes));
+                Ok(())
+            };
+            self.disk.change(change).await.map_err(TransferError::Failed)
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use rswarm_api::pb::stored_change::Kind;
 use rswarm_api::{Wire, pb};
 use rswarm_runtime::Runtime;
@@ -304,93 +304,115 @@ impl RealHost {
     }
 }
 
-#[async_trait]
 impl VolumeHost for RealHost {
     fn uptime(&self) -> Duration {
         rswarm_runtime::uptime()
     }
 
-    async fn holdings(&self) -> Result<BTreeMap<GroupId, Holding>, String> {
-        let (marks, has_reserve) = (Arc::clone(&self.managed.marks), self.keeps_files);
-        let holdings = blocking(move || {
-            let _changing = lock(&marks.changing);
-            if has_reserve && let Err(error) = marks.folders.keep_reserve() {
-                tracing::debug!(%error, "cannot reserve room for the marks of volumes; retrying");
+    fn holdings(&self) -> BoxFuture<'_, Result<BTreeMap<GroupId, Holding>, String>> {
+        Box::pin(async move {
+            let (marks, has_reserve) = (Arc::clone(&self.managed.marks), self.keeps_files);
+            let holdings = blocking(move || {
+                let _changing = lock(&marks.changing);
+                if has_reserve && let Err(error) = marks.folders.keep_reserve() {
+                    tracing::debug!(%error, "cannot reserve room for the marks of volumes; retrying");
+                }
+                let holdings = marks.folders.holdings()?;
+                // That call may have completed a change.
+                let is_known = |mark: &Mark| lock(&marks.known).0.get(&mark.group).is_some_and(|own| own.mark == *mark);
+                let changed =
+                    holdings.values().filter_map(|holding| holding.mark.as_ref()).filter(|mark| !is_known(mark));
+                changed.map(|mark| mark.group).try_for_each(|group| marks.read(group))?;
+                // An earlier attempt may have failed.
+                marks.guard_folders()?;
+                Ok(holdings)
+            });
+            holdings.await
+        })
+    }
+
+    fn size<'a>(&'a self, volumes: &'a [String]) -> BoxFuture<'a, Result<Bytes, String>> {
+        Box::pin(async move {
+            let sources = self.managed.sources(volumes).await?;
+            let all: Vec<PathBuf> = sources.volumes.iter().map(|volume| volume.folder.clone()).collect();
+            let sizes = move || all.iter().map(|data| rswarm_copier::usage(data)).sum();
+            blocking(move || rswarm_copier::Result::map_err(sizes(), io::Error::other)).await.map(Bytes)
+        })
+    }
+
+    fn write_mark<'a>(&'a self, mark: &'a Mark) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let mark = mark.clone();
+            self.managed.change(mark.group, move |folders| folders.write_mark(&mark)).await
+        })
+    }
+
+    fn take_over<'a>(&'a self, mark: &'a Mark, source: Source) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let (kind, reason) = match source {
+                Source::Copy => (Kind::FromCopy(pb::Plain {}), "the node already had a volume of this name"),
+                Source::Restored(_) => (Kind::FromRestore(pb::Plain {}), "a restore replaced this data"),
+            };
+            self.change_places(mark, kind, reason.to_owned()).await
+        })
+    }
+
+    fn step_down<'a>(&'a self, mark: &'a Mark, leftover: Leftover) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            match leftover {
+                Leftover::Copy(label) => self.change_places(mark, Kind::ToCopy(label.to_pb()), String::new()).await,
+                Leftover::Kept(reason) => self.change_places(mark, Kind::ToKept(pb::Plain {}), reason).await,
             }
-            let holdings = marks.folders.holdings()?;
-            // That call may have completed a change.
-            let is_known = |mark: &Mark| lock(&marks.known).0.get(&mark.group).is_some_and(|own| own.mark == *mark);
-            let changed = holdings.values().filter_map(|holding| holding.mark.as_ref()).filter(|mark| !is_known(mark));
-            changed.map(|mark| mark.group).try_for_each(|group| marks.read(group))?;
-            // An earlier attempt may have failed.
-            marks.guard_folders()?;
-            Ok(holdings)
-        });
-        holdings.await
+        })
     }
 
-    async fn size(&self, volumes: &[String]) -> Result<Bytes, String> {
-        let sources = self.managed.sources(volumes).await?;
-        let all: Vec<PathBuf> = sources.volumes.iter().map(|volume| volume.folder.clone()).collect();
-        let sizes = move || all.iter().map(|data| rswarm_copier::usage(data)).sum();
-        blocking(move || rswarm_copier::Result::map_err(sizes(), io::Error::other)).await.map(Bytes)
+    fn keep_copy<'a>(&'a self, group: GroupId, reason: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let (mark, kept) = (Mark { group, ..Mark::default() }, self.new_kept(reason.to_owned()));
+            self.managed
+                .change(group, move |folders| folders.change(&mark, Kind::CopyToKept(pb::Plain {}), &kept))
+                .await
+        })
     }
 
-    async fn write_mark(&self, mark: &Mark) -> Result<(), String> {
-        let mark = mark.clone();
-        self.managed.change(mark.group, move |folders| folders.write_mark(&mark)).await
+    fn remove_copy(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.managed
+                .work(move |all| all.retry_with_room(|| all.copy(group).remove().map_err(io::Error::other)))
+                .await
+        })
     }
 
-    async fn take_over(&self, mark: &Mark, source: Source) -> Result<(), String> {
-        let (kind, reason) = match source {
-            Source::Copy => (Kind::FromCopy(pb::Plain {}), "the node already had a volume of this name"),
-            Source::Restored(_) => (Kind::FromRestore(pb::Plain {}), "a restore replaced this data"),
-        };
-        self.change_places(mark, kind, reason.to_owned()).await
+    fn forget_receivers(&self, group: GroupId, except: Vec<NodeId>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let all = [self.managed.spare.0.clone(), self.managed.folders.clone()];
+            blocking(move || all.iter().try_for_each(|folders| folders.forget_receivers(group, &except))).await
+        })
     }
 
-    async fn step_down(&self, mark: &Mark, leftover: Leftover) -> Result<(), String> {
-        match leftover {
-            Leftover::Copy(label) => self.change_places(mark, Kind::ToCopy(label.to_pb()), String::new()).await,
-            Leftover::Kept(reason) => self.change_places(mark, Kind::ToKept(pb::Plain {}), reason).await,
-        }
+    fn remove_restore(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.managed.work(move |folders| folders.remove_restore(group)).await })
     }
 
-    async fn keep_copy(&self, group: GroupId, reason: &str) -> Result<(), String> {
-        let (mark, kept) = (Mark { group, ..Mark::default() }, self.new_kept(reason.to_owned()));
-        self.managed.change(group, move |folders| folders.change(&mark, Kind::CopyToKept(pb::Plain {}), &kept)).await
+    fn release(&self, group: GroupId, removes_data: bool) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let (runtime, volumes) = (self.runtime.clone(), self.managed.marks.volumes(group));
+            let detached = self.managed.change(group, move |folders| {
+                let is_owner = folders.marked(group)?.is_some_and(|marked| marked.mark.role != MarkRole::Standby);
+                match runtime.writers(&volumes).first().filter(|_| removes_data && is_owner) {
+                    Some(id) => Err(io::Error::other(format!("container {id} still uses a volume; stop it"))),
+                    None => folders.detach(group, removes_data),
+                }
+            });
+            detached.await?;
+            let spare = self.managed.spare.clone();
+            self.managed.work(move |folders| spare.forget(group).and_then(|()| folders.purge(group))).await?;
+            self.managed.change(group, move |folders| folders.release(group, removes_data)).await
+        })
     }
 
-    async fn remove_copy(&self, group: GroupId) -> Result<(), String> {
-        self.managed.work(move |all| all.retry_with_room(|| all.copy(group).remove().map_err(io::Error::other))).await
-    }
-
-    async fn forget_receivers(&self, group: GroupId, except: Vec<NodeId>) -> Result<(), String> {
-        let all = [self.managed.spare.0.clone(), self.managed.folders.clone()];
-        blocking(move || all.iter().try_for_each(|folders| folders.forget_receivers(group, &except))).await
-    }
-
-    async fn remove_restore(&self, group: GroupId) -> Result<(), String> {
-        self.managed.work(move |folders| folders.remove_restore(group)).await
-    }
-
-    async fn release(&self, group: GroupId, removes_data: bool) -> Result<(), String> {
-        let (runtime, volumes) = (self.runtime.clone(), self.managed.marks.volumes(group));
-        let detached = self.managed.change(group, move |folders| {
-            let is_owner = folders.marked(group)?.is_some_and(|marked| marked.mark.role != MarkRole::Standby);
-            match runtime.writers(&volumes).first().filter(|_| removes_data && is_owner) {
-                Some(id) => Err(io::Error::other(format!("container {id} still uses a volume; stop it"))),
-                None => folders.detach(group, removes_data),
-            }
-        });
-        detached.await?;
-        let spare = self.managed.spare.clone();
-        self.managed.work(move |folders| spare.forget(group).and_then(|()| folders.purge(group))).await?;
-        self.managed.change(group, move |folders| folders.release(group, removes_data)).await
-    }
-
-    async fn remove_kept(&self, group: GroupId, id: KeptId) -> Result<(), String> {
-        self.managed.work(move |folders| folders.remove_kept(group, id)).await
+    fn remove_kept(&self, group: GroupId, id: KeptId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.managed.work(move |folders| folders.remove_kept(group, id)).await })
     }
 
     fn users(&self, volumes: &[String]) -> Vec<TaskId> {
@@ -411,115 +433,130 @@ impl VolumeHost for RealHost {
         marks.update(|_, _| *lock(&marks.claimed) = Some(groups.keys().copied().collect()));
     }
 
-    async fn set_lease(&self, group: GroupId, until: Option<Duration>) -> Result<bool, String> {
-        let marks = &self.managed.marks;
-        let mut volumes = marks.volumes(group);
-        // Leave the lease of a group that has absorbed this one.
-        volumes.retain(|name| marks.owning(name).is_none_or(|marked| marked.mark.group == group));
-        let runtime = self.runtime.clone();
-        let is_marked = !volumes.is_empty();
-        blocking(move || runtime.set_lease(&volumes, until)).await.map(|()| is_marked)
+    fn set_lease(&self, group: GroupId, until: Option<Duration>) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move {
+            let marks = &self.managed.marks;
+            let mut volumes = marks.volumes(group);
+            // Leave the lease of a group that has absorbed this one.
+            volumes.retain(|name| marks.owning(name).is_none_or(|marked| marked.mark.group == group));
+            let runtime = self.runtime.clone();
+            let is_marked = !volumes.is_empty();
+            blocking(move || runtime.set_lease(&volumes, until)).await.map(|()| is_marked)
+        })
     }
 
-    async fn kill_users(&self, volumes: &[String]) -> Result<(), String> {
-        let (runtime, volumes) = (self.runtime.clone(), volumes.to_vec());
-        blocking(move || runtime.kill_writers(&volumes)).await
+    fn kill_users<'a>(&'a self, volumes: &'a [String]) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let (runtime, volumes) = (self.runtime.clone(), volumes.to_vec());
+            blocking(move || runtime.kill_writers(&volumes)).await
+        })
     }
 
-    async fn send(
+    fn send(
         &self,
         transfer: Transfer,
         progress: watch::Sender<Progress>,
-    ) -> Result<Option<String>, TransferError> {
-        self.send_copy(transfer, progress).await
+    ) -> BoxFuture<'_, Result<Option<String>, TransferError>> {
+        Box::pin(self.send_copy(transfer, progress))
     }
 
-    async fn next_offer(&self) -> Box<dyn Offer> {
-        match self.managed.offers.1.lock().await.recv().await {
-            Some(offer) => Box::new(offer),
-            // This host has the sender, so the queue never ends.
-            None => std::future::pending().await,
-        }
+    fn next_offer(&self) -> BoxFuture<'_, Box<dyn Offer>> {
+        Box::pin(async move {
+            match self.managed.offers.1.lock().await.recv().await {
+                Some(offer) => Box::new(offer) as Box<dyn Offer>,
+                // This host has the sender, so the queue never ends.
+                None => std::future::pending().await,
+            }
+        })
     }
 
-    async fn pull(&self, image: &str, auth: &RegistryAuth) -> Result<(), String> {
-        let wanted = NextImage { image: image.to_owned(), registry_auth: auth.clone(), ..NextImage::default() };
-        self.get_ahead(&wanted).await.map_err(|error| error.to_string())
+    fn pull<'a>(&'a self, image: &'a str, auth: &'a RegistryAuth) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let wanted = NextImage { image: image.to_owned(), registry_auth: auth.clone(), ..NextImage::default() };
+            self.get_ahead(&wanted).await.map_err(|error| error.to_string())
+        })
     }
 
-    async fn back_up(
+    fn back_up(
         &self,
         orders: Arc<VolumeOrders>,
         settings: BackupSettings,
         progress: watch::Sender<Progress>,
-    ) -> BackupResult {
-        let (copy, entry) = (self.managed.folders.copy(orders.group.id), orders.group.backup.running.as_ref());
-        let (root, entry) = (copy.root(), entry.map(|run| run.entry).unwrap_or_default());
-        let reading = blocking(move || {
-            let guard = copy.read().map_err(io::Error::other)?;
-            let label = label_of(guard.label())?;
-            if label.backup != Some(entry) {
-                return Err(io::Error::other("another copy has replaced the one for this backup"));
+    ) -> BoxFuture<'_, BackupResult> {
+        Box::pin(async move {
+            let (copy, entry) = (self.managed.folders.copy(orders.group.id), orders.group.backup.running.as_ref());
+            let (root, entry) = (copy.root(), entry.map(|run| run.entry).unwrap_or_default());
+            let reading = blocking(move || {
+                let guard = copy.read().map_err(io::Error::other)?;
+                let label = label_of(guard.label())?;
+                if label.backup != Some(entry) {
+                    return Err(io::Error::other("another copy has replaced the one for this backup"));
+                }
+                Ok((guard, label))
+            });
+            let (guard, label) = match reading.await {
+                Ok(read) => read,
+                Err(error) => return BackupResult { entry, wall: self.wall(), error, ..BackupResult::default() },
+            };
+            progress.send_modify(|progress| progress.pass = 1);
+            let result = self.run_backup(&orders, &settings, &root, label, progress).await;
+            drop(guard);
+            let group = orders.group.id;
+            if let Err(error) = self.managed.work(move |all| all.copy(group).recover().map_err(io::Error::other)).await
+            {
+                tracing::warn!(%group, error, "cannot apply the copies that arrived during a backup");
             }
-            Ok((guard, label))
-        });
-        let (guard, label) = match reading.await {
-            Ok(read) => read,
-            Err(error) => return BackupResult { entry, wall: self.wall(), error, ..BackupResult::default() },
-        };
-        progress.send_modify(|progress| progress.pass = 1);
-        let result = self.run_backup(&orders, &settings, &root, label, progress).await;
-        drop(guard);
-        let group = orders.group.id;
-        if let Err(error) = self.managed.work(move |all| all.copy(group).recover().map_err(io::Error::other)).await {
-            tracing::warn!(%group, error, "cannot apply the copies that arrived during a backup");
-        }
-        result
+            result
+        })
     }
 
-    async fn save_folders(
-        &self,
-        orders: &VolumeOrders,
-        restore: &Restore,
+    fn save_folders<'a>(
+        &'a self,
+        orders: &'a VolumeOrders,
+        restore: &'a Restore,
         progress: watch::Sender<Progress>,
-    ) -> Result<(), TransferError> {
-        self.save_in_place(orders, restore, progress).await
+    ) -> BoxFuture<'a, Result<(), TransferError>> {
+        Box::pin(self.save_in_place(orders, restore, progress))
     }
 
-    async fn deliver(
-        &self,
-        orders: &VolumeOrders,
-        restore: &Restore,
+    fn deliver<'a>(
+        &'a self,
+        orders: &'a VolumeOrders,
+        restore: &'a Restore,
         progress: watch::Sender<Progress>,
-    ) -> Result<(), TransferError> {
-        let group = orders.group.id;
-        let restored = self.managed.work(move |folders| folders.restored(group)).await;
-        if restored.map_err(TransferError::Failed)? != Some(restore.began) {
-            self.fill(orders, restore, progress.clone()).await?;
-            self.finish_restore(group, restore.began).await?;
-        }
-        self.send_restore(group, restore, progress).await
+    ) -> BoxFuture<'a, Result<(), TransferError>> {
+        Box::pin(async move {
+            let group = orders.group.id;
+            let restored = self.managed.work(move |folders| folders.restored(group)).await;
+            if restored.map_err(TransferError::Failed)? != Some(restore.began) {
+                self.fill(orders, restore, progress.clone()).await?;
+                self.finish_restore(group, restore.began).await?;
+            }
+            self.send_restore(group, restore, progress).await
+        })
     }
 
-    async fn restore(
+    fn restore(
         &self,
         orders: Arc<VolumeOrders>,
         restore: Restore,
         progress: watch::Sender<Progress>,
-    ) -> Result<(), TransferError> {
-        let (group, began) = (orders.group.id, restore.began);
-        if orders.group.owner == Some(self.node) {
-            let volumes = volumes_of(&orders, &restore);
-            self.check_journals(&volumes, journals::LOG).await.map_err(TransferError::Failed)?;
-        }
-        if restore.is_delivered {
-            let taken = self.managed.work(move |folders| folders.take_delivered(group, began)).await;
-            taken.map_err(TransferError::Failed)?;
-        } else {
-            self.fill(&orders, &restore, progress.clone()).await?;
-        }
-        self.save_in_place(&orders, &restore, progress).await?;
-        self.finish_restore(group, began).await
+    ) -> BoxFuture<'_, Result<(), TransferError>> {
+        Box::pin(async move {
+            let (group, began) = (orders.group.id, restore.began);
+            if orders.group.owner == Some(self.node) {
+                let volumes = volumes_of(&orders, &restore);
+                self.check_journals(&volumes, journals::LOG).await.map_err(TransferError::Failed)?;
+            }
+            if restore.is_delivered {
+                let taken = self.managed.work(move |folders| folders.take_delivered(group, began)).await;
+                taken.map_err(TransferError::Failed)?;
+            } else {
+                self.fill(&orders, &restore, progress.clone()).await?;
+            }
+            self.save_in_place(&orders, &restore, progress).await?;
+            self.finish_restore(group, began).await
+        })
     }
 }
 

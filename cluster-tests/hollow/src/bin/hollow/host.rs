@@ -5,8 +5,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use async_trait::async_trait;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
@@ -52,7 +52,6 @@ pub fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-#[async_trait]
 impl Host for HollowHost {
     fn wall(&self) -> TimestampMs {
         TimestampMs(now_ms())
@@ -63,30 +62,41 @@ impl Host for HollowHost {
         RandomState::new().hash_one(self.node.number)
     }
 
-    async fn prepare(&self, _: &AssignedTask) -> Result<u16, PrepareError> {
-        Ok(0)
+    fn prepare<'a>(&'a self, _: &'a AssignedTask) -> BoxFuture<'a, Result<u16, PrepareError>> {
+        Box::pin(async move { Ok(0) })
     }
 
-    async fn start(&self, task: &AssignedTask, _: &Assignments) -> Result<(), StartFailure> {
-        tokio::time::sleep(START_TIME).await;
-        self.set(task.id, Some(Container::Running { pid: 1, started_at_ms: now_ms() }));
-        Ok(())
+    fn start<'a>(&'a self, task: &'a AssignedTask, _: &'a Assignments) -> BoxFuture<'a, Result<(), StartFailure>> {
+        Box::pin(async move {
+            tokio::time::sleep(START_TIME).await;
+            self.set(task.id, Some(Container::Running { pid: 1, started_at_ms: now_ms() }));
+            Ok(())
+        })
     }
 
-    async fn check(&self, _: &AssignedTask) -> Option<Check> {
-        None
+    fn check<'a>(&'a self, _: &'a AssignedTask) -> BoxFuture<'a, Option<Check>> {
+        Box::pin(async move { None })
     }
 
-    async fn signal(&self, id: TaskId, _: Option<&AssignedTask>, _: StopSignal) -> Result<(), String> {
-        if self.containers().get(&id).is_some_and(Container::is_running) {
-            self.set(id, Some(Container::Exited { code: 0, oom: false, at_ms: now_ms() }));
-        }
-        Ok(())
+    fn signal<'a>(
+        &'a self,
+        id: TaskId,
+        _: Option<&'a AssignedTask>,
+        _: StopSignal,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            if self.containers().get(&id).is_some_and(Container::is_running) {
+                self.set(id, Some(Container::Exited { code: 0, oom: false, at_ms: now_ms() }));
+            }
+            Ok(())
+        })
     }
 
-    async fn remove(&self, id: TaskId, _: VolumeRemoval) -> Result<(), String> {
-        self.set(id, None);
-        Ok(())
+    fn remove(&self, id: TaskId, _: VolumeRemoval) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.set(id, None);
+            Ok(())
+        })
     }
 
     fn containers(&self) -> Containers {
@@ -108,22 +118,30 @@ impl Host for HollowHost {
         stream::pending().boxed()
     }
 
-    async fn converge(&self, orders: &Arc<Assignments>, sandboxes: &BTreeSet<TaskId>) -> Result<Networks, String> {
-        self.node.facts().orders = Some(Arc::clone(orders));
-        lock(&self.sandboxes).clone_from(sandboxes);
-        Ok(Networks { is_whole: true, sandboxes: sandboxes.clone(), ..Networks::default() })
+    fn converge<'a>(
+        &'a self,
+        orders: &'a Arc<Assignments>,
+        sandboxes: &'a BTreeSet<TaskId>,
+    ) -> BoxFuture<'a, Result<Networks, String>> {
+        Box::pin(async move {
+            self.node.facts().orders = Some(Arc::clone(orders));
+            lock(&self.sandboxes).clone_from(sandboxes);
+            Ok(Networks { is_whole: true, sandboxes: sandboxes.clone(), ..Networks::default() })
+        })
     }
 
-    async fn repair(&self) -> Result<bool, String> {
-        Ok(false)
+    fn repair(&self) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move { Ok(false) })
     }
 
-    async fn disturbed(&self) {
-        std::future::pending().await
+    fn disturbed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
     }
 
-    async fn set_gossip_keys(&self, keys: GossipKeys) {
-        self.node.facts().keys = keys;
+    fn set_gossip_keys(&self, keys: GossipKeys) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.node.facts().keys = keys;
+        })
     }
 
     fn is_dead(&self, _: NodeId) -> Option<bool> {
@@ -134,19 +152,19 @@ impl Host for HollowHost {
         lock(&self.sandboxes).clone()
     }
 
-    async fn probe(&self, _: TaskId, _: &[String], _: Duration) -> ProbeResult {
-        ProbeResult { code: None, output: "a hollow worker runs no commands".to_owned() }
+    fn probe<'a>(&'a self, _: TaskId, _: &'a [String], _: Duration) -> BoxFuture<'a, ProbeResult> {
+        Box::pin(async move { ProbeResult { code: None, output: "a hollow worker runs no commands".to_owned() } })
     }
 
     fn logs(&self, _: &StreamRequest) -> BoxStream<'static, LogBatch> {
         stream::empty().boxed()
     }
 
-    async fn examine(&self, _: &ExamineRequest) -> Examination {
-        Examination { at: self.wall(), ..Examination::default() }
+    fn examine<'a>(&'a self, _: &'a ExamineRequest) -> BoxFuture<'a, Examination> {
+        Box::pin(async move { Examination { at: self.wall(), ..Examination::default() } })
     }
 
-    async fn teardown(&self) -> Vec<String> {
-        Vec::new()
+    fn teardown(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move { Vec::new() })
     }
 }
