@@ -4,12 +4,14 @@
 //! release. To use the release's own program instead, set `RSWARM_OLD` to its path.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use rswarm_lab::backup::restic;
 use rswarm_lab::cluster::{Cluster, must, refused, rswarm};
-use rswarm_lab::{Host, Lab};
+use rswarm_lab::{Host, Lab, shown};
 use rswarm_types::level;
 use rswarm_types::limits::FEATURE_LEVEL;
 
@@ -26,6 +28,22 @@ struct Release {
 impl Release {
     fn version(&self) -> &'static str {
         level::version_of(self.level)
+    }
+
+    /// Lets a host unpack one folder of this release's disks.
+    fn unpack(&self, host: &Host, part: &str, folder: &Path) {
+        let (disks, folder) = (format!("{FIXTURES}/{}.tar.xz", self.version()), shown(folder));
+        let line = ["tar", "-xJf", &disks, "-C", &folder, "--strip-components=2", "--numeric-owner", "--xattrs", part];
+        host.exec(&line).unwrap().text().unwrap();
+    }
+
+    /// Gives a host restic, and a /srv of its own with this release's projects and backups.
+    fn mount_projects(&self, host: &Host) {
+        let folder = host.data_dir().with_file_name("srv");
+        std::fs::create_dir(&folder).unwrap();
+        self.unpack(host, "m1/srv", &folder);
+        host.exec(&["mount", "--bind", &shown(&folder), "/srv"]).unwrap().text().unwrap();
+        host.exec(&["ln", "-s", &shown(&restic().unwrap()), "/run/lab/bin/restic"]).unwrap().text().unwrap();
     }
 
     /// Starts the daemon of this release on a host.
@@ -83,7 +101,7 @@ fn a_cluster_of_0_2_0_opens_completely_and_is_upgraded_host_by_host() {
 fn a_cluster_of_0_3_0_opens_completely_and_is_upgraded_host_by_host() {
     let release = Release { level: 3, newer: Some("network create --driver overlay --ipam-opt a=b new") };
     let cluster = open(&release);
-    opens_locked_and_upgrades(&cluster, &release, " site 1/1,");
+    opens_locked_and_upgrades(&cluster, &release, "site 1/1");
     let m1 = cluster.host("m1");
     let site = cluster.container("m1", "site").unwrap();
     assert!(must(m1, &format!("cp {site}:/page -")).contains("built"));
@@ -98,7 +116,7 @@ fn a_cluster_of_0_3_0_opens_completely_and_is_upgraded_host_by_host() {
 fn a_cluster_of_0_4_0_opens_completely_and_is_upgraded_host_by_host() {
     let release = Release { level: 4, newer: None };
     let cluster = open(&release);
-    opens_locked_and_upgrades(&cluster, &release, " site 1/1, till 1/1, twin2 1/1, twin3 1/1,");
+    opens_locked_and_upgrades(&cluster, &release, "site 1/1, till 1/1, twin2 1/1, twin3 1/1");
     finds_volumes_and_teams(&cluster);
 }
 
@@ -106,9 +124,65 @@ fn a_cluster_of_0_4_0_opens_completely_and_is_upgraded_host_by_host() {
 fn a_cluster_of_0_5_0_opens_completely_and_is_upgraded_host_by_host() {
     let release = Release { level: 5, newer: Some("stack data todo") };
     let cluster = open(&release);
-    let more = " site 1/1, till 1/1, todo_app 1/1, todo_side 1/1, twin2 1/1, twin3 1/1,";
+    let more = "site 1/1, till 1/1, todo_app 1/1, todo_side 1/1, twin2 1/1, twin3 1/1";
     opens_locked_and_upgrades(&cluster, &release, more);
     finds_volumes_and_teams(&cluster);
+    finds_the_first_project(&cluster);
+}
+
+#[test]
+fn a_cluster_of_0_6_0_opens_completely_and_is_upgraded_host_by_host() {
+    let release = Release { level: 6, newer: None };
+    let cluster = open(&release);
+    let more =
+        "diary_app 0/0 (stopped), site 1/1, till 1/1, todo_app 1/1, todo_side 1/1, twin2 1/1, twin3 1/1, wiki_app 1/1";
+    opens_locked_and_upgrades(&cluster, &release, more);
+    finds_volumes_and_teams(&cluster);
+    finds_the_first_project(&cluster);
+    assert_eq!(cluster.run("ps --quiet --filter name=diary"), "", "a stopped project stays stopped");
+    cluster.run("compose --project-directory /srv/diary start");
+    cluster.run("up --quiet --force-recreate --accept-data /uploads --project-directory /srv/attic");
+    for project in ["wiki", "diary", "attic"] {
+        has_pages(&cluster, project, "newer");
+    }
+}
+
+#[test]
+fn the_backups_of_0_6_0_are_restored_on_a_new_machine() {
+    let cluster = Cluster::on_disks(Lab::builder().hosts(["m1"]).build().unwrap());
+    let m1 = cluster.host("m1");
+    Release { level: 6, newer: None }.mount_projects(m1);
+    m1.exec(&["rm", "-r", "/srv/wiki/uploads", "/srv/diary/uploads"]).unwrap().text().unwrap();
+    start_new(m1);
+    let restore = format!("backup restore --advertise-addr {}", m1.address());
+    cluster.run(&format!("{restore} --from /srv/backups --recovery-key-file /srv/recovery-key"));
+    cluster.until("m1 is ready", || cluster.is_ready("m1"));
+    for project in ["wiki", "diary"] {
+        cluster.run(&format!("stack restore --quiet {project}"));
+    }
+    assert_eq!(cluster.run("ps --quiet --filter name=diary"), "", "a stopped project stays stopped");
+    cluster.run("stack start diary");
+    for project in ["wiki", "diary"] {
+        has_pages(&cluster, project, "saved");
+    }
+
+    cluster.run("leave --force");
+    cluster.run(&format!("{restore} --passphrase-file /srv/passphrase /srv/cluster.backup"));
+    assert_eq!(cluster.run("stack ls --format {{.Name}}"), "diary\nshop\ntodo\nwiki\n");
+    assert!(cluster.run("config inspect --pretty hello").contains("hello"));
+}
+
+/// Checks the volume and the folder of a project that `cluster-tests/fixtures/make` creates from 0.6.0 on.
+fn has_pages(cluster: &Cluster, project: &str, word: &str) {
+    cluster.await_running(&format!("{project}_app"), 1);
+    for path in ["/pages/page", "/uploads/page"] {
+        let archive = cluster.run(&format!("cp {project}_app.1:{path} -"));
+        assert!(archive.contains(&format!("{project} {word}")), "{project} has another {path}");
+    }
+}
+
+/// Checks the objects that `cluster-tests/fixtures/make` creates from 0.5.0 on.
+fn finds_the_first_project(cluster: &Cluster) {
     for (path, text) in [("/pages/page", "first page"), ("/cache/page", "first page"), ("/settings", "theme: dark")] {
         assert!(cluster.run(&format!("cp todo_app.1:{path} -")).contains(text), "{path}");
     }
@@ -141,10 +215,10 @@ fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
         refused(cluster.host(name), "node ls").says(5, &["needs to be unlocked"]);
         unlock(cluster.host(name), &key);
     }
-    let services = format!(
-        "agent 3/3, broken 0/1, db 1/1, idle 0/0, queue 2/2, shop_back 1/1, shop_front 2/2,{more} vault 1/1, web 3/3"
-    );
-    finds_everything(cluster, release, &services);
+    let usual = "agent 3/3, broken 0/1, db 1/1, idle 0/0, queue 2/2, shop_back 1/1, shop_front 2/2, vault 1/1, web 3/3";
+    let mut services: Vec<&str> = usual.split(", ").chain(more.split_terminator(", ")).collect();
+    services.sort_unstable();
+    finds_everything(cluster, release, &services.join(", "));
     let secrets = if release.level < 5 { "key\n" } else { "key\ntodo_path.settings\n" };
     assert_eq!(must(m1, "secret ls --format '{{.Name}}'"), secrets);
     assert!(must(m1, "config inspect --pretty hello").contains("hello"));
@@ -158,13 +232,14 @@ fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
     assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
     // Turn autolock off, so that the restarts below do not need the unlock key.
     must(m1, "swarm update --autolock=false");
-    let has_edge = release.level >= level::EDGE_LEVEL;
-    if has_edge {
+    // Only the names from these releases stay open to the internet.
+    let has_open_name = (level::EDGE_LEVEL..level::LAN_NAMES_LEVEL).contains(&release.level);
+    if has_open_name {
         must(m1, "service update --detach --domain-add old.lan,tls=off idle");
     }
     upgrades(cluster, release);
     assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
-    if has_edge {
+    if has_open_name {
         only_a_new_name_refuses_the_internet(cluster);
     }
 }
@@ -191,15 +266,17 @@ fn unlock(host: &Host, key: &str) {
 /// Starts three managers on the disks of a release.
 fn open(release: &Release) -> Cluster {
     let lab = Lab::builder().build().unwrap();
-    let disks = format!("{FIXTURES}/{}.tar.xz", release.version());
     for name in ["m1", "m2", "m3"] {
         // Unpack the files into the existing data folder instead of replacing it, because the host has already mounted
         // it.
-        let folder = lab.host(name).data_dir();
-        let folder = folder.to_str().unwrap();
-        let part = format!("{name}/data");
-        let line = ["tar", "-xJf", &disks, "-C", folder, "--strip-components=2", "--numeric-owner", "--xattrs", &part];
-        lab.client().exec(&line).unwrap().text().unwrap();
+        release.unpack(lab.client(), &format!("{name}/data"), &lab.host(name).data_dir());
+    }
+    if release.level >= 6 {
+        release.mount_projects(lab.host("m1"));
+        // The unpacked folders have new inodes on another disk, so a node would hold their tasks and recommend this step.
+        for records in ["containers/.folders", "containers/.disks"] {
+            std::fs::remove_dir_all(lab.host("m1").data_dir().join(records)).unwrap();
+        }
     }
     let cluster = Cluster::on_disks(lab);
     for name in ["m1", "m2", "m3"] {
@@ -229,7 +306,11 @@ fn finds_everything(cluster: &Cluster, release: &Release, services: &str) {
     assert!(cluster.tasks("broken").iter().any(|task| task.state == "Failed"));
     let spec = must(m1, "service inspect --format '{{json .Spec}}' web");
     assert!(spec.contains("\"round\":\"3\"") && spec.contains("GREETING=a b"), "{spec}");
-    let stacks = if release.level < 5 { "shop 2\n" } else { "shop 2\ntodo 2\n" };
+    let stacks = match release.level {
+        ..5 => "shop 2\n",
+        5 => "shop 2\ntodo 2\n",
+        _ => "diary 1\nshop 2\ntodo 2\nwiki 1\n",
+    };
     assert_eq!(must(m1, "stack ls --format '{{.Name}} {{.Services}}'"), stacks);
     let networks = must(m1, "network ls --format '{{.Name}}/{{.Driver}}/{{.Scope}}'");
     for network in ["back/overlay/swarm", "shop_inner/overlay/swarm", "ingress/overlay/swarm", "lan/bridge/local"] {
