@@ -114,13 +114,19 @@ impl Repository {
         }
     }
 
-    /// Removes the snapshots that the retention does not keep, except those with the ids in `pinned`. Without any rule,
-    /// all are kept.
+    /// Removes the snapshots that the retention does not keep, except those with the ids in `pinned`, and those from
+    /// the `recent_hours` before the newest one. Without any rule, all are kept.
     ///
     /// # Errors
     /// Returns restic's error.
-    pub async fn forget(&self, keep: Retention, pinned: &[String]) -> Result<(), ResticError> {
+    pub async fn forget(
+        &self,
+        keep: Retention,
+        recent_hours: Option<u32>,
+        pinned: &[String],
+    ) -> Result<(), ResticError> {
         let Some(mut arguments) = forget_arguments(keep) else { return Ok(()) };
+        arguments.extend(recent_hours.map(|hours| format!("--keep-within={hours}h")));
         arguments.extend_from_slice(&self.scope);
         if !pinned.is_empty() {
             if self.scope.is_empty() {

@@ -44,7 +44,7 @@ pub async fn back_up(
         Err(error) => return Err(repository.reclaim_after(error).await.to_string()),
     };
     (result.snapshot, result.size) = (stored.id, stored.size);
-    let forgotten = repository.forget(job.settings.keep, job.pinned).await;
+    let forgotten = repository.forget(job.settings.keep, job.settings.keep.recent_hours(), job.pinned).await;
     forgotten.map_err(|error| format!("the backup is stored, but old ones were not removed: {error}"))?;
     if job.run.maintains {
         let maintained = repository.maintain(result.wall).await;

@@ -199,6 +199,15 @@ impl Retention {
         [self.last, self.hourly, self.daily, self.weekly, self.monthly, self.yearly]
     }
 
+    /// Returns for how many hours all backups of a volume stay.
+    ///
+    /// The schedule makes a day's first backup, but the numbers keep its last one, so a few upgrades would remove last
+    /// night's. Higher numbers than the default ones keep it too, because a deployer may raise them.
+    pub fn recent_hours(self) -> Option<u32> {
+        const RECENT_HOURS: u32 = 48;
+        self.counts().into_iter().zip(Self::DEFAULT.counts()).all(|(own, usual)| own >= usual).then_some(RECENT_HOURS)
+    }
+
     /// Returns the number with one of the names in [`Self::KEYS`].
     pub fn count_mut(&mut self, key: &str) -> Option<&mut u32> {
         let Self { last, hourly, daily, weekly, monthly, yearly } = self;
@@ -261,6 +270,12 @@ impl fmt::Display for Hook {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recent_backups_stay_unless_a_number_is_below_its_default() {
+        let hours = |last| Retention { last, ..Retention::DEFAULT }.recent_hours();
+        assert_eq!([2, 3, 4].map(hours), [None, Some(48), Some(48)]);
+    }
 
     #[test]
     fn a_retention_survives_print_and_parse_and_a_wrong_one_names_the_keys() {

@@ -152,7 +152,7 @@ async fn save(
         if !problems.is_empty() {
             return Err(problems.join("; "));
         }
-        repository.forget(KEEP, &[]).await.map_err(|error| format!("old backups were not removed: {error}"))?;
+        repository.forget(KEEP, None, &[]).await.map_err(|error| format!("old backups were not removed: {error}"))?;
         if target.cluster.running.as_ref().is_some_and(|run| run.maintains) {
             // Only a check of all data shows that known damage is gone.
             let checked = match target.cluster.damage_on(&target.name) {

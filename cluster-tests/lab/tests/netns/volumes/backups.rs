@@ -155,6 +155,11 @@ fn hooks(cluster: &Cluster) {
     failed(0);
     cluster.run("volume restore --as between --node w1 hooked");
     assert_eq!(sh(w1, &format!("cat {}/ran", folder("between"))), "before\n", "the copy is not between the hooks");
+    for _ in 0..4 {
+        cluster.run("volume backup hooked");
+    }
+    let backups = cluster.run("volume backups --quiet hooked");
+    assert!(backups.lines().count() >= 5, "later backups have expired one of today: {backups}");
     writer.remove();
     retry(cluster, "volume rm --cluster between");
 }
