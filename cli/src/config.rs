@@ -100,6 +100,11 @@ pub fn keep_in(folder: PathBuf) {
     FOLDER.get_or_init(|| folder);
 }
 
+/// Returns the folder from `--config`.
+pub fn chosen_folder() -> Option<PathBuf> {
+    FOLDER.get().cloned()
+}
+
 /// Returns the path of the configuration file: in the folder that the user has set, or in `$HOME`.
 ///
 /// # Errors

@@ -16,7 +16,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::process::{Child, ChildStdout, Command};
 
+use crate::args::compose;
 use crate::config::{self, Config};
+use crate::docker_context::DockerContexts;
 use crate::errors::{Error, Result};
 use crate::https::Site;
 
@@ -151,17 +153,22 @@ impl Host {
     }
 
     /// Returns the daemon for a command. The order of precedence is `--context`, `--host`, their variables, `context
-    /// use`, and Docker's variable.
+    /// use`, and Docker's variable. Under Compose's name, Docker's context follows.
     ///
     /// # Errors
     /// Returns an error if the context does not exist or its host is invalid.
     pub fn of(context: Option<&str>, host: Option<&str>, proofs: &Proofs) -> Result<Self> {
         let found = match (context, host) {
             (None | Some(DEFAULT_CONTEXT), Some(host)) => Self::parse(host, proofs),
-            (Some(name), _) => Self::of_context(name),
+            // `docker --context NAME compose` passes its flag on, and rswarm may have another context of that name.
+            (Some(name), _) => match docker_contexts().map(|docker| docker.host(name)) {
+                None | Some(Err(Error::NotFound(_))) => Self::of_context(name),
+                Some(of_docker) => of_docker,
+            },
             (None, None) => match (chosen_context()?, variable(DOCKER_VARIABLE)) {
                 (None, Some(host)) => Self::of_docker(&host, proofs),
-                (name, _) => Self::of_context(name.as_deref().unwrap_or(DEFAULT_CONTEXT)),
+                (None, None) => Self::of_docker_context(),
+                (Some(name), _) => Self::of_context(&name),
             },
         };
         found.map(Self::for_own_calls)
@@ -196,11 +203,25 @@ impl Host {
             return Self::parse(DEFAULT, &Proofs::default());
         }
         let config = Config::load(&config::path()?)?;
-        let context = config
-            .contexts
-            .get(name)
-            .ok_or_else(|| Error::NotFound(format!("no context \"{name}\"\n       these exist: rswarm context ls")))?;
-        Self::parse(&context.host, &context.proofs)
+        match (config.contexts.get(name), docker_contexts()) {
+            (Some(context), _) => Self::parse(&context.host, &context.proofs),
+            // After `docker --config FOLDER`, both programs read the current context from the same file.
+            (None, Some(docker)) => docker.host(name),
+            (None, None) => {
+                Err(Error::NotFound(format!("no context \"{name}\"\n       these exist: rswarm context ls")))
+            }
+        }
+    }
+
+    /// Returns the daemon of the context that the user has chosen for Docker's client, or else this machine's.
+    fn of_docker_context() -> Result<Self> {
+        if let Some(docker) = docker_contexts()
+            && let Some(name) = variable("DOCKER_CONTEXT").or_else(|| docker.current())
+            && name != DEFAULT_CONTEXT
+        {
+            return docker.host(&name);
+        }
+        Self::of_context(DEFAULT_CONTEXT)
     }
 
     /// Opens a connection to the daemon.
@@ -323,6 +344,14 @@ fn chosen_context() -> Result<Option<String>> {
     // Without a home folder, the user cannot have selected a context.
     let Ok(path) = config::path() else { return Ok(None) };
     Ok(Some(Config::load(&path)?.current_context).filter(|name| !name.is_empty()))
+}
+
+/// Returns Docker's contexts if this program runs under Compose's name.
+fn docker_contexts() -> Option<DockerContexts> {
+    // Without `HOME`, as in a unit of systemd, Docker's client looks the user's folder up.
+    let of_account = || Some(std::env::home_dir()?.join(".docker"));
+    let folder = || config::chosen_folder().or_else(config::docker_folder).or_else(of_account).unwrap_or_default();
+    compose::is_link(&std::env::args_os().next()?).then(|| DockerContexts(folder()))
 }
 
 /// Connects standard input and output with the daemon. [`Host::Ssh`] runs this on the other machine.

@@ -17,6 +17,7 @@ mod complete;
 mod config;
 mod confirm;
 mod credential_helper;
+mod docker_context;
 mod enter;
 mod errors;
 mod files;

@@ -1,6 +1,6 @@
 //! Arguments of `rswarm compose`, which has the grammar of Docker Compose.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,10 +26,15 @@ later!(LaterConfig {
     "no-path-resolution", "resolve-image-digests", "variables"
 });
 
+/// Returns whether a command line's first word has Compose's name.
+pub fn is_link(program: &OsStr) -> bool {
+    Path::new(program).ends_with(PROGRAM)
+}
+
 /// Turns the command line of a link with Compose's name into that of `rswarm compose`. Docker's client already passes
 /// the word `compose` to its plugins.
 pub fn with_command(mut line: Vec<OsString>) -> Vec<OsString> {
-    if line.first().and_then(|program| Path::new(program).file_name()).is_none_or(|name| name != PROGRAM) {
+    if !line.first().is_some_and(|program| is_link(program)) {
         return line;
     }
     let is_plugin = std::env::var_os("DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND").is_some();

@@ -105,13 +105,14 @@ pub async fn run(cli: Cli, daemon: &crate::Daemon) -> Result<()> {
         // `sign-in` and `sign-out` can name their own host.
         Command::SignIn(args) => return sign_in::sign_in(&cli.to, args).await,
         Command::SignOut(args) => return sign_in::sign_out(&cli.to, &args).await,
+        // Some of Compose's commands need no daemon, and work with a broken context.
+        Command::Compose(Lazy(args)) => return Box::pin(compose::run(&cli.to, *args)).await,
         command => command,
     };
     let host = cli.to.host()?;
     match command {
         // The following commands also work without a daemon.
         Command::Version(args) => info::version(&host, &args).await,
-        Command::Compose(Lazy(args)) => Box::pin(compose::run(&host, *args)).await,
         Command::Logout(args) => login::logout(&args),
         Command::Completion(args) => complete::print(&args),
         Command::Manual(args) => complete::write_manual(&args.folder),

@@ -23,21 +23,21 @@ pub use remove::{down, remove_quietly};
 pub use run_state::{awaited_by, start, stop};
 pub use up::deploy;
 
+use crate::args::Addressee;
 use crate::args::compose::{Compose, Verb, Version};
 use crate::client::Client;
 use crate::errors::{Error, Result};
-use crate::host::Host;
 use crate::output::{choose_ansi, note, out};
 
-pub async fn run(host: &Host, args: Compose) -> Result<()> {
-    dispatch(host, args).await.map_err(|error| match error {
+pub async fn run(to: &Addressee, args: Compose) -> Result<()> {
+    dispatch(to, args).await.map_err(|error| match error {
         Error::Ended { .. } | Error::OutputClosed => error,
         // Compose has one exit code for all its own errors.
         other => Error::Ended { code: 1, why: other.report() },
     })
 }
 
-async fn dispatch(host: &Host, args: Compose) -> Result<()> {
+async fn dispatch(to: &Addressee, args: Compose) -> Result<()> {
     args.later.refuse()?;
     if let Some(when) = args.ansi.as_deref().filter(|when| *when != "auto") {
         choose_ansi(when == "always");
@@ -51,7 +51,7 @@ async fn dispatch(host: &Host, args: Compose) -> Result<()> {
     }
     let with_files = |services: &[String]| Project::open(&flags, services);
     let running = |services: &[String]| Project::open_or_named(&flags, services, false);
-    let connect = async || Client::connect(host).await;
+    let connect = async || Client::connect(&to.host()?).await;
     match verb {
         None if args.shows_version => link::version(&Version::default()),
         // Scripts run the bare command to find out whether Compose is installed.

@@ -39,6 +39,7 @@ fn a_project_is_installed_and_backed_up(cluster: &Cluster) {
     shop.says("rswarm compose ps --format json web", r#""State":"running""#);
     shop.says("rswarm compose ls", "running(2)");
     shop.says("rswarm compose link --prefix $PWD; bin/docker-compose config --services", "web\ndb");
+    the_link_follows_dockers_context(&shop);
     shop.refuses(
         "sed \"s,'rows:/rows',,\" compose.yml >bare.yml; rswarm compose -f bare.yml run --rm --no-deps web true",
         "would lack its data",
@@ -47,6 +48,27 @@ fn a_project_is_installed_and_backed_up(cluster: &Cluster) {
 
     shop.says("rswarm compose down; rswarm compose run --rm --no-deps web cat /rows/a", "{{x}}");
     shop.says("rswarm compose down -v; rswarm compose run --rm --no-deps web test ! -e /rows/a", "");
+}
+
+fn the_link_follows_dockers_context(shop: &Project<'_>) {
+    let with_link = |line: &str| format!("unset RSWARM_HOST DOCKER_HOST; export DOCKER_CONFIG=$PWD/lib/docker; {line}");
+    for (name, socket) in [("here", "/run/rswarm/docker.sock"), ("far", "/run/lab/far.sock")] {
+        shop.says(&with_link(&format!("docker context create {name} --docker host=unix://{socket}")), name);
+    }
+    for start in [
+        "docker --context far compose",
+        "DOCKER_CONTEXT=far docker compose",
+        "docker context use far; docker compose",
+        "bin/docker-compose",
+        "DOCKER_CONFIG= docker --config $PWD/lib/docker compose",
+    ] {
+        shop.refuses(&with_link(&format!("{start} down -v")), "far.sock");
+    }
+    shop.refuses(&with_link("DOCKER_CONTEXT=gone bin/docker-compose down -v"), "no context \"gone\"");
+    shop.says(&with_link("DOCKER_CONTEXT=gone bin/docker-compose config --services"), "db");
+    for start in ["rswarm", "docker --context here", "DOCKER_CONTEXT=default docker", DOCKER] {
+        shop.says(&with_link(&format!("{start} compose exec -T db cat /rows/a")), "{{x}}");
+    }
 }
 
 fn stopped_services_stay_stopped(cluster: &Cluster) {
