@@ -7,7 +7,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::{Reason, Wire, pb, status};
 use rswarm_runtime::all_mounts;
 use rswarm_types::assignment::AssignedNetwork;
-use rswarm_types::host_access::HostAccess;
+use rswarm_types::host_access::{HostAccess, joined_container};
 use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::limits::CONTAINER_NAME_LENGTH_MAX;
 use rswarm_types::network::{Addresses, SubnetBlock};
@@ -76,6 +76,15 @@ impl LocalApi {
         self.daemon.worker().await.map_err(|error| Status::failed_precondition(chain(&*error)))
     }
 
+    /// Returns the worker in which to look for a container. "Not found" lets clients ask the managers instead.
+    async fn worker_for(&self, name: &str) -> Result<Worker, Status> {
+        let worker = self.worker().await?;
+        if self.means_a_service(&worker, name).await {
+            return Err(refused(&CallError::NotFound(name.to_owned())));
+        }
+        Ok(worker)
+    }
+
     /// Returns the worker, unless the node has no containers.
     pub(super) async fn worker_of_containers(&self) -> Result<Option<Worker>, Status> {
         self.daemon.worker_of_containers().await.map_err(|error| Status::failed_precondition(chain(&*error)))
@@ -85,7 +94,7 @@ impl LocalApi {
     /// slot such as `web.1` runs. If this node may not ask them, the name means the container of that slot on this
     /// node.
     pub(super) async fn container(&self, name: &str) -> Result<(Worker, TaskId), Status> {
-        let worker = self.worker().await?;
+        let worker = self.worker_for(name).await?;
         let found = match worker.find(name).await {
             Err(CallError::NotFound(_)) if self.daemon.asks_no_manager() => worker.find_shown(name).await,
             found => found,
@@ -106,14 +115,14 @@ impl LocalApi {
 
     /// Like [`Self::container`], but for calls that only read. These accept the name of a slot on every node.
     pub(super) async fn shown(&self, name: &str) -> Result<(Worker, TaskId), Status> {
-        let worker = self.worker().await?;
+        let worker = self.worker_for(name).await?;
         let id = worker.find_shown(name).await.map_err(|error| refused(&error))?;
         Ok((worker, id))
     }
 
     /// Returns the worker and the id of a container outside services.
     pub(super) async fn standalone(&self, name: &str) -> Result<(Worker, TaskId), Status> {
-        let worker = self.worker().await?;
+        let worker = self.worker_for(name).await?;
         let id = worker.find_standalone(name).await.map_err(|error| refused(&error))?;
         Ok((worker, id))
     }
@@ -196,6 +205,11 @@ impl LocalApi {
         {
             return Err(Status::invalid_argument(format!("{conflict}; add --userns=host")));
         }
+        let modes = spec.task.networks.iter().map(|network| &network.target).chain([&host.ipc, &host.pid]);
+        let joined: Vec<&str> = modes.filter_map(|mode| joined_container(mode)).collect();
+        for name in joined {
+            self.worker_for(name).await?;
+        }
         let own = &mut spec.task.container.mounts;
         for mount in own.iter_mut().filter(|mount| mount.kind == MountKind::Volume && mount.volume.driver.is_empty()) {
             mount.volume.driver = driver_name(&host.volume_driver);
@@ -248,6 +262,9 @@ impl LocalApi {
             return Err(Status::invalid_argument(text));
         }
         let missing = || Status::not_found(format!("No such container: {name}"));
+        if self.means_a_service(worker, name).await {
+            return Err(missing());
+        }
         let id = worker.find(name).await.map_err(|error| match error {
             CallError::NotFound(_) => missing(),
             error => refused(&error),

@@ -8,6 +8,7 @@ use rswarm_api::{Reason, Wire, pb};
 use rswarm_client::Daemon;
 use rswarm_client::run_state::{has_stopped, start_result};
 use rswarm_types::TaskId;
+use rswarm_types::id::SHORT_ID_LENGTH;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::stack::StackVerb;
@@ -40,9 +41,26 @@ pub(super) struct ProjectService {
 }
 
 impl LocalApi {
+    fn managers(&self) -> Daemon {
+        Daemon::new(rswarm_client::socket_channel(&self.daemon.settings.run_dir.join("rswarm.sock")))
+    }
+
+    /// Returns whether a word such as "db" happens to begin an id here, but is the whole name of a service or of its
+    /// container on another node. If no manager tells, the word means the id, so that containers need no cluster.
+    pub(super) async fn means_a_service(&self, worker: &Worker, text: &str) -> bool {
+        if text.len() >= SHORT_ID_LENGTH || !worker.only_begins_an_id(text).await {
+            return false;
+        }
+        let request = tonic::Request::new(pb::ListServicesRequest { skips_counts: true, ..Default::default() });
+        let listing = rswarm_client::lists::services(self.managers().control(), request);
+        let Ok(Some(services)) = look_up(text, listing).await else { return false };
+        let mut specs = services.iter().map(|view| &view.service.spec);
+        specs.any(|spec| spec.name == text || (spec.is_compose() && spec.container_name(Slot::Number(1)) == text))
+    }
+
     /// Returns `None` for other containers, and for one-off jobs, which are never replaced.
     pub(super) async fn project_service(&self, container: &str) -> Result<Option<ProjectService>, Status> {
-        let managers = Daemon::new(rswarm_client::socket_channel(&self.daemon.settings.run_dir.join("rswarm.sock")));
+        let managers = self.managers();
         let (spec, here) = match self.shown(container).await {
             Ok((worker, id)) => {
                 let standing = worker.standing(id).await.filter(|standing| standing.record.spec.is_compose());

@@ -17,6 +17,14 @@ use crate::plan::Container;
 use crate::view::ContainerView;
 use crate::worker::Worker;
 
+/// The containers that a text can mean.
+enum Matches {
+    /// The text is this container's whole name or id.
+    Whole(TaskId),
+    /// The text begins these ids.
+    Beginnings(Vec<TaskId>),
+}
+
 impl Worker {
     /// Finds a container by its name, its id or a unique beginning of its id. The id can also have the form of
     /// [`TaskId::container_id`].
@@ -25,13 +33,31 @@ impl Worker {
     ///
     /// If no container or several containers match.
     pub async fn find(&self, given: &str) -> Result<TaskId, CallError> {
+        match self.matches(given).await? {
+            Matches::Whole(id) => Ok(id),
+            Matches::Beginnings(ids) => match ids[..] {
+                [] => Err(CallError::NotFound(given.to_owned())),
+                [id] => Ok(id),
+                _ => Err(CallError::Conflict(format!(
+                    "container \"{given}\" is ambiguous: several ids begin so\n       give more characters of the id"
+                ))),
+            },
+        }
+    }
+
+    /// Returns whether [`Worker::find`] takes a text for the beginning of an id.
+    pub async fn only_begins_an_id(&self, text: &str) -> bool {
+        matches!(self.matches(text).await, Ok(Matches::Beginnings(ids)) if !ids.is_empty())
+    }
+
+    async fn matches(&self, given: &str) -> Result<Matches, CallError> {
         let long = TaskId::from_container_id(given.trim_start_matches('/')).map(|id| id.to_string());
         let text = long.as_deref().unwrap_or(given);
         let name = text.trim_start_matches('/');
         let standings = self.standings();
         let mut records = standings.values().map(|standing| &standing.record);
         if let Some(record) = records.find(|record| record.id.to_string() == text || record.name() == name) {
-            return Ok(record.id);
+            return Ok(Matches::Whole(record.id));
         }
         // The name of a task's container ends with its id.
         let id = name.rsplit('.').next().and_then(|last| last.parse().ok());
@@ -40,24 +66,21 @@ impl Worker {
             && standing.container.is_some()
             && (standing.record.name() == name || id.to_string() == text)
         {
-            return Ok(id);
+            return Ok(Matches::Whole(id));
         }
         let views = self.containers().await;
         if let Some(view) = views.iter().find(|view| view.task.to_string() == text || view.name == name) {
-            return Ok(view.task);
+            return Ok(Matches::Whole(view.task));
         }
         // A stopped container may have a successor on another node.
         if let Some(id) = with_compose_name(views.iter().filter(|view| view.pid > 0), name)? {
-            return Ok(id);
+            return Ok(Matches::Whole(id));
         }
-        let mut found = views.iter().filter(|view| !text.is_empty() && view.task.starts_with(text));
-        match (found.next(), found.next()) {
-            (Some(view), None) => Ok(view.task),
-            (Some(_), Some(_)) => Err(CallError::Conflict(format!(
-                "container \"{text}\" is ambiguous: several ids begin so\n       give more characters of the id"
-            ))),
-            (None, _) => Err(CallError::NotFound(given.to_owned())),
-        }
+        // A whole name wins over the beginning of an id, even if only the managers can find its container.
+        let is_name = text.is_empty() || views.iter().any(|view| view.service == name || view.compose_name == name);
+        Ok(Matches::Beginnings(
+            views.iter().map(|view| view.task).filter(|id| !is_name && id.starts_with(text)).collect(),
+        ))
     }
 
     /// Like [`Worker::find`], for read-only operations. Also accepts a slot of a service (`web.2`), and returns the

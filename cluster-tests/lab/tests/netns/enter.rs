@@ -132,3 +132,21 @@ fn a_container_on_a_terminal_outlives_the_daemon() {
     assert!(must(host, "stats --no-stream --format {{.MemUsage}} other").contains("/ 64MiB"));
     assert_eq!(must(host, "exec other echo there"), "there\n");
 }
+
+#[test]
+fn a_services_name_wins_over_the_beginning_of_a_containers_id() {
+    let cluster = Cluster::new(1, 1);
+    let id = cluster.run(&format!("run --detach --env WHO=stranger {BUSYBOX} sleep 1000"));
+    let who = |name: &str| cluster.run(&format!("exec {name} sh -c 'echo $WHO'"));
+    for (node, name) in [("m1", &id[..6]), ("w1", &id[..7])] {
+        assert_eq!(who(name), "stranger\n");
+        cluster
+            .create(&format!("--name {name} --constraint node.hostname=={node} --env WHO={node} {BUSYBOX} sleep 1000"));
+        assert_eq!(who(name).trim(), node);
+        assert!(!rswarm(cluster.manager(), &format!("run --rm --pid container:{name} {BUSYBOX} true")).is_success());
+        for command in ["kill", "rm --force"] {
+            rswarm(cluster.manager(), &format!("{command} {name}"));
+            assert_eq!(who(&id[..8]), "stranger\n", "after {command}");
+        }
+    }
+}
