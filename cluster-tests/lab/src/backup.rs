@@ -1,4 +1,4 @@
-//! restic and an S3 server, which `cargo xtask test` unpacks. A host without restic can load the image `restic:0.18`.
+//! restic and an S3 server, which `cargo xtask tools` unpacks. A host without restic can load the image `restic:0.18`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Host {
     /// # Errors
     /// Returns an error if the server is not unpacked or does not start.
     pub fn start_s3(&self) -> Result<String> {
-        let packages = files::built("unpacked/s3")?.context("the S3 server is not unpacked: cargo xtask test")?;
+        let packages = files::built("unpacked/s3")?.context("the S3 server is not unpacked: cargo xtask tools")?;
         let (path, address) = (format!("PYTHONPATH={}", packages.display()), self.address());
         self.spawn(S3_PROCESS, &["env", &path, "python3", "-m", "moto.server", "-H", &address, "-p", S3_PORT])?;
         let host = if address.contains(':') { format!("[{address}]") } else { address };

@@ -125,7 +125,7 @@ pub fn bundle(lab: &str) -> PathBuf {
     base.unwrap_or_else(|| std::env::temp_dir().join("rswarm-lab-logs")).join(lab)
 }
 
-/// Returns the path of a file from the packages that `cargo xtask test` unpacks.
+/// Returns the path of a file from the packages that `cargo xtask tools` unpacks.
 pub fn unpacked(file: &str) -> Result<String> {
     let path = built(&format!("unpacked/{file}"))?;
     Ok(shown(&path.with_context(|| format!("{file} is not unpacked: cargo xtask tools"))?))
