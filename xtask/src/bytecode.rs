@@ -19,9 +19,16 @@ pub fn run() -> Result<ExitCode> {
     };
     let checksums = || sh::output(sh::command("sha256sum", &[]).args(names(&[".c", ".h", ".o"])?).current_dir(&folder));
     let before = checksums()?;
-    let mut clang = sh::command(root.join("usr/bin").join(CLANG), &[]);
-    clang.env("LD_LIBRARY_PATH", unpacked::library_path(&root, &[]));
-    sh::run(clang.args(OPTIONS.split(' ')).args(names(&[".c"])?).current_dir(&folder))?;
+    for source in names(&[".c"])? {
+        let (new, object) = (sh::target_dir().join("bytecode.o"), folder.join(&source).with_extension("o"));
+        let mut clang = sh::command(root.join("usr/bin").join(CLANG), &[]);
+        clang.env("LD_LIBRARY_PATH", unpacked::library_path(&root, &[])).current_dir(&folder);
+        sh::run(clang.args(OPTIONS.split(' ')).arg(source).arg("-o").arg(&new))?;
+        // A new time on an equal file would let Cargo compile the daemon again.
+        if std::fs::read(&object).ok() != Some(std::fs::read(&new)?) {
+            std::fs::copy(new, object)?;
+        }
+    }
     let after = checksums()?;
     if before == after && std::fs::read_to_string(folder.join(CHECKSUMS)).is_ok_and(|found| found == after) {
         return Ok(ExitCode::SUCCESS);
