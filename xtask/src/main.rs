@@ -64,8 +64,8 @@ cargo xtask COMMAND
   test --all          run all tests of ci
   test --quick        run the tests without whole clusters and long simulations
   test --long         run the slow tests: the browser, canaries, sites, 100 simulated
-                      clusters, PostgreSQL under faults, `node add`, the tutorial, `prove`
-                      and the hollow workers; needs root
+                      clusters, PostgreSQL under faults, `node add`, the tutorial, `prove`,
+                      the oldest upgrades and the hollow workers; needs root
   test --heavy        run the part of --long that ci includes
   test --no-skip      fail if a test is skipped; works with all forms of test
   check               run fmt, tidy and clippy; use it before each commit

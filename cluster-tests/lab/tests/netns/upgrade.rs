@@ -80,6 +80,7 @@ fn level_of(cluster: &Cluster, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "seldom fails alone: cargo xtask test --long, and release-check"]
 fn a_cluster_of_0_1_0_opens_completely_and_is_upgraded_host_by_host() {
     let release = Release { level: 1, newer: Some("secret create key /etc/hostname") };
     let cluster = open(&release);
@@ -92,12 +93,14 @@ fn a_cluster_of_0_1_0_opens_completely_and_is_upgraded_host_by_host() {
 }
 
 #[test]
+#[ignore = "seldom fails alone: cargo xtask test --long, and release-check"]
 fn a_cluster_of_0_2_0_opens_completely_and_is_upgraded_host_by_host() {
     let release = Release { level: 2, newer: None };
     opens_locked_and_upgrades(&open(&release), &release, "");
 }
 
 #[test]
+#[ignore = "seldom fails alone: cargo xtask test --long, and release-check"]
 fn a_cluster_of_0_3_0_opens_completely_and_is_upgraded_host_by_host() {
     let release = Release { level: 3, newer: Some("network create --driver overlay --ipam-opt a=b new") };
     let cluster = open(&release);
