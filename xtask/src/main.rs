@@ -220,9 +220,10 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "vagrant",
             ];
             if known.contains(command) {
-                Err(format!("unknown arguments for {command}: {}\n\n{HELP}", rest.join(" ")).into())
+                Err(format!("unknown arguments for {command}: {}\n       see: cargo xtask --help", rest.join(" "))
+                    .into())
             } else {
-                Err(format!("unknown command {command:?}\n\n{HELP}").into())
+                Err(format!("unknown command {command:?}\n       see: cargo xtask --help").into())
             }
         }
     }

@@ -21,20 +21,21 @@ use crate::rights::Rights;
 use crate::times::Times;
 use crate::{Result, host};
 
-const USAGE: &str = "usage: cargo xtask test [--all | --quick | --heavy | --long] [--no-skip] [NAME…]";
+const USAGE: &str = "usage: cargo xtask test [--all | --quick | --heavy | --long] [--no-skip] [NAME…]
+       NAME can be a crate. To see the output of passed tests too, set NEXTEST_SUCCESS_OUTPUT=immediate";
 
 /// What the user has asked for.
 #[derive(Debug, Default, PartialEq)]
-pub struct Request<'a> {
+pub struct Request {
     pub suite: Option<Suite>,
     /// Parts of the names of the wanted tests. Empty means the whole suite.
-    pub names: Vec<&'a str>,
+    pub names: Vec<String>,
     /// A skipped test is a failure.
     pub refuses_skipped: bool,
 }
 
-impl<'a> Request<'a> {
-    pub fn parse(args: &[&'a str]) -> Result<Request<'a>> {
+impl Request {
+    pub fn parse(args: &[&str]) -> Result<Request> {
         let suites =
             [("--all", Suite::All), ("--quick", Suite::Quick), ("--heavy", Suite::Heavy), ("--long", Suite::Long)];
         let mut request = Request::default();
@@ -48,10 +49,19 @@ impl<'a> Request<'a> {
                 None if arg.starts_with('-') || arg.trim().is_empty() => {
                     return Err(format!("unknown argument {arg:?}\n       {USAGE}").into());
                 }
-                None => request.names.push(arg),
+                None => request.add_name(arg),
             }
         }
         Ok(request)
+    }
+
+    /// A full name has a space after its program, so the shell passes a pasted one as two words.
+    fn add_name(&mut self, word: &str) {
+        let is_program = |name: &str| (name.starts_with("rswarm") || name.starts_with("xtask")) && !name.contains(' ');
+        match self.names.last_mut() {
+            Some(last) if is_program(last) && !is_program(word) => *last = format!("{last} {word}"),
+            _ => self.names.push(word.to_owned()),
+        }
     }
 
     fn suite(&self) -> Suite {
@@ -76,24 +86,26 @@ impl<'a> Request<'a> {
 
     /// Returns the wanted tests. Fails if a name selects none, so that a typo does not pass.
     fn choose<'t>(&self, all: &'t [Test]) -> Result<Vec<&'t Test>> {
-        let is_wanted =
-            |test: &&Test| self.suite().has(Tier::of(test)) && (self.names.is_empty() || test.is_in(&self.names));
+        let is_wanted = |test: &&Test| {
+            self.suite().has(Tier::of(test))
+                && (self.names.is_empty() || self.names.iter().any(|name| test.name.contains(name)))
+        };
         let chosen: Vec<&Test> = all.iter().filter(is_wanted).collect();
         let Some(name) = self.names.iter().find(|name| !chosen.iter().any(|test| test.is_in(&[name]))) else {
             return Ok(chosen);
         };
         Err(match all.iter().filter(|test| test.is_in(&[name])).map(Tier::of).min() {
             None => format!("no test has {name:?} in its name"),
-            Some(Tier::Long) => format!("{name:?} names only long tests: cargo xtask test --long {name:?}"),
+            Some(Tier::Long) => format!("{name:?} names only long tests; run: cargo xtask test --long {name:?}"),
             Some(Tier::Apart) => format!("{name:?} names only ignored tests; their attribute says how to run them"),
-            Some(_) => format!("the option excludes all tests with this name: cargo xtask test {name:?}"),
+            Some(_) => format!("the option excludes all tests with this name; leave it out: cargo xtask test {name:?}"),
         }
         .into())
     }
 }
 
 /// Builds and runs tests. The last line of the output has the numbers of passed, failed and skipped tests.
-pub fn run(request: &Request<'_>) -> Result<ExitCode> {
+pub fn run(request: &Request) -> Result<ExitCode> {
     require_tokio_unstable()?;
     let suite = request.suite();
     if suite == Suite::Long || !cfg!(target_os = "linux") {
@@ -142,7 +154,7 @@ mod tests {
     use super::*;
 
     fn chosen(line: &str) -> String {
-        let all = [("a unit", false), ("l::netns dns::short", false), ("l::netns dns::slow", true)]
+        let all = [("a unit", false), ("rswarm-lab::netns dns::short", false), ("rswarm-lab::netns dns::slow", true)]
             .map(|(name, is_ignored)| Test { name: name.to_owned(), is_ignored });
         let args: Vec<&str> = line.split_whitespace().collect();
         match Request::parse(&args).and_then(|request| request.choose(&all)) {
@@ -155,12 +167,17 @@ mod tests {
     fn options_and_names_choose_the_tests() {
         for (line, expected) in [
             ("", "a unit"),
-            ("--all --no-skip", "a unit, l::netns dns::short"),
-            ("dns::", "l::netns dns::short"),
-            ("dns:: --long", "l::netns dns::slow"),
+            ("--all --no-skip", "a unit, rswarm-lab::netns dns::short"),
+            ("dns::", "rswarm-lab::netns dns::short"),
+            ("dns:: --long", "rswarm-lab::netns dns::slow"),
+            ("rswarm-lab::netns dns::short unit", "a unit, rswarm-lab::netns dns::short"),
+            ("rswarm-lab::netns unit", r#"no test has "rswarm-lab::netns unit" in its name"#),
             ("unit typo", r#"no test has "typo" in its name"#),
-            ("slow", r#""slow" names only long tests: cargo xtask test --long "slow""#),
-            ("--quick short", r#"the option excludes all tests with this name: cargo xtask test "short""#),
+            ("slow", r#""slow" names only long tests; run: cargo xtask test --long "slow""#),
+            (
+                "--quick short",
+                r#"the option excludes all tests with this name; leave it out: cargo xtask test "short""#,
+            ),
             ("--quick --all", "--all contradicts an earlier option"),
             ("--al", r#"unknown argument "--al""#),
         ] {

@@ -69,6 +69,7 @@ impl Report {
 
     /// Prints the slowest tests, the skipped ones and the errors.
     pub fn show(&mut self) -> Result<()> {
+        self.times.retain(|(seconds, _)| *seconds >= 1.0);
         if self.times.len() > SLOWEST {
             self.times.sort_by(|a, b| b.0.total_cmp(&a.0));
             println!("\nThe slowest tests:");
