@@ -121,7 +121,7 @@ pub enum StopSignal {
 
 /// Everything that a worker does outside its own memory. Every method may be called again with the same arguments.
 ///
-/// This trait and that for volumes return boxed futures. With `#[async_trait]`, the compiler would prove again for each
+/// `Host` and `VolumeHost` return boxed futures. With `#[async_trait]`, the compiler would prove again for each
 /// method that the whole host is `Send`, which doubles the time to check an implementation's crate.
 pub trait Host: Send + Sync + 'static {
     /// Returns the wall time, for display.

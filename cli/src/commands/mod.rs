@@ -204,7 +204,7 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Login(args) => login::login(client, args).await,
         Command::Status(args) => status::run(client, &args).await,
         Command::Doctor(args) => doctor::run(client, &args).await,
-        // These commands need no daemon, so the callers have already handled them.
+        // `crate::run` and `run` have already handled the commands that work without a daemon.
         Command::Daemon(_) | Command::Compose(_) | Command::Context(_) | Command::Version(_) => Ok(()),
         Command::Logout(_) | Command::Completion(_) | Command::Manual(_) => Ok(()),
         Command::SignIn(_) | Command::SignOut(_) => Ok(()),

@@ -29,7 +29,7 @@ struct Run {
     program: Option<PathBuf>,
 }
 
-/// What the kernel says about a thread.
+/// A thread's state and counters, from `/proc`.
 #[derive(Debug, PartialEq)]
 struct Thread {
     id: u32,

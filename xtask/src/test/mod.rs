@@ -24,7 +24,7 @@ use crate::{Result, host};
 const USAGE: &str = "usage: cargo xtask test [--all | --quick | --heavy | --long] [--no-skip] [NAME…]
        NAME can be a crate. To see the output of passed tests too, set NEXTEST_SUCCESS_OUTPUT=immediate";
 
-/// What the user has asked for.
+/// The arguments of `cargo xtask test`.
 #[derive(Debug, Default, PartialEq)]
 pub struct Request {
     pub suite: Option<Suite>,

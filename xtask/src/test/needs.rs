@@ -1,4 +1,4 @@
-//! What tests need: rights, tools and other programs. Each list in this file has parts of the names that nextest prints.
+//! Lists the rights, tools and programs that tests need. Each list has parts of the names that nextest prints.
 
 use std::collections::BTreeSet;
 

@@ -23,16 +23,16 @@ pub enum Tier {
     Simulations,
     /// [`MANY_SEEDS`].
     ManySeeds,
-    /// The other ignored tests, which have commands of their own.
+    /// Ignored tests that no suite runs. Each `#[ignore]` gives the reason or the command.
     Apart,
 }
 
 /// A choice of tiers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Suite {
-    /// The first tests for a newcomer.
+    /// The tests that `cargo xtask test` runs without options.
     Main,
-    /// What [`Suite::All`] adds to [`Suite::Main`].
+    /// The tests of [`Suite::All`] that are not in [`Suite::Main`], for `ci --rest`.
     Rest,
     /// The tests of CI.
     All,

@@ -13,7 +13,7 @@ use crate::{Result, backup, browser, client, docker, host, images, install, sh, 
 const FIREWALLS: &[&str] =
     &["firewalld", "ufw", "nftables", "base-files", "coreutils", "dash", "grep", "netbase", "sed"];
 
-/// What this process has provided so far.
+/// The tools and programs that this run has already installed or built.
 #[derive(Default)]
 pub struct Tools {
     provided: BTreeSet<Need>,
