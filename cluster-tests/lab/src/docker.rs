@@ -81,6 +81,8 @@ impl Host {
         words.extend(["--data-root", "/var/lib/rswarm/docker", "--exec-root", "/run/docker"]);
         words.extend(["--pidfile", "/run/docker.pid", "--storage-driver", "overlay2", "--cgroup-parent", &parent]);
         words.extend(["--host", "unix:///run/docker.sock", "--host", "unix:///run/rswarm/docker.sock"]);
+        let lab_subnet = format!("{}.0/24", super::SUBNET_V4);
+        words.extend(["--insecure-registry", &lab_subnet]);
         self.spawn(PROCESS, &words)?;
         let cli = cli()?;
         let answers = || self.exec(&[&cli, "version"]).is_ok_and(|output| output.is_success());

@@ -1,12 +1,13 @@
 //! Runs the cases of `cargo xtask prove`, which first builds everything that they need.
 #![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
+use rswarm_cluster_tests::compare::{Dockerd, Script, play};
 use rswarm_cluster_tests::prove::{Length, PARTS, Part, Run};
 
 /// Test under faults that rswarm loses nothing; the same command continues an interrupted run
@@ -25,6 +26,12 @@ struct Arguments {
     /// Run only the first cases of the cheap parts
     #[arg(long, conflicts_with = "minutes")]
     short: bool,
+    /// Run this many cases of each part
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["minutes", "short", "case"])]
+    cases: Option<u64>,
+    /// Play this script of the part compose
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["minutes", "short", "case", "cases", "seed", "folder"])]
+    script: Option<PathBuf>,
     /// Repeat this case of one part
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["minutes", "short"])]
     case: Option<u64>,
@@ -52,7 +59,23 @@ fn main() -> ExitCode {
 
 /// Returns whether everything passed.
 fn run(arguments: Arguments) -> Result<bool> {
-    let Arguments { parts: names, minutes, seed, short: is_short, case, folder, inside, check: is_check } = arguments;
+    let Arguments {
+        parts: names,
+        minutes,
+        seed,
+        short: is_short,
+        cases,
+        script,
+        case,
+        folder,
+        inside,
+        check: is_check,
+    } = arguments;
+    if let Some(file) = script {
+        ensure!(names == ["compose"], "--script needs the part compose, and no other");
+        let script = read_script(&file)?;
+        return if is_check { Ok(true) } else { play_script(&script) };
+    }
     let is_chosen = |part: &&Part| {
         if names.is_empty() { !is_short || part.short > 0 } else { names.iter().any(|name| name == part.name) }
     };
@@ -67,10 +90,23 @@ fn run(arguments: Arguments) -> Result<bool> {
         (Some(number), &[part], None) => Run::open(&base, seed)?.repeat(part, number)?,
         (Some(_), ..) => bail!("--case needs exactly one part"),
         (None, ..) => {
-            let length = if is_short { Length::Short } else { Length::Minutes(minutes) };
+            let length = if is_short { Length::Short } else { cases.map_or(Length::Minutes(minutes), Length::Cases) };
             Run::open(&base, seed)?.continue_to(&parts, length)?
         }
     };
     print!("\n{report}");
     Ok(report.has_passed())
+}
+
+fn read_script(file: &Path) -> Result<Script> {
+    std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?.parse()
+}
+
+/// Returns whether the script passed.
+fn play_script(script: &Script) -> Result<bool> {
+    let played = play(script, Dockerd::Newer)?;
+    println!("\n{} of {} steps agree", played.steps, script.steps.len());
+    played.excuses.iter().for_each(|name| println!("excused: {name}"));
+    played.failure.iter().for_each(|failure| print!("FAILED {failure}"));
+    Ok(played.failure.is_none())
 }

@@ -10,6 +10,7 @@ mod report;
 mod run;
 
 mod bugs;
+mod compose;
 mod crash;
 mod damage;
 mod fuzz;
@@ -43,6 +44,7 @@ pub const PARTS: &[Part] = &[
     crash::PART,
     crash::BACKUPS_PART,
     sequences::REAL,
+    compose::PART,
     damage::PART,
     histories::PART,
     histories::UPGRADES,

@@ -18,6 +18,8 @@ pub enum Length {
     Minutes(u32),
     /// The first [`Part::short`] cases of each part.
     Short,
+    /// The first cases of each part.
+    Cases(u64),
 }
 
 /// Saved results of a part.
@@ -82,6 +84,7 @@ pub fn next(entries: &[Entry], length: Length) -> Option<usize> {
     let weights: u64 = open.iter().map(|entry| u64::from(entry.part.weight)).sum();
     let used_ms: u64 = closed.iter().map(|entry| entry.progress.spent_ms).sum();
     let is_due = |Entry { part, progress, .. }: &Entry| match length {
+        Length::Cases(cases) => progress.cases < cases,
         Length::Short => progress.cases < part.short,
         Length::Minutes(minutes) => {
             let left_ms = (u64::from(minutes) * 60_000).saturating_sub(used_ms);

@@ -6,7 +6,7 @@ pub mod release;
 use std::process::ExitCode;
 
 use crate::rights::Rights;
-use crate::{Result, fuzz, images, install, lab, sh};
+use crate::{Result, docker, fuzz, images, install, lab, sh};
 
 /// Parts that run without hosts.
 const WITHOUT_HOSTS: &[&str] = &["simulator", "sequences", "bugs", "fuzz"];
@@ -47,14 +47,20 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     {
         eprintln!("error: cannot build the simulator with the known bugs: {error}");
     }
-    if std::env::var_os("RSWARM_OLD").is_none() {
-        // Pass the program also to other parts, because the saved progress belongs to a set of programs.
-        if is_chosen("upgrades")
-            && let Err(error) = release::build()
-        {
-            eprintln!("error: cannot build the previous release: {error}");
+    if is_chosen("compose") {
+        docker::unpack_clients()?;
+        docker::unpack_daemon()?;
+    }
+    // A single script names the release that it lacks.
+    let draws_releases = is_chosen("compose") && !args.iter().any(|arg| arg.starts_with("--script"));
+    let releases =
+        [(release::PREVIOUS, draws_releases || is_chosen("upgrades")), (release::BEFORE_PREVIOUS, draws_releases)];
+    for (old, is_needed) in releases.iter().filter(|(old, _)| std::env::var_os(old.variable).is_none()) {
+        if *is_needed && let Err(error) = release::build(old) {
+            eprintln!("error: cannot build the release for {}: {error}", old.variable);
         }
-        command.envs(release::built().map(|program| ("RSWARM_OLD", program)));
+        // Pass the program also to other parts, because the saved progress belongs to a set of programs.
+        command.envs(release::built(old).map(|program| (old.variable, program)));
     }
     Ok(if sh::status(&mut command)?.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,4 +1,4 @@
-//! The program and the packages of the previous release, built from the repository's history.
+//! The programs of the last two releases, and the packages of the previous one, built from the repository's history.
 
 use std::path::PathBuf;
 
@@ -8,22 +8,32 @@ use crate::{Result, package, sh};
 pub const VERSION: &str = "0.6.0";
 const COMMIT: &str = "bc3f5dbc639053820f67caee9de6482dbcea36d5";
 
-fn program() -> PathBuf {
-    sh::target_dir().join("releases").join(COMMIT).join("rswarm")
+/// An earlier release, and the variable in which tests expect its program.
+pub struct Release {
+    pub variable: &'static str,
+    commit: &'static str,
+}
+
+pub const PREVIOUS: Release = Release { variable: "RSWARM_OLD", commit: COMMIT };
+pub const BEFORE_PREVIOUS: Release =
+    Release { variable: "RSWARM_OLDER", commit: "aa74b918218201fcf253636685bc08d99fdecde1" };
+
+fn program(release: &Release) -> PathBuf {
+    sh::target_dir().join("releases").join(release.commit).join("rswarm")
 }
 
 /// Returns the program, if it has been built.
-pub fn built() -> Option<PathBuf> {
-    Some(program()).filter(|path| path.is_file())
+pub fn built(release: &Release) -> Option<PathBuf> {
+    Some(program(release)).filter(|path| path.is_file())
 }
 
 /// Builds the program unless it exists. Keeps neither the sources nor the compiler's files.
-pub fn build() -> Result<()> {
-    if built().is_some() {
+pub fn build(release: &Release) -> Result<()> {
+    if built(release).is_some() {
         return Ok(());
     }
-    let program = program();
-    let work = unpack_sources()?;
+    let program = program(release);
+    let work = unpack_sources(release.commit)?;
     let target = program.with_file_name("target");
     let mut cargo = sh::command("cargo", &["build", "--locked", "--package", "rswarm", "--target-dir"]);
     sh::run(cargo.arg(&target).current_dir(&work))?;
@@ -34,11 +44,11 @@ pub fn build() -> Result<()> {
 
 /// Returns the folder with the release's packages. Unless they exist, builds them with the release's own scripts.
 pub fn packages() -> Result<PathBuf> {
-    let folder = program().with_file_name("packages");
+    let folder = program(&PREVIOUS).with_file_name("packages");
     if folder.join(package::CHECKSUMS).is_file() {
         return Ok(folder);
     }
-    let work = unpack_sources()?;
+    let work = unpack_sources(COMMIT)?;
     // Today's target folder already has most of the dependencies.
     let mut build = sh::command("cargo", &["rustc", "--locked", "--release", "--package=rswarm", "--bin=rswarm"]);
     build.args(["--", "-C", "target-feature=+crt-static"]).env("CARGO_TARGET_DIR", sh::target_dir());
@@ -50,12 +60,12 @@ pub fn packages() -> Result<PathBuf> {
     Ok(folder)
 }
 
-fn unpack_sources() -> Result<PathBuf> {
+fn unpack_sources(commit: &str) -> Result<PathBuf> {
     // Below the checkout, cargo would also apply today's .cargo/config.toml.
-    let work = std::env::temp_dir().join(format!("rswarm-{COMMIT}-{}", std::process::id()));
+    let work = std::env::temp_dir().join(format!("rswarm-{commit}-{}", std::process::id()));
     let archive = work.join("sources.tar");
     std::fs::create_dir(&work).map_err(|e| format!("cannot make {}: {e}", work.display()))?;
-    sh::run(sh::command("git", &["archive", COMMIT, "--output"]).arg(&archive))?;
+    sh::run(sh::command("git", &["archive", commit, "--output"]).arg(&archive))?;
     sh::run(sh::command("tar", &["-xf"]).arg(&archive).current_dir(&work))?;
     std::fs::remove_file(&archive)?;
     Ok(work)
