@@ -9,6 +9,11 @@ pub(crate) fn text(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
 }
 
+/// Reads a file of a process that has only a number. `None` = the process has ended.
+pub(crate) fn number(pid: impl std::fmt::Display, file: &str) -> Option<i32> {
+    text(format!("/proc/{pid}/{file}")).ok()?.trim().parse().ok()
+}
+
 /// Returns whether an error proves that a process, a cgroup or a file no longer exists.
 pub(crate) fn is_gone(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ESRCH | libc::ENODEV))

@@ -130,44 +130,21 @@ impl fmt::Display for Priority {
 }
 
 /// The OOM score of a build's steps. The kernel kills the process with the highest sum of this score and of its share
-/// of the memory in thousandths. No score is negative, because some hosts refuse that.
+/// of the memory in thousandths.
 pub const BUILD_SCORE: i32 = 1_000;
-/// All scores that [`Claim::score`] returns.
-pub const TASK_SCORES: [i32; 5] = [HIGH, PROTECTED, OVERDRAWN, ORDINARY, FIRST];
-const FIRST: i32 = 950;
-const ORDINARY: i32 = 900;
-const OVERDRAWN: i32 = 500;
-const PROTECTED: i32 = 100;
-const HIGH: i32 = 0;
+pub const LOW_PRIORITY_SCORE: i32 = 950;
+pub const HIGH_PRIORITY_SCORE: i32 = -800;
+/// A reservation protects at most this much, so that it never outranks a high priority.
+const RESERVATION_SCORE_MAX: u64 = 500;
 
-/// The facts that decide how early the kernel kills a container.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Claim {
-    pub priority: Priority,
-    /// The container writes to a volume or a folder of the host.
-    pub keeps_data: bool,
-    /// Its image or its folders are those of a well-known database. A large query must not make it look like a leak.
-    pub is_database: bool,
-    /// Reserved and used memory, in bytes.
-    pub reserved: u64,
-    pub used: u64,
-    /// The container keeps growing although its node is short of memory.
-    pub is_growing: bool,
-}
-
-impl Claim {
-    #[must_use]
-    pub fn score(self) -> i32 {
-        match self.priority {
-            Priority::High => HIGH,
-            Priority::Low => FIRST,
-            Priority::Normal if self.reserved > 0 && self.used <= self.reserved => PROTECTED,
-            Priority::Normal if self.is_database && self.keeps_data => PROTECTED,
-            Priority::Normal if self.is_growing => FIRST,
-            Priority::Normal if self.reserved > 0 => OVERDRAWN,
-            Priority::Normal if self.keeps_data => PROTECTED,
-            Priority::Normal => ORDINARY,
-        }
+/// Returns the OOM score of a container. Without settings it is 0, as in Docker, so the largest process dies first.
+#[must_use]
+pub fn oom_score(priority: Priority, reserved_bytes: u64, host_bytes: u64) -> i32 {
+    let share = reserved_bytes.saturating_mul(1_000).checked_div(host_bytes).unwrap_or(0);
+    match priority {
+        Priority::High => HIGH_PRIORITY_SCORE,
+        Priority::Low => LOW_PRIORITY_SCORE,
+        Priority::Normal => -i32::try_from(share.min(RESERVATION_SCORE_MAX)).unwrap_or(0),
     }
 }
 
@@ -215,19 +192,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leak_is_killed_before_a_database_even_if_it_has_a_volume() {
-        let database = Claim { keeps_data: true, used: 600, ..Claim::default() };
-        let order = [
-            Claim { priority: Priority::High, is_growing: true, ..database },
-            database,
-            Claim { reserved: 500, ..database },
-            Claim::default(),
-            Claim { is_growing: true, ..database },
-        ];
-        assert_eq!(order.map(Claim::score), TASK_SCORES);
-        assert_eq!(Claim { reserved: 600, is_growing: true, ..database }.score(), database.score());
-        assert_eq!(Claim { is_database: true, is_growing: true, ..database }.score(), database.score());
-        assert_eq!(Claim { priority: Priority::Low, reserved: 600, ..database }.score(), FIRST);
+    fn only_a_priority_or_a_reservation_changes_the_oom_score() {
+        let normal = [0, 400, 3_000].map(|reserved| oom_score(Priority::Normal, reserved, 4_000));
+        assert_eq!(normal, [0, -100, -500]);
+        assert_eq!([Priority::Low, Priority::High].map(|priority| oom_score(priority, 400, 4_000)), [950, -800]);
     }
 
     #[test]

@@ -3,8 +3,10 @@
 use std::sync::OnceLock;
 
 use rswarm_types::TimestampMs;
+use rswarm_types::pressure::LOW_PRIORITY_SCORE;
 
 use super::{Inner, Runtime};
+use crate::proc;
 
 /// File in a container's run folder: the number of kills for lack of memory that it has survived, and when, in ms.
 const SURVIVED_KILLS: &str = "survived-kills";
@@ -31,20 +33,19 @@ impl Runtime {
         all.map(|cgroup| self.inner.hierarchies.counters(&cgroup.to_string_lossy())).collect()
     }
 
-    /// See [`crate::ContainerPlan::keeps_data`].
-    pub fn keeps_data(&self, id: &str) -> bool {
-        self.inner.table().get(id).is_some_and(|entry| entry.keeps_data)
-    }
-
-    /// Makes the kernel kill for lack of memory now, in the container that it would choose later. Returns that container,
-    /// or `None` without one that cgroup v2 limits. Blocks the thread.
+    /// Makes the kernel kill for lack of memory now, in a build, a backup or a container with low priority. Returns that
+    /// container, or `None` without one that cgroup v2 limits. Blocks the thread.
     ///
     /// # Errors
     /// If the kernel refuses a limit.
     pub fn kill_for_memory(&self) -> std::io::Result<Option<String>> {
-        let score =
-            |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/oom_score")).ok()?.trim().parse::<u32>().ok();
-        let ranked = |id: &String| Some((self.processes(id)?.into_iter().filter_map(score).max()?, id.clone()));
+        let ranked = |id: &String| {
+            let pids = self.processes(id)?;
+            let is_dispensable =
+                pids.iter().filter_map(|pid| proc::number(*pid, "oom_score_adj")).min()? >= LOW_PRIORITY_SCORE;
+            let score = pids.iter().filter_map(|pid| proc::number(*pid, "oom_score")).max()?;
+            is_dispensable.then(|| (score, id.clone()))
+        };
         let Some((_, id)) = self.observe().keys().filter_map(ranked).max() else { return Ok(None) };
         let folders = self.cgroup_folders(&id);
         let file = folders.v2.as_ref().map(|folder| folder.join("memory.max")).filter(|file| file.exists());
@@ -55,17 +56,15 @@ impl Runtime {
         std::fs::write(&file, limit).and(lowered).map(|()| Some(id))
     }
 
-    /// Gives a container's processes this OOM score, except those that have chosen their own. Blocks the thread.
+    /// Gives a container's processes this OOM score, if their present one `is_ours`. Blocks the thread.
     ///
     /// # Errors
     /// If the kernel refuses the score for a process that still exists.
-    pub fn set_oom_score(&self, id: &str, score: i32) -> std::io::Result<()> {
+    pub fn set_oom_score(&self, id: &str, score: i32, is_ours: &dyn Fn(i32) -> bool) -> std::io::Result<()> {
         for pid in self.processes(id).unwrap_or_default() {
-            let path = format!("/proc/{pid}/oom_score_adj");
-            let present = std::fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
-            if present.is_some_and(|own| own != score && rswarm_types::pressure::TASK_SCORES.contains(&own))
-                && let Err(error) = std::fs::write(&path, score.to_string())
-                && !crate::proc::is_gone(&error)
+            if proc::number(pid, "oom_score_adj").is_some_and(|present| present != score && is_ours(present))
+                && let Err(error) = std::fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string())
+                && !proc::is_gone(&error)
             {
                 return Err(error);
             }

@@ -22,7 +22,6 @@ pub(super) struct Entry {
     pub cgroup: Option<String>,
     /// Total time for which copies of its volumes have frozen the container.
     pub frozen_for: Duration,
-    pub keeps_data: bool,
     pub log_owner: Option<crate::LogOwner>,
 }
 
@@ -31,9 +30,9 @@ impl Entry {
         let plan = order.map(|order| &order.plan);
         let volumes = plan.into_iter().flat_map(ContainerPlan::volumes).map(str::to_owned).collect();
         let argv = plan.map(|plan| plan.argv.clone()).unwrap_or_default();
-        let (keeps_data, log_owner) = plan.map(|plan| (plan.keeps_data(), plan.log_owner.clone())).unwrap_or_default();
+        let log_owner = plan.and_then(|plan| plan.log_owner.clone());
         let cgroup = order.map(|order| order.cgroup.clone());
-        Self { init, argv, volumes, cgroup, frozen_for: Duration::ZERO, keeps_data, log_owner }
+        Self { init, argv, volumes, cgroup, frozen_for: Duration::ZERO, log_owner }
     }
 }
 

@@ -104,6 +104,8 @@ fn run(dir: &StateDir, order: &Order, wanted: &ExecOrder, line: &mut Line) -> Re
         return Err(Failure { kind: FailureKind::NotExecutable, text: format!("exec: {problem}") });
     }
     let mut process = oci::process(&plan, &user, &wanted.argv, env, wanted.terminal.is_some(), apparmor.as_deref());
+    // The container's score may have changed since its start. With a lower one, a greedy command would kill the main program.
+    process["oomScoreAdj"] = json!(crate::proc::number(init.pid, "oom_score_adj").unwrap_or(plan.oom_score_adj));
     if let Some(window) = wanted.terminal {
         process["consoleSize"] = json!({"height": window.rows, "width": window.columns});
     }

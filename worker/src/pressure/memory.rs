@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use rswarm_metrics::{Folders, Room, oom_kills_of_host};
 use rswarm_types::assignment::AssignedTask;
-use rswarm_types::pressure::{Claim, KILLS_MAX, MemoryKill, Resource};
+use rswarm_types::pressure::{KILLS_MAX, MemoryKill, Resource};
 use rswarm_types::{Bytes, ServiceId, Table, TaskId, TimestampMs};
 
 use super::rules::{self, Growth};
-use super::{claim, short_name};
+use super::{Scores, short_name};
 use crate::host::{Container, Host as _};
 use crate::real_host::RealHost;
 use crate::view::{labels, task_name};
@@ -96,8 +96,8 @@ impl Watch {
         let host_kills = reading.kills.unwrap_or_default();
         let is_first = self.first_kills.is_none();
         let has_new_kill = *self.first_kills.get_or_insert(host_kills) != host_kills;
-        // Builds and backups have containers without a task. They must die before a database that grows.
-        let has_build = is_tight && host.runtime.observe().len() > containers.len();
+        let scores =
+            Scores::among(tasks.iter().filter(|task| containers.get(&task.id).is_some_and(Container::is_running)));
         self.watched.retain(|id, _| containers.contains_key(id));
         self.kills.retain(|(kill, _)| kill.service != ServiceId::NONE || tasks.get(kill.task).is_some());
         self.growth.retain(|id| is_tight && containers.get(&id).is_some_and(Container::is_running));
@@ -128,22 +128,14 @@ impl Watch {
                 }
             }
             if container.is_running() {
-                let claim = claim(task, host.runtime.keeps_data(&id));
-                let is_read = is_tight || claim.reserved > 0;
                 own.used =
-                    is_read.then(|| host.runtime.cgroup_folders(&id).held_memory()).flatten().unwrap_or_default();
+                    is_tight.then(|| host.runtime.cgroup_folders(&id).held_memory()).flatten().unwrap_or_default();
                 if is_tight {
                     let private = host.runtime.cgroup_folders(&id).private_memory().unwrap_or_default();
                     self.growth.note(now_ms, reading.memory.total, task.id, private);
                 }
-                let score =
-                    Claim { used: own.used, is_growing: !has_build && self.growing() == Some(task.id), ..claim }
-                        .score();
-                if task.spec.task.container.oom_score_adj == 0
-                    && own.score.replace(score) != Some(score)
-                    && let Err(error) = host.runtime.set_oom_score(&id, score)
-                {
-                    tracing::warn!(task.id = id, score, %error, "cannot set the OOM score of a container");
+                if let Err(error) = scores.correct(&host.runtime, task, &mut own.score) {
+                    tracing::warn!(task.id = id, %error, "cannot set the OOM score of a container");
                 }
             }
             self.watched.insert(task.id, own);

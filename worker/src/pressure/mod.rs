@@ -3,6 +3,7 @@
 mod disk;
 mod memory;
 mod rules;
+mod scores;
 mod stall;
 
 use std::path::PathBuf;
@@ -13,12 +14,12 @@ pub use disk::DiskRoom;
 use rswarm_metrics::Room;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::level::PRESSURE_LEVEL;
-use rswarm_types::pressure::{CONSUMER_BYTES_MAX, Claim, Pressure, Resource, Shortage};
-use rswarm_types::spec::Mount;
+use rswarm_types::pressure::{CONSUMER_BYTES_MAX, Pressure, Resource, Shortage};
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::{Bytes, Table};
 pub use rules::is_short;
+pub use scores::Scores;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::host::Host as _;
@@ -40,13 +41,6 @@ const KILL_SETTLES: Duration = Duration::from_millis(300);
 const CHANGE_GAP: Duration = Duration::from_secs(60);
 /// Time between two searches for the largest consumer. Two of similar size would otherwise keep writing to the log.
 const SEARCH_GAP: Duration = Duration::from_secs(1_800);
-
-/// Returns the facts about a task that are known before it runs.
-pub fn claim(task: &AssignedTask, keeps_data: bool) -> Claim {
-    let (spec, reserved) = (&task.spec, task.spec.task.resources.reserve_memory.0);
-    let is_database = spec.is_database_server() || spec.task.container.mounts.iter().any(Mount::is_at_database_folder);
-    Claim { priority: task.priority, keeps_data, is_database, reserved, ..Claim::default() }
-}
 
 /// Returns a name such as `web.1`.
 pub fn short_name(task: &AssignedTask) -> String {

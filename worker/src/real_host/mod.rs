@@ -176,9 +176,7 @@ impl RealHost {
         // Unmounting a durable layer flushes its whole disk. Only layers that are used again need that, and volumes.
         let is_used_again = task.is_standalone() || self.hands_layer_on(task);
         plan.host.is_volatile = !is_used_again && !plan.keeps_data();
-        if plan.oom_score_adj == 0 {
-            plan.oom_score_adj = crate::pressure::claim(task, plan.keeps_data()).score();
-        }
+        plan.oom_score_adj = crate::pressure::Scores::among([task]).of(task);
         plan.host.users = self.runtime.user_map().filter(|_| !task.shares_users()).cloned();
         if plan.host.users.is_some()
             && let Some(conflict) = task.host.remap_conflict(&task.spec.task, sandbox.netns == NetNs::Host)
