@@ -107,7 +107,8 @@ impl Cluster {
     pub fn upsert_node(&mut self, node: &Arc<Node>) {
         let at = self.index_of(node.id);
         self.slots[at as usize].node = Some(Arc::clone(node));
-        if node.description.pressure.shortages.is_empty() {
+        // Another disk matters only to the tasks that write to it, and those cannot choose their node.
+        if node.description.pressure.shortages.iter().all(|shortage| shortage.is_other_disk) {
             self.short.remove(&at)
         } else {
             self.short.insert(at)

@@ -1,13 +1,13 @@
 //! Moves tasks away from nodes whose host is shutting down. A task keeps running there until its replacement runs, if
 //! another node can take it.
 //!
-//! Other tasks are stopped cleanly: those whose data stays on the node, those of global services, and those that fit on
-//! no other node.
+//! Other tasks are stopped cleanly: those whose data stays on the node, those of global services, and those whose
+//! replacement finds no node or cannot start.
 
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
 use rswarm_types::spec::RestartCondition;
-use rswarm_types::task::Slot;
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 
 use super::slots::{SlotView, TaskView};
@@ -20,13 +20,18 @@ pub(super) fn reason(node: &Node) -> Option<String> {
 
 /// Returns whether a replacement for this slot may run on another node before the current task stops.
 pub(super) fn can_move(service: &Service, slot: &SlotView<'_>) -> bool {
-    let fits_nowhere = |view: &TaskView<'_>| {
-        view.is_live() && view.task.status.state < TaskState::Assigned && !view.task.status.error.is_empty()
+    let old = slot.views.iter().find(|view| view.is_running()).map(|view| &**view.task);
+    let cannot_start = |view: &TaskView<'_>| {
+        let new = view.task;
+        let replaces =
+            |old: &Task| new.created > old.created && new.node != old.node && new.spec_version == service.spec_version;
+        let fits_nowhere = view.is_live() && new.status.state < TaskState::Assigned;
+        !new.status.error.is_empty() && (fits_nowhere || !new.has_run() && old.is_some_and(replaces))
     };
     let is_followed = service.spec.task.restart.condition != RestartCondition::None;
     // Two replicas with the same name must not run at the same time.
     let may_overlap = !service.spec.is_stateful;
-    is_followed && may_overlap && matches!(slot.slot, Slot::Number(_)) && !slot.views.iter().any(fits_nowhere)
+    is_followed && may_overlap && matches!(slot.slot, Slot::Number(_)) && !slot.views.iter().any(cannot_start)
 }
 
 #[cfg(test)]
@@ -36,6 +41,8 @@ mod tests {
     use rswarm_types::NodeId;
     use rswarm_types::command::Body;
     use rswarm_types::node::NodeDescription;
+    use rswarm_types::task::TaskStatus;
+    use rswarm_types::task_state::TaskState;
 
     use crate::orchestrate::harness::{Lab, database, global, replicated};
 
@@ -100,5 +107,24 @@ mod tests {
         lab.settle();
         assert_eq!(lab.running(db)[0].node, Some(home));
         lab.assert_converged();
+    }
+
+    #[test]
+    fn a_shutdown_does_not_wait_for_a_replacement_that_cannot_start() {
+        let mut lab = Lab::new(2);
+        let web = lab.create(50, replicated("web", 1));
+        lab.settle();
+        let old = lab.running(web)[0].clone();
+        shut_down(&mut lab, old.node.expect("it runs"));
+        while lab.pass() {}
+        let is_live = |lab: &Lab| lab.state.task(old.id).is_some_and(|task| task.is_live());
+        assert!(is_live(&lab));
+        let new = lab.tasks(web).into_iter().find(|task| task.id != old.id).expect("a replacement").clone();
+        let status = TaskStatus { state: TaskState::Rejected, error: "no such folder".into(), ..TaskStatus::default() };
+        let node = new.node.expect("placed");
+        lab.run(Body::Report { node, epoch: lab.node(node).session_epoch, statuses: vec![(new.id, status)] })
+            .expect("told");
+        while lab.pass() {}
+        assert!(!is_live(&lab));
     }
 }

@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use rswarm_image::limits::TAG_TIMEOUT_MS;
 use rswarm_image::{Image, ImageError, Neighbours, Origin, RegistryAuth, RegistryError, is_disk_full};
 use rswarm_types::ServiceId;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
 use rswarm_types::image_fetch::{FetchState, NextImage};
 use rswarm_types::spec::ServiceSpec;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{RealHost, lock};
 use crate::host::{FetchFailure, Host};
@@ -101,7 +99,8 @@ impl RealHost {
         Ok(())
     }
 
-    /// Pulls a task's tag again if this node has it from a registry, and the tag has moved since.
+    /// Pulls a task's tag again if this node has it from a registry, and the tag has moved since. The service is down
+    /// meanwhile, so this never waits for a busy registry.
     async fn follow_registry(&self, task: &AssignedTask) -> Result<(), String> {
         let reference = &task.spec.task.container.image;
         let is_pulled = |image: &Image| match self.images.own_name(reference).map(|own| own.origin) {
@@ -109,11 +108,14 @@ impl RealHost {
             origin => origin == Some(Some(Origin::Registry)),
         };
         let Some(own) = self.image(reference).await.filter(is_pulled) else { return Ok(()) };
-        let asking = with_logins(task, |auth| async move { self.images.digest_of_tag(reference, auth.as_ref()).await });
-        let answer = timeout(Duration::from_millis(TAG_TIMEOUT_MS), Box::pin(asking)).await;
-        let digest = answer.map_err(|_| "the registry does not answer")?.map_err(|error| chain(&error))?;
-        if !own.repo_digests.iter().any(|name| name.ends_with(&digest)) {
-            self.pull_image(task).await.map_err(|failure| failure.text)?;
+        let others = self.other_nodes(task);
+        let (own, others) = (&own, others.as_ref().map(|others| others as &dyn Neighbours));
+        let refresh = |auth: Option<RegistryAuth>| async move {
+            self.images.refresh(reference, own, auth.as_ref(), others).await
+        };
+        let answer = Box::pin(with_logins(task, refresh)).await.map_err(|error| chain(&error))?;
+        if answer.ok_or("the registry does not answer")? {
+            self.tell_pull(reference);
         }
         Ok(())
     }
@@ -134,19 +136,23 @@ impl RealHost {
         }
     }
 
-    async fn pull_image(&self, task: &AssignedTask) -> Result<Image, FetchFailure> {
-        let reference = &task.spec.task.container.image;
-        RegistryAuth::from_docker_header(&task.registry_auth.0)
-            .map_err(|error| FetchFailure { state: FetchState::Undelivered, text: chain(&error) })?;
+    fn other_nodes(&self, task: &AssignedTask) -> Option<OtherNodes> {
         let cluster = self.managers.get().zip(self.credentials.as_ref()).filter(|_| !task.is_standalone());
-        let others = cluster.map(|(managers, credentials)| OtherNodes {
+        cluster.map(|(managers, credentials)| OtherNodes {
             credentials: credentials.clone(),
             managers: managers.clone(),
             handover: self.handover.clone(),
             needs_manager: Arc::default(),
-            image: reference.clone(),
+            image: task.spec.task.container.image.clone(),
             is_local: false,
-        });
+        })
+    }
+
+    async fn pull_image(&self, task: &AssignedTask) -> Result<Image, FetchFailure> {
+        let reference = &task.spec.task.container.image;
+        RegistryAuth::from_docker_header(&task.registry_auth.0)
+            .map_err(|error| FetchFailure { state: FetchState::Undelivered, text: chain(&error) })?;
+        let others = self.other_nodes(task);
         let others = others.as_ref().map(|others| others as &dyn Neighbours);
         let bring = |auth: Option<RegistryAuth>| async move {
             self.images.bring(reference, auth.as_ref(), others, |_| {}).await

@@ -53,6 +53,8 @@ pub(crate) enum Purpose {
     /// Only resolve a name to a digest.
     Resolve,
     Pull,
+    /// Pull a newer version for a task that could already start with the present one.
+    Refresh,
     Push,
 }
 

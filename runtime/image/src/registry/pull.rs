@@ -133,6 +133,30 @@ impl ImageStore {
         self.pull_from(reference, &source, &progress).await
     }
 
+    /// Pulls a tag again if it no longer means the `known` image, and returns whether it has. Sends each request only once.
+    ///
+    /// # Errors
+    ///
+    /// Like [`ImageStore::pull`]. `Ok(None)` = the registry has not named the tag's digest in time.
+    pub async fn refresh(
+        &self,
+        reference: &str,
+        known: &Image,
+        auth: Option<&RegistryAuth>,
+        neighbours: Option<&dyn Neighbours>,
+    ) -> Result<Option<bool>, ImageError> {
+        let parsed = Reference::parse(reference)?;
+        let mut source = Source::new(&self.inner, &parsed, auth, Purpose::Refresh, neighbours);
+        source.asked = reference;
+        let limit = std::time::Duration::from_millis(crate::limits::TAG_TIMEOUT_MS);
+        let Ok(digest) = tokio::time::timeout(limit, Box::pin(source.digest())).await else { return Ok(None) };
+        let digest = digest?.to_string();
+        if known.repo_digests.iter().any(|name| name.ends_with(&digest)) {
+            return Ok(Some(false));
+        }
+        self.pull_from(reference, &source, &|_| {}).await.map(|_| Some(true))
+    }
+
     /// Copies the image with this manifest digest from other nodes. It gets no name, and no registry is asked.
     ///
     /// # Errors

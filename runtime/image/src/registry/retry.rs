@@ -20,7 +20,11 @@ pub(crate) struct Patience {
 
 impl Patience {
     pub(crate) fn of(purpose: Purpose) -> Self {
-        if purpose == Purpose::Resolve { Self::short() } else { Self::long() }
+        match purpose {
+            Purpose::Resolve => Self::short(),
+            Purpose::Pull | Purpose::Push => Self::long(),
+            Purpose::Refresh => Self { tries_max: 1, wait_max_s: 0, ..Self::long() },
+        }
     }
 
     /// Returns the limits for lookups during another operation, which the user is waiting for.
@@ -35,7 +39,7 @@ impl Patience {
 
     /// Allows more attempts, because a failed blob can waste a large part of the download.
     pub(crate) fn for_blob(self) -> Self {
-        Self { tries_max: BLOB_TRIES_MAX, ..self }
+        if self.tries_max == 1 { self } else { Self { tries_max: BLOB_TRIES_MAX, ..self } }
     }
 
     /// Resets the limits after an attempt that made progress.
@@ -114,5 +118,12 @@ mod tests {
         assert!(pauses(Patience::long(), &answer(404, None)).is_empty());
         let blob: u128 = pauses(Patience::long().for_blob(), &answer(502, None)).iter().sum();
         assert!((30_000..60_000).contains(&blob), "{blob}");
+    }
+
+    #[test]
+    fn a_refresh_never_pauses() {
+        for mut patience in [Patience::of(Purpose::Refresh), Patience::of(Purpose::Refresh).for_blob()] {
+            assert_eq!([answer(429, Some(1)), answer(503, None)].map(|error| patience.pause(&error)), [None, None]);
+        }
     }
 }
