@@ -6,6 +6,7 @@ use rswarm_api::{Wire, WireError, pb};
 use rswarm_store::State;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Control, Role};
+use rswarm_types::stack::Meaning;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, ServiceId, TaskId};
@@ -91,13 +92,14 @@ fn task_row(state: &State, service: &Service, task: &Task) -> pb::ProjectTask {
     }
 }
 
-/// Returns another node with a volume's data. Volumes that only standalone containers have used belong to their nodes,
-/// as in Docker, and do not count.
+/// Returns another node with the data of a managed volume, or of a Compose project's volume. All others belong to their
+/// nodes, as in Docker.
 fn other_node_with(state: &State, volume: &str, asker: NodeId) -> Option<NodeId> {
     if let Some(group) = state.group_of_volume(volume) {
         return group.owner.filter(|owner| *owner != asker);
     }
-    let used = state.locations_of(volume).filter(|one| one.has_run || !one.stack.is_empty());
+    let is_project = |name: &str| state.stack(name).is_some_and(|stack| stack.meaning == Meaning::Compose);
+    let used = state.locations_of(volume).filter(|one| is_project(&one.stack));
     let elsewhere = used.filter(|one| state.host_of(one.node).is_some_and(|host| host != asker));
     state.host_of(elsewhere.max_by_key(|one| (one.has_run, !one.is_guest, one.at))?.node)
 }

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use rswarm_api::pb;
+use rswarm_api::{Wire as _, pb};
 use rswarm_docker_api::compose::{project_of, refusal};
 use rswarm_runtime::volume::VolumeError;
 use rswarm_types::TaskId;
+use rswarm_types::assignment::AssignedTask;
 use rswarm_types::spec::{ContainerSpec, Mount, MountKind};
+use rswarm_types::task::Slot;
+use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_worker::Worker;
 use rswarm_worker::local::standing::Phase;
 use tonic::Status;
@@ -26,30 +29,49 @@ impl LocalApi {
         }
     }
 
-    async fn ask_managers(&self, request: pb::LookupRequest) -> Result<pb::LookupReply, String> {
-        match self.cluster_worker()? {
-            Some(worker) => worker.look_up(request).await,
-            None => Ok(pb::LookupReply::default()),
+    /// Asks the managers. Standalone containers do not need them, so without an answer, the node's own tasks decide.
+    async fn ask_cluster(&self, request: pb::LookupRequest) -> pb::LookupReply {
+        let Ok(Some(worker)) = self.cluster_worker() else { return pb::LookupReply::default() };
+        if worker.connected().is_some()
+            && let Ok(reply) = worker.look_up(request.clone()).await
+        {
+            return reply;
         }
+        let is_meant = |task: &&AssignedTask| {
+            let is_live = task.desired <= DesiredState::Running && !task.state.is_terminal();
+            task.spec.is_compose()
+                && (is_live && task.spec.stack() == Some(&request.project) || task.id.to_pb() == request.task)
+        };
+        let tasks = worker.table_tasks().await.iter().filter(is_meant).map(own_row).collect();
+        pb::LookupReply { tasks, ..Default::default() }
     }
 
     pub(super) async fn look_up_for_client(&self, request: pb::LookupRequest) -> Result<pb::LookupReply, Status> {
-        self.ask_managers(request).await.map_err(|why| {
-            Status::aborted(format!(
-                "cannot tell whether the cluster runs this project: {why}; try again when a manager answers"
-            ))
-        })
+        Ok(self.ask_cluster(request).await)
     }
 
     /// Checks a standalone container before it is created.
     pub(super) async fn check_container(&self, container: &ContainerSpec) -> Result<(), Status> {
         self.check_project(&container.labels).await?;
+        self.check_database(container)?;
         self.check_volumes(&container.mounts).await
+    }
+
+    /// Refuses a second database of Docker Compose on a node that cannot read its tasks, such as a locked manager.
+    fn check_database(&self, container: &ContainerSpec) -> Result<(), Status> {
+        let Some(project) = project_of(&container.labels).filter(|_| self.cluster_worker().is_err()) else {
+            return Ok(());
+        };
+        let mut databases = container.mounts.iter().filter(|mount| mount.is_at_database_folder() && !mount.read_only);
+        if databases.any(|mount| self.daemon.runtime.has_task_on(&mount.source)) {
+            return Err(Status::invalid_argument(refusal(project)));
+        }
+        Ok(())
     }
 
     /// Checks a standalone container again, because the cluster may have got its project or volume since its creation.
     pub(super) async fn check_start(&self, worker: &Worker, id: TaskId) -> Result<(), Status> {
-        // The restart of a running container makes no second copy, so it also works without managers.
+        // The restart of a running container makes no second copy.
         if worker.standing(id).await.is_some_and(|standing| standing.phase == Phase::Running) {
             return Ok(());
         }
@@ -64,7 +86,7 @@ impl LocalApi {
     pub(super) async fn check_project(&self, labels: &BTreeMap<String, String>) -> Result<(), Status> {
         let Some(project) = project_of(labels) else { return Ok(()) };
         let request = pb::LookupRequest { project: project.to_owned(), ..Default::default() };
-        if self.look_up_for_client(request).await?.tasks.is_empty() {
+        if self.ask_cluster(request).await.tasks.is_empty() {
             return Ok(());
         }
         Err(Status::invalid_argument(refusal(project)))
@@ -84,13 +106,10 @@ impl LocalApi {
     async fn check_volumes(&self, mounts: &[Mount]) -> Result<(), Status> {
         let new = mounts.iter().filter(|mount| self.creates_empty_volume(mount));
         let volumes: Vec<String> = new.map(|mount| mount.source.clone()).collect();
-        let Some(first) = volumes.first().cloned() else { return Ok(()) };
-        let reply = self.ask_managers(pb::LookupRequest { volumes, ..Default::default() }).await.map_err(|why| {
-            Status::aborted(format!(
-                "cannot tell whether another node has volume {first}: {why}\n       \
-                 try again when a manager answers, or create an empty volume here: rswarm volume create {first}"
-            ))
-        })?;
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        let reply = self.ask_cluster(pb::LookupRequest { volumes, ..Default::default() }).await;
         let Some((volume, node)) = reply.elsewhere.first_key_value() else { return Ok(()) };
         Err(Status::already_exists(format!(
             "volume {volume} has its data on node {node}\n       \
@@ -103,5 +122,21 @@ impl LocalApi {
         // A plugin or a device brings its own data.
         let is_folder = mount.volume.driver.is_empty() && !mount.volume.options.contains_key("device");
         is_named && is_folder && matches!(self.daemon.volumes.stored(&mount.source), Err(VolumeError::NotFound(_)))
+    }
+}
+
+fn own_row(task: &AssignedTask) -> pb::ProjectTask {
+    let spec = &task.spec;
+    pb::ProjectTask {
+        id: task.id.to_pb(),
+        name: format!("{}.{}.{}", spec.name, task.slot, task.id),
+        project: spec.stack().unwrap_or_default().to_owned(),
+        service: spec.name.clone(),
+        key: spec.key().to_owned(),
+        is_one_off: spec.is_one_off(),
+        number: if let Slot::Number(number) = task.slot { number } else { 1 },
+        image: spec.task.container.image.clone(),
+        is_running: matches!(task.state, TaskState::Starting | TaskState::Running),
+        ..Default::default()
     }
 }

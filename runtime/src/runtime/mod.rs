@@ -388,6 +388,17 @@ impl Runtime {
         crate::disks::UsedDisks::new(&self.inner.config.containers_dir)
     }
 
+    /// Returns whether a running task of a service mounts this volume, or this path of the host.
+    pub fn has_task_on(&self, source: &str) -> bool {
+        let is_path = |mount: &crate::MountSource| matches!(mount, crate::MountSource::Bind { path, .. } if path.as_os_str() == source);
+        let running = self.observe().into_iter().filter(|(_, state)| matches!(state, ContainerState::Running { .. }));
+        running.filter_map(|(id, _)| Some(self.inner.dir(&id).order().ok()?.plan)).any(|plan| {
+            let mounts_it =
+                plan.volumes().any(|name| name == source) || plan.mounts.iter().any(|it| is_path(&it.source));
+            plan.log_owner.is_some() && mounts_it
+        })
+    }
+
     pub(crate) fn deployer_folders(&self) -> std::io::Result<DeployerFolders> {
         DeployerFolders::read(&self.inner.config.containers_dir)
     }
