@@ -89,14 +89,31 @@ pub fn needed(state: &State, images: &[pb::OwnImage]) -> Vec<u32> {
     // After `down` and `up`, the services have no revisions.
     let saved = state.stacks().filter_map(|stack| state.deploy(&stack.name, stack.save_points.last()?.deploy));
     let last = last.chain(saved.flat_map(|deploy| deploy.specs()));
-    let for_last_rollback = needs(state, &mut last.map(|spec| &spec.task.container.image));
+    let of_removed = images_of_stacks_that_are_down(state);
+    let for_return = needs(state, &mut last.map(|spec| &spec.task.container.image).chain(&of_removed));
     let is_needed = |image: &pb::OwnImage| match image.rollbacks() {
         _ if at_present(image) => true,
         pb::own_image::Rollbacks::All => for_rollbacks(image),
-        pb::own_image::Rollbacks::Last => for_last_rollback(image),
-        pb::own_image::Rollbacks::None => false,
+        // Only the cleaning asks in this way. A registry may have lost these images, so it never takes them.
+        pb::own_image::Rollbacks::Last | pb::own_image::Rollbacks::None => for_return(image),
     };
     (0..).zip(images).filter(|(_, image)| is_needed(image)).map(|(place, _)| place).collect()
+}
+
+/// Returns the last image of each service that a stack would start again.
+fn images_of_stacks_that_are_down(state: &State) -> Vec<String> {
+    let is_down = |stack: &str, service: &str| {
+        !stack.is_empty()
+            && state.service_named(service).is_none()
+            && state.stack(stack).is_none_or(|own| own.lists(service))
+    };
+    let mut latest = std::collections::BTreeMap::new();
+    for record in state.tag_records().filter(|record| is_down(&record.stack, &record.service)) {
+        let known = latest.entry(&record.service).or_insert(record);
+        *known = std::cmp::max_by_key(*known, record, |one| one.index);
+    }
+    let with_data = state.all_service_data().filter(|data| is_down(&data.stack, &data.service));
+    latest.into_values().map(TagRecord::reference).chain(with_data.map(|data| data.image.clone())).collect()
 }
 
 /// Returns a test for the images with these names.

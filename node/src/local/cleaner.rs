@@ -1,5 +1,5 @@
-//! Removes rswarm's own leftovers before they fill the disk: images, the build cache and old logs, but never a volume or
-//! a container.
+//! Removes rswarm's own leftovers before they fill the disk: images with the containers of replaced tasks, the build
+//! cache and old logs, but never a volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,8 +8,9 @@ use std::time::Duration;
 use rswarm_api::pb;
 use rswarm_api::pb::own_image::Rollbacks;
 use rswarm_image::{ImageDetails, ImageError, ImageId, Leftover};
-use rswarm_types::Bytes;
 use rswarm_types::pressure::{CleanupSpec, Resource};
+use rswarm_types::sort::SortExt as _;
+use rswarm_types::{Bytes, TaskId};
 use rswarm_worker::{DiskRoom, Worker, is_short};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -214,15 +215,13 @@ impl LocalApi {
             }
             let is_old = |own: &Leftover| {
                 let age = arrivals.get(&own.id).map_or(Duration::ZERO, Instant::elapsed);
-                own.is_deployed || age >= if is_urgent && own.is_in_registry { FRESH_FOR } else { NEW_FOR }
+                // An image with a tag is the user's until a service has used it.
+                own.is_deployed
+                    || !own.has_tag && age >= if is_urgent && own.is_in_registry { FRESH_FOR } else { NEW_FOR }
             };
             let old: Vec<Leftover> = self.daemon.images.leftovers().into_iter().filter(is_old).collect();
-            // Without a manager, any image may be needed. Only one from a registry can come back.
-            let images = match self.unneeded(old.clone(), is_urgent).await? {
-                Ok(images) => images,
-                Err(_) if is_urgent => self.unused(old.into_iter().filter(|own| own.is_in_registry).collect()).await?.1,
-                Err(_) => Vec::new(),
-            };
+            // Without a manager, any image may be needed.
+            let images = self.unneeded(old, is_urgent).await?.unwrap_or_default();
             let cached = self.unshared_cache().await?;
             leftovers.extend(self.remove_images(images, lacking().await?).await?);
             // The cache of the removed images goes with them, however new it is.
@@ -249,14 +248,23 @@ impl LocalApi {
         Ok(pb::NodeContents { leftovers, reclaimed, ..Default::default() })
     }
 
-    /// Returns those of the images that no container uses, and the ids of those among them that a registry has.
-    async fn unused(&self, images: Vec<Leftover>) -> Result<(BTreeSet<ImageId>, Vec<ImageDetails>), Status> {
-        let used = self.images_in_use().await?;
-        let in_registry = images.iter().filter(|own| own.is_in_registry).map(|own| own.id).collect();
-        Ok((
-            in_registry,
-            self.details_of(images.iter().map(|own| own.id).filter(|id| !used.contains(id)).collect()).await?,
-        ))
+    /// Returns the images that containers need, and the replaced containers of tasks with their images.
+    async fn users_of_images(&self) -> Result<(BTreeSet<ImageId>, Vec<(TaskId, ImageId)>), Status> {
+        let (mut used, mut replaced) = (BTreeSet::new(), Vec::new());
+        let Some(worker) = self.worker_of_containers().await? else { return Ok((used, replaced)) };
+        let (mut containers, tasks, mut slots) =
+            (worker.containers().await, worker.table_tasks().await, BTreeSet::new());
+        containers.order_by_key(|container| std::cmp::Reverse((container.pid > 0, container.created_at_ms)));
+        for container in containers {
+            let task = tasks.get(container.task).filter(|task| !task.is_standalone());
+            let is_replaced =
+                task.is_some_and(|task| !slots.insert((task.service, task.slot)) && task.state.is_terminal());
+            match self.image_of(&container) {
+                Some(image) if is_replaced && container.pid == 0 => replaced.push((container.task, image)),
+                image => used.extend(image),
+            }
+        }
+        Ok((used, replaced))
     }
 
     /// Returns those of the images that no container uses and no service needs, or why no manager can tell.
@@ -265,16 +273,19 @@ impl LocalApi {
         images: Vec<Leftover>,
         is_urgent: bool,
     ) -> Result<Result<Vec<ImageDetails>, String>, Status> {
-        let (in_registry, images) = self.unused(images).await?;
-        let rollbacks = |own: &ImageDetails| match is_urgent {
-            false => Rollbacks::All,
-            true if in_registry.contains(&own.summary.id) => Rollbacks::None,
-            // A database on a full disk is worse than an old version that must be built again.
-            true => Rollbacks::Last,
-        };
-        let ask = |own: &ImageDetails| pb::OwnImage { rollbacks: rollbacks(own).into(), ..own_image(own) };
-        let needed = self.needed_by_services(images.iter().map(ask).collect()).await;
-        Ok(needed.map(|needed| (0..).zip(images).filter(|(at, _)| !needed.contains(at)).map(|(_, own)| own).collect()))
+        let (used, _) = self.users_of_images().await?;
+        let mut images =
+            self.details_of(images.iter().map(|own| own.id).filter(|id| !used.contains(id)).collect()).await?;
+        // A database on a full disk is worse than an old version that must be built again.
+        for rollbacks in [Rollbacks::Last].into_iter().chain((!is_urgent).then_some(Rollbacks::All)) {
+            let ask = |own: &ImageDetails| pb::OwnImage { rollbacks: rollbacks.into(), ..own_image(own) };
+            let needed = match self.needed_by_services(images.iter().map(ask).collect()).await {
+                Ok(needed) => needed,
+                Err(why) => return Ok(Err(why)),
+            };
+            images = (0..).zip(images).filter(|(at, _)| !needed.contains(at)).map(|(_, own)| own).collect();
+        }
+        Ok(Ok(images))
     }
 
     /// Removes images in order, until they have had this many bytes. Returns their names.
@@ -286,8 +297,13 @@ impl LocalApi {
                 break;
             }
             // A user may have run or named the image meanwhile.
-            if self.images_in_use().await?.contains(&id) || store.leftovers().iter().all(|own| own.id != id) {
+            let (used, replaced) = self.users_of_images().await?;
+            if used.contains(&id) || store.leftovers().iter().all(|own| own.id != id) {
                 continue;
+            }
+            for (task, _) in replaced.into_iter().filter(|(_, image)| *image == id) {
+                let worker = self.daemon.running_worker().ok_or_else(|| failed("the worker has stopped"))?;
+                worker.remove_replaced(task).await.map_err(failed)?;
             }
             let removing = blocking(move || match store.remove(&id.to_string(), true, &|_| false) {
                 Err(ImageError::Unknown(_)) => Ok(Vec::new()),

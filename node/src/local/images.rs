@@ -376,9 +376,12 @@ impl LocalApi {
             Some(worker) => worker.containers().await,
             None => Vec::new(),
         };
-        let named =
-            |c: &rswarm_worker::ContainerView| if c.image_id.is_empty() { c.image.clone() } else { c.image_id.clone() };
-        Ok(containers.iter().filter_map(|c| self.daemon.images.get(&named(c))).map(|image| image.id).collect())
+        Ok(containers.iter().filter_map(|container| self.image_of(container)).collect())
+    }
+
+    pub(super) fn image_of(&self, container: &rswarm_worker::ContainerView) -> Option<ImageId> {
+        let name = if container.image_id.is_empty() { &container.image } else { &container.image_id };
+        self.daemon.images.get(name).map(|image| image.id)
     }
 
     pub(super) async fn login(&self, request: pb::LoginRequest) -> Result<pb::LoginReply, Status> {

@@ -52,9 +52,9 @@ impl Agent {
                 Ok(())
             }
             Call::Remove { force: false, .. } if is_running => Err(CallError::Running(name(task))),
-            Call::Remove { volumes, .. } => {
+            Call::Remove { volumes, keeps_log, .. } => {
                 let local = self.local(id);
-                (local.removed_by_hand, local.keeps_volumes) = (true, !volumes);
+                (local.removed_by_hand, local.keeps_volumes, local.drops_log) = (true, !volumes, !keeps_log);
                 if is_running {
                     self.signal(id, StopSignal::Kill);
                 }

@@ -27,6 +27,8 @@ pub enum Call {
         force: bool,
         /// Also remove the anonymous volumes.
         volumes: bool,
+        /// Only tasks can keep their log.
+        keeps_log: bool,
     },
     /// Replaces the list of the container's networks.
     Join(TaskId, Vec<NetworkAttachment>),
@@ -115,7 +117,7 @@ impl Agent {
                 Ok(())
             }
             Call::Kill(id, signal) => self.kill(id, signal),
-            Call::Remove { id, force, volumes } => self.remove(id, force, volumes),
+            Call::Remove { id, force, volumes, .. } => self.remove(id, force, volumes),
             Call::Join(id, networks) => {
                 let record = self.record(id)?;
                 let mut spec = record.spec.as_ref().clone();

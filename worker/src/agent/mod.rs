@@ -464,7 +464,7 @@ impl Agent {
                 let (host, volumes) = (Arc::clone(&self.host), self.volume_removal(id));
                 let age = self.shared.cleanup.borrow().log_age();
                 let local = self.local(id);
-                let (keeps_log, has_failed) = (!local.removed_by_hand, local.status.state == TaskState::Failed);
+                let (keeps_log, has_failed) = (!local.drops_log, local.status.state == TaskState::Failed);
                 self.spawn(id, async move {
                     if keeps_log {
                         host.keep_log(id, has_failed, age).await;

@@ -87,7 +87,7 @@ impl Agent {
             Done::Removed(Ok(())) if self.forget_record(task) => {
                 self.tell_removal(task);
                 let local = self.local(task);
-                (local.removed_by_hand, local.keeps_volumes) = (false, false);
+                (local.removed_by_hand, local.keeps_volumes, local.drops_log) = (false, false, false);
                 self.forget(task);
             }
             Done::Removed(Ok(())) => self.note_failed_removal(task),

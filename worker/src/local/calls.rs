@@ -91,7 +91,7 @@ impl Worker {
         };
         if let Err(error) = joined.await {
             // Ignore errors: the agent removes the container later.
-            let _ = self.call(Call::Remove { id, force: true, volumes: true }).await;
+            let _ = self.call(Call::Remove { id, force: true, volumes: true, keeps_log: false }).await;
             return Err(error);
         }
         Ok(placing)
@@ -174,13 +174,22 @@ impl Worker {
     /// If the container does not exist or runs, or the disk returns an error.
     pub async fn remove_container(&self, id: TaskId, force: bool, volumes: bool) -> Result<(), CallError> {
         let is_standalone = self.is_standalone(id);
-        self.call(Call::Remove { id, force, volumes }).await?;
+        self.call(Call::Remove { id, force, volumes, keeps_log: false }).await?;
         if !is_standalone {
             return self.until_container(id, |container| container.is_none()).await;
         }
         self.await_removal(id).await?;
         // A container that was never started may still have files.
         self.inner.host.remove(id, VolumeRemoval::none()).await.map_err(CallError::Disk)
+    }
+
+    /// Removes the ended container of a task, but keeps its log and its volumes.
+    ///
+    /// # Errors
+    /// Like [`Self::remove_container`].
+    pub async fn remove_replaced(&self, id: TaskId) -> Result<(), CallError> {
+        self.call(Call::Remove { id, force: false, volumes: false, keeps_log: true }).await?;
+        self.until_container(id, |container| container.is_none()).await
     }
 
     /// Waits until a container has exited and will not restart automatically.

@@ -118,6 +118,8 @@ pub struct Local {
     pub stopped_by_hand: Option<Duration>,
     /// Set if a user removes the service's container.
     pub removed_by_hand: bool,
+    /// The log goes with the container.
+    pub drops_log: bool,
     /// Set if that user did not ask for the removal of anonymous volumes.
     pub keeps_volumes: bool,
     /// Time at which the task has ended.

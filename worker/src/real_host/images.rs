@@ -46,7 +46,14 @@ impl RealHost {
     /// Returns the image with which a new task starts.
     pub(super) async fn newest_image(&self, task: &AssignedTask) -> Result<Image, FetchFailure> {
         self.follow_cluster(task).await?;
-        self.bring_image(task).await
+        let image = self.bring_image(task).await?;
+        if !task.is_standalone() {
+            let (images, id) = (self.images.clone(), image.id);
+            if let Ok(Err(error)) = rswarm_runtime::blocking(move || images.note_deployed(id)).await {
+                tracing::warn!(%error, "cannot record that a service uses an image, so cleaning will keep it");
+            }
+        }
+        Ok(image)
     }
 
     /// Gets the newest image for a name without a digest, from the registry or from other nodes. Also copies an image

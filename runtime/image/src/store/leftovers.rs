@@ -33,6 +33,7 @@ pub struct Leftover {
     pub is_in_registry: bool,
     /// A service has used the image.
     pub is_deployed: bool,
+    pub has_tag: bool,
 }
 
 /// The bytes that a store takes on the disk.
@@ -63,8 +64,13 @@ impl ImageStore {
                 && own.tags.iter().any(|tag| newest[&(repository_of(tag), own.origins.is_deployed)] == own.id)
         };
         let all = records.iter().filter(|own| own.is_leftover() && !parts.contains(&own.id) && !is_last(own));
-        all.map(|own| Leftover { id: own.id, is_in_registry: !own.is_local(), is_deployed: own.origins.is_deployed })
-            .collect()
+        all.map(|own| Leftover {
+            id: own.id,
+            is_in_registry: !own.is_local(),
+            is_deployed: own.origins.is_deployed,
+            has_tag: !own.tags.is_empty(),
+        })
+        .collect()
     }
 
     /// Returns whether the files of removed images still wait for the end of a download. This call blocks.
