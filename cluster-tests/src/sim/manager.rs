@@ -177,6 +177,9 @@ impl Engine for Scoped {
         self.raft.status()
     }
 
+    fn has_heard_leader(&self) -> bool {
+        self.raft.has_heard_leader()
+    }
     fn leads_in(&self) -> Option<u64> {
         Engine::leads_in(&self.raft)
     }

@@ -3093,6 +3093,8 @@ pub struct NodeStatus {
     pub grace_until: u64,
     #[prost(uint64, tag = "6")]
     pub grace_at: u64,
+    #[prost(bool, tag = "7000")]
+    pub is_awaited: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Membership {
@@ -4754,6 +4756,8 @@ pub mod body {
         pub message: ::prost::alloc::string::String,
         #[prost(uint64, tag = "5")]
         pub grace_until: u64,
+        #[prost(bool, tag = "7000")]
+        pub is_awaited: bool,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct SetMembership {

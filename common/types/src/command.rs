@@ -151,6 +151,8 @@ pub enum Body {
         state: NodeState,
         message: String,
         grace_until: TimestampMs,
+        /// Sets [`crate::node::NodeStatus::is_awaited`]. Only a session clears it.
+        is_awaited: bool,
     },
     /// One step of a promotion or demotion.
     SetMembership {

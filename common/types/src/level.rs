@@ -36,6 +36,8 @@ use crate::volume::VolumeChange;
 /// First version that supports each level, starting with level 1.
 const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
+/// Feature level of a booting cluster that waits for its hosts.
+pub const AWAITED_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.
@@ -287,6 +289,7 @@ impl Body {
         match self {
             Self::Init { cluster, .. } => cluster.feature_level.max(cluster.spec.needs_level()),
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
+            Self::SetNodeState { is_awaited: true, .. } => AWAITED_LEVEL,
             Self::SetAlerts(_) => ALERTS_LEVEL,
             Self::EditStack(_) => RECORD_LEVEL,
             Self::RecordPull(_) => TAGS_LEVEL,

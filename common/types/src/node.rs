@@ -219,6 +219,8 @@ pub struct NodeStatus {
     pub grace_until: TimestampMs,
     /// Cluster time of the last announced restart that was accepted.
     pub grace_at: TimestampMs,
+    /// The node has not connected since the whole cluster booted, so it may just be slower than its managers.
+    pub is_awaited: bool,
 }
 
 /// Progress of a node towards the role in its spec.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rswarm_store::rules::WORKERS_ONLY;
 use rswarm_store::{HomeReason, State};
 use rswarm_types::constraint::Constraint;
+use rswarm_types::limits::BOOT_WAIT_MS;
 use rswarm_types::message::WAITS_FOR_DATA;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
@@ -87,10 +88,11 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
 /// Returns how long a task waits for a node that is away. A reboot takes longer than the default, and is no failure.
 fn wait_for(state: &State, service: &Service, node: &Node) -> Duration {
     let spec = &service.spec;
-    match node.has_announced_stop() && has_own_data(service) && !is_sent_away(state, service, node) {
-        true => spec.asked_wait().unwrap_or(FOREVER),
-        false => spec.volume_wait(),
+    let will_return = node.has_announced_stop() || node.status.is_awaited;
+    if !will_return || !has_own_data(service) || is_sent_away(state, service, node) {
+        return spec.volume_wait();
     }
+    spec.asked_wait().unwrap_or(if node.has_announced_stop() { FOREVER } else { Duration::from_millis(BOOT_WAIT_MS) })
 }
 
 /// Returns whether each slot has volumes of its own. Replicas with a volume per node can do without each other's data.

@@ -145,7 +145,10 @@ impl Saved {
                 continue;
             };
             let (epoch, message) = (node.session_epoch, message.to_owned());
-            self.apply(Body::SetNodeState { node: node.id, epoch, state, message, grace_until }, wall)?;
+            self.apply(
+                Body::SetNodeState { node: node.id, epoch, state, message, grace_until, is_awaited: false },
+                wall,
+            )?;
         }
         Ok(self)
     }

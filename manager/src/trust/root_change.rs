@@ -96,7 +96,15 @@ mod tests {
         lab.run(Body::ChangeRoot { next: Box::new(root()), cross: "cross".into() }).expect("begun");
         assert!(trouble(&lab.state).is_none(), "ready nodes finish by themselves");
         let (epoch, state, grace_until) = (node.session_epoch, NodeState::Down, TimestampMs(0));
-        lab.run(Body::SetNodeState { node: node.id, epoch, state, message: String::new(), grace_until }).expect("down");
+        lab.run(Body::SetNodeState {
+            node: node.id,
+            epoch,
+            state,
+            message: String::new(),
+            grace_until,
+            is_awaited: false,
+        })
+        .expect("down");
         assert_eq!(trouble(&lab.state).expect("it waits").nodes, [node.display_name()]);
     }
 

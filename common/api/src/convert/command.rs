@@ -126,13 +126,16 @@ impl Wire for Body {
             Self::SetEdgeVersion { node, version } => {
                 Pb::SetEdgeVersion(m::SetEdgeVersion { node: node.to_pb(), version: *version })
             }
-            Self::SetNodeState { node, epoch, state, message, grace_until } => Pb::SetNodeState(m::SetNodeState {
-                node: node.to_pb(),
-                epoch: *epoch,
-                state: state.to_pb(),
-                message: message.clone(),
-                grace_until: grace_until.to_pb(),
-            }),
+            Self::SetNodeState { node, epoch, state, message, grace_until, is_awaited } => {
+                Pb::SetNodeState(m::SetNodeState {
+                    is_awaited: *is_awaited,
+                    node: node.to_pb(),
+                    epoch: *epoch,
+                    state: state.to_pb(),
+                    message: message.clone(),
+                    grace_until: grace_until.to_pb(),
+                })
+            }
             Self::SetMembership { node, role, member, is_voter } => Pb::SetMembership(m::SetMembership {
                 node: node.to_pb(),
                 role: role.to_pb(),
@@ -253,6 +256,7 @@ impl Wire for Body {
             Pb::ReportImage(change) => Self::ReportImage(Wire::from_pb(change)?),
             Pb::SetEdgeVersion(m) => Self::SetEdgeVersion { node: Wire::from_pb(m.node)?, version: m.version },
             Pb::SetNodeState(m) => Self::SetNodeState {
+                is_awaited: m.is_awaited,
                 node: Wire::from_pb(m.node)?,
                 epoch: m.epoch,
                 state: Wire::from_pb(m.state)?,

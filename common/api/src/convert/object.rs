@@ -46,7 +46,7 @@ wire_struct!(PortProblem => pb::PortProblem { port, protocol, reason });
 wire_struct!(GenericResource => pb::GenericResource { kind, count, names });
 wire_struct!(HeldImage => pb::HeldImage { names, digest, is_local, namings; platform });
 wire_struct!(Naming => pb::Naming { name, at, is_local, is_untrusted });
-wire_struct!(NodeStatus => pb::NodeStatus { state, message, address, since, grace_until, grace_at });
+wire_struct!(NodeStatus => pb::NodeStatus { state, message, address, since, grace_until, grace_at, is_awaited });
 wire_enum!(PathState { Direct = 0, Relayed = 1, Unreachable = 2 });
 wire_struct!(SitePath => pb::SitePath { site, state });
 wire_struct!(SiteProbe => pb::SiteProbe { state, round_trip_us, mtu });

@@ -459,6 +459,7 @@ fn commands_survive() {
             state: NodeState::Down,
             message: "m".into(),
             grace_until: TimestampMs(3),
+            is_awaited: true,
         },
         Body::Report {
             node: NodeId(1),

@@ -194,7 +194,7 @@ impl Draft {
         }
         node.status.state = NodeState::Ready;
         node.status.message.clear();
-        node.status.grace_until = TimestampMs(0);
+        (node.status.grace_until, node.status.is_awaited) = (TimestampMs(0), false);
         node.status.address = session.address;
         // A manager with a new address, such as a restored one, is no longer where other sites saw it.
         if node
@@ -285,12 +285,14 @@ impl Draft {
         state: NodeState,
         message: &str,
         grace_until: TimestampMs,
+        is_awaited: bool,
     ) -> Result<Answer, Refusal> {
         let node = self.node(id)?;
         if node.session_epoch != epoch {
             return Ok(Answer::Done);
         }
         let mut status = NodeStatus { state, message: message.into(), grace_until, ..node.status.clone() };
+        status.is_awaited |= is_awaited;
         if node.status.state != state {
             status.since = self.at;
         }

@@ -119,6 +119,7 @@ fn body(state: &State, step: &Step) -> Body {
             state: node_states[usize::from(c % 4)],
             message: "m".into(),
             grace_until: TimestampMs(u64::from(c)),
+            is_awaited: false,
         },
         4 => Body::RemoveNode { node, force: c % 2 == 0 },
         5 => Body::SetMembership {

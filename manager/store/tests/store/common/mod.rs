@@ -240,6 +240,7 @@ impl Cell {
             state: NodeState::Down,
             message: "silent".into(),
             grace_until: TimestampMs(0),
+            is_awaited: false,
         })
         .expect("accepted");
     }
