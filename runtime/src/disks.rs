@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use crate::proc;
-pub use crate::used_disks::{ChangedDisk, UsedDisks};
+pub use crate::used_disks::{UnmountedDisk, UsedDisks};
 
 const FSTAB: &str = "/etc/fstab";
 /// Folder with the links by which an administrator enables systemd's units.
@@ -36,16 +36,20 @@ impl MissingDisk {
     }
 }
 
-/// Returns a missing disk that a container's mount of `source` needs. Blocks the thread.
+/// Returns whether the host's disks may still arrive by themselves.
+pub fn is_booting() -> bool {
+    crate::uptime() < std::time::Duration::from_millis(rswarm_types::limits::BOOT_WAIT_MS)
+}
+
+/// Returns a listed disk that a container's mount of `source` waits for. After the boot, there is none. Blocks the thread.
 ///
 /// # Errors
 /// Like [`missing`].
-pub fn missing_for(source: &Path, is_read_only: bool) -> io::Result<Option<MissingDisk>> {
-    let mut disks = missing()?;
+pub fn awaited_for(source: &Path) -> io::Result<Option<MissingDisk>> {
+    let mut disks = if is_booting() { missing()? } else { Vec::new() };
     if !disks.is_empty() {
         let source = resolve(source);
-        // A tool that watches the host must not depend on every disk in its folder.
-        disks.retain(|disk| disk.holds(&source) || disk.is_part_of(&source) && !is_read_only);
+        disks.retain(|disk| disk.holds(&source) || disk.is_part_of(&source));
     }
     Ok(disks.pop())
 }

@@ -79,6 +79,23 @@ impl HostPaths {
         };
         Ok(HostPath { path, _pinned: pinned })
     }
+
+    /// Creates a missing folder as a container's start would, for the root of these users. Blocks the thread.
+    ///
+    /// # Errors
+    /// Returns an error if the disk refuses, or if the path has a link that a deployer may have made.
+    pub fn create(&self, path: &Path, users: Option<&crate::UserMap>) -> io::Result<()> {
+        let pinned = DeployerFolders::read(&self.0)?.pin(path, true)?;
+        let created = match &pinned {
+            Some(pinned) if pinned.is_created => pinned.path().join("."),
+            None if !path.exists() => fs::create_dir_all(path).map(|()| path.to_owned())?,
+            _ => return Ok(()),
+        };
+        let Some((user, group)) = users.map(|map| map.owner(0, 0)).transpose().map_err(io::Error::other)? else {
+            return Ok(());
+        };
+        std::os::unix::fs::lchown(created, Some(user), Some(group))
+    }
 }
 
 impl DeployerFolders {

@@ -21,9 +21,20 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
 
 /// Returns the mount points that this thread sees, outer ones first.
 pub(crate) fn mount_points() -> io::Result<Vec<PathBuf>> {
+    mount_points_where(|_| true)
+}
+
+/// Like [`mount_points`], without those at which only an automounter waits.
+pub(crate) fn real_mount_points() -> io::Result<Vec<PathBuf>> {
+    mount_points_where(|line| {
+        line.split(|byte| *byte == b' ').skip_while(|field| *field != b"-").nth(1) != Some(b"autofs")
+    })
+}
+
+fn mount_points_where(is_wanted: fn(&[u8]) -> bool) -> io::Result<Vec<PathBuf>> {
     let table = fs::read("/proc/thread-self/mountinfo")?;
-    let points = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
-    Ok(points.map(unescape).collect())
+    let lines = table.split(|byte| *byte == b'\n').filter(|line| is_wanted(line));
+    Ok(lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(4)).map(unescape).collect())
 }
 
 /// Decodes a path of the table, where white space and backslashes are written as `\` and three octal digits.

@@ -1,14 +1,16 @@
 //! Records the file systems to which containers write, because the host's lists lack disks that a person or a script
-//! mounts. Each mount point has a file, and removing that file accepts the loss of its disk.
+//! mounts. Each mount point has a file.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use rswarm_types::spec::path_name;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use crate::disks::{mount_point_of, naming, resolve};
+use crate::disks::resolve;
+use crate::proc;
+use crate::runtime::gone;
 
 /// Folders whose mounts are the system's, and are new after each boot.
 const OF_SYSTEM: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
@@ -23,19 +25,15 @@ pub struct UsedDisks {
     folder: PathBuf,
 }
 
-/// A mount point that no longer has the file system to which a container has written.
+/// A mount point to which a container has written, and that has no file system now.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error(
-    "the disk that was at {} is not mounted; mount it, or to go on without its data, run on that node: rm {}",
-    point.display(),
-    record.display()
-)]
-pub struct ChangedDisk {
-    point: PathBuf,
-    record: PathBuf,
+#[error("the disk that was at {} is not mounted; mount it", point.display())]
+pub struct UnmountedDisk {
+    pub point: PathBuf,
 }
 
-#[derive(PartialEq, Serialize, Deserialize)]
+/// The content of a record. Only 0.6.0 reads it, after a downgrade.
+#[derive(Serialize)]
 struct FileSystem {
     /// The type from statfs(2), in hexadecimal.
     kind: String,
@@ -43,25 +41,36 @@ struct FileSystem {
 }
 
 impl UsedDisks {
-    pub(crate) fn new(containers_dir: &Path) -> Self {
+    pub fn new(containers_dir: &Path) -> Self {
         Self { folder: containers_dir.join(".disks") }
     }
 
-    /// Returns the disk that had `source` last time, unless it still has it.
+    /// Returns the used disk that would have `source`, if it is not mounted.
     ///
     /// # Errors
-    /// If a record or the kernel's list of mounts cannot be read.
-    pub fn changed_for(&self, source: &Path) -> io::Result<Option<ChangedDisk>> {
+    /// If the records or the kernel's list of mounts cannot be read.
+    pub fn missing_for(&self, source: &Path) -> io::Result<Option<UnmountedDisk>> {
         let (source, current) = locate(source)?;
         // Disks above the current one do not matter, because it covers them.
-        for point in source.ancestors().take_while(|point| point.starts_with(&current)) {
-            if let Some(last) = self.read(point)?
-                && (point != current || last != FileSystem::at(point)?)
-            {
-                return Ok(Some(ChangedDisk { point: point.to_owned(), record: self.record(point) }));
+        for point in source.ancestors().take_while(|point| *point != current) {
+            if self.record(point).try_exists()? {
+                return Ok(Some(UnmountedDisk { point: point.to_owned() }));
             }
         }
         Ok(None)
+    }
+
+    /// Drops the records of the disks that `source` lacks.
+    ///
+    /// # Errors
+    /// If a record cannot be removed.
+    pub fn give_up(&self, source: &Path) -> io::Result<()> {
+        while let Some(disk) = self.missing_for(source)? {
+            let record = self.record(&disk.point);
+            gone(fs::remove_file(&record))?;
+            rswarm_files::sync_parent(&record)?;
+        }
+        Ok(())
     }
 
     /// Records the disk that has `source`, unless its mount point has a record.
@@ -73,7 +82,7 @@ impl UsedDisks {
         static WRITING: Mutex<()> = Mutex::new(());
         let (_, point) = locate(source)?;
         let is_of_system = OF_SYSTEM.iter().any(|folder| point.starts_with(folder)) && !point.starts_with(REMOVABLE);
-        if is_of_system || ["/", "/tmp"].map(Path::new).contains(&&*point) || self.read(&point)?.is_some() {
+        if is_of_system || ["/", "/tmp"].map(Path::new).contains(&&*point) || self.record(&point).try_exists()? {
             return Ok(());
         }
         let (record, text) = (self.record(&point), serde_json::to_vec(&FileSystem::at(&point)?)?);
@@ -85,18 +94,6 @@ impl UsedDisks {
 
     fn record(&self, point: &Path) -> PathBuf {
         self.folder.join(format!("{}.json", path_name(point)))
-    }
-
-    fn read(&self, point: &Path) -> io::Result<Option<FileSystem>> {
-        let record = self.record(point);
-        let read = match fs::read(&record) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.and_then(|text| Ok(serde_json::from_slice(&text)?)),
-        };
-        read.map(Some).map_err(|error| {
-            let advice = format!("check that the disk at {} is mounted, and remove this file", point.display());
-            io::Error::other(format!("{}; {advice}", naming(&record, &error)))
-        })
     }
 }
 
@@ -112,5 +109,7 @@ impl FileSystem {
 fn locate(source: &Path) -> io::Result<(PathBuf, PathBuf)> {
     // This makes an automounter mount the disk. Ignore errors: the path may not exist yet.
     let _ = rustix::fs::statfs(source);
-    Ok((resolve(source), mount_point_of(source)?))
+    let source = resolve(source);
+    let point = proc::real_mount_points()?.into_iter().filter(|point| source.starts_with(point)).max();
+    Ok((source, point.unwrap_or_else(|| "/".into())))
 }

@@ -1,10 +1,12 @@
 //! Questions and warnings about the volumes of services, before and after a change.
 
 use std::io::IsTerminal as _;
+use std::path::Path;
 
-use rswarm_api::pb;
+use rswarm_api::{Wire, pb};
 use rswarm_client::deploy::Question;
 use rswarm_client::human::capital;
+use rswarm_types::service_data::accepted_paths;
 use rswarm_types::spec::ServiceSpec;
 
 use crate::client::Client;
@@ -12,12 +14,39 @@ use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::output::note;
 
-/// At a terminal, asks before a volume gets a second writing replica. Elsewhere, the managers warn afterwards.
+/// At a terminal, asks before a database's volume gets a second writing replica. Elsewhere, the managers warn afterwards.
 pub async fn confirm_writers(client: &Client, specs: &[ServiceSpec]) -> Result<()> {
     if !can_ask() {
         return Ok(());
     }
     ask(&client.daemon().writer_questions(specs, &[]).await.map_err(|status| client.explain(status))?)
+}
+
+/// At a terminal, asks before a change leaves a database's data behind. Returns the answers as values of `--accept-data`.
+pub async fn confirm_left_data(
+    plan: impl Future<Output = Result<Vec<pb::PlannedService>>>,
+    accepted: &[String],
+) -> Result<Vec<String>> {
+    let mut answers = Vec::new();
+    if !can_ask() {
+        return Ok(answers);
+    }
+    // Old managers have no plans. After any other failure, the change itself fails too, and is recorded.
+    for service in
+        Box::pin(plan).await.unwrap_or_default().into_iter().filter(|service| !service.left_databases.is_empty())
+    {
+        let spec = ServiceSpec::from_pb(service.after.and_then(|after| after.spec).unwrap_or_default())?;
+        let is_accepted =
+            |path: &str| accepted_paths(accepted, &spec).iter().any(|own| Path::new(own) == Path::new(path));
+        for pb::LeftData { path, text } in service.left_databases.iter().filter(|left| !is_accepted(&left.path)) {
+            let question = format!("WARNING! {}\nAre you sure you want to continue?", capital(text));
+            if !is_confirmed(&question, &format!("--accept-data {}", rswarm_types::shell::word(path)))? {
+                return Err(Error::Failed("nothing was changed".into()));
+            }
+            answers.push(format!("{}:{path}", spec.name));
+        }
+    }
+    Ok(answers)
 }
 
 /// Returns whether the user is at a terminal.

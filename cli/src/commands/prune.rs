@@ -214,7 +214,8 @@ async fn leftovers(client: &Client, args: &Everything) -> Result<()> {
     }
     let verb = if args.dry_run { Verb::ListLeftovers } else { Verb::Clean }.into();
     let clean = async |view: NodeView| {
-        let order = pb::UpkeepOrder { node: view.node.id.to_string(), verb, container: String::new() };
+        let order =
+            pb::UpkeepOrder { node: view.node.id.to_string(), verb, container: String::new(), ..Default::default() };
         (view.node.display_name(), client.read(order, async |mut c, r| c.keep_up_node(r).await).await)
     };
     let mut answers = stream::iter(super::nodes(client).await?).map(clean).buffered(NODES_AT_ONCE);

@@ -167,6 +167,17 @@ async fn send(
         rollback: false,
         revision: 0,
     };
+    send_update(client, view, request).await
+}
+
+/// Sends an update, after the question about a database's data. Returns the new version.
+async fn send_update(client: &Client, view: &ServiceView, mut request: pb::UpdateServiceRequest) -> Result<u64> {
+    let new = Option::<ServiceSpec>::from_pb(request.spec.clone())?;
+    if request.rollback || new.is_some_and(|new| new.task.container.mounts != view.service.spec.task.container.mounts) {
+        let plan = async { Ok(vec![client.read(request.clone(), async |mut c, r| c.plan_service(r).await).await?]) };
+        let answers = super::data_checks::confirm_left_data(plan, &request.accept_data).await?;
+        request.accept_data.extend(answers);
+    }
     let answer = client.change(request, async |mut c, r| c.update_service(r).await).await?;
     warn(&answer.warnings);
     Ok(answer.version)
@@ -229,9 +240,7 @@ async fn act(client: &Client, service: &str, action: Action, accept_data: &[Stri
         let request = action.request(&view.service).map_err(Error::Usage)?;
         let request = pb::UpdateServiceRequest { accept_data: accept_data.to_vec(), ..request };
         confirm_writers(client, Option::<ServiceSpec>::from_pb(request.spec.clone())?.as_slice()).await?;
-        let answer = client.change(request, async |mut c, r| c.update_service(r).await).await?;
-        warn(&answer.warnings);
-        Ok((view.service.id, answer.version))
+        Ok((view.service.id, send_update(client, &view, request).await?))
     })
     .await
 }

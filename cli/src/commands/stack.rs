@@ -21,7 +21,7 @@ use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
 use tonic::Status;
 
-use super::data_checks::{ask, can_ask, warn_of_covered};
+use super::data_checks::{ask, can_ask, confirm_left_data, warn_of_covered};
 use super::image::credentials;
 use super::stack_data;
 use super::stack_history::{self, Watch};
@@ -226,7 +226,10 @@ pub fn specs_of(change: &pb::StackChange) -> Result<Vec<ServiceSpec>> {
 /// Asks the questions of a deploy, turns these folders into volumes, sends it, and waits for its services.
 pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait: &WaitFlags) -> Result<()> {
     ask(&prepared.questions)?;
-    let change = prepared.change;
+    let mut change = prepared.change;
+    let plan = async { Ok(client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?.services) };
+    let answers = confirm_left_data(plan, &change.accept_data).await?;
+    change.accept_data.extend(answers);
     let watch = match change.rolls_back_on_failure {
         true => Some(Watch::prepare(client, &change.name).await?),
         false => None,
@@ -243,6 +246,7 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     let awaited = tell(&answer)?;
+    answer.notes.iter().for_each(|text| note(&format!("note: {text}\n")));
     if !answer.unprotected.is_empty() {
         note(&format!(
             "note: these volumes have no backup: {}\n      \

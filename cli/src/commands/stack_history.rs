@@ -59,6 +59,12 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         note(&format!("Stack {} would return to deploy {}\n", args.stack, plan.restores));
         return stack_diff::print(client, plan).await.map(drop);
     }
+    if !args.with_data {
+        let plan =
+            async { Ok(client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?.services) };
+        // The managers record the consent of a rollback themselves.
+        super::data_checks::confirm_left_data(plan, &request.accept_data).await?;
+    }
     // Neither version may start on the data of the other one, so all tasks wait from before the rollback.
     if let Some(restores) = &restores {
         restores.hold_tasks(client).await?;

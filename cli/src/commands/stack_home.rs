@@ -79,7 +79,7 @@ pub async fn locate(
             )));
         }
         Some(info) => {
-            check_copy(stack, project, home)?;
+            warn_of_copy(stack, project, home);
             *home = Home {
                 node: Wire::from_pb(info.node)?,
                 node_name: info.hostname,
@@ -105,23 +105,17 @@ pub async fn locate(
     Ok(())
 }
 
-/// For `--here`: refuses a copy of the project that lacks a folder with data, and says where the newest data is.
-fn check_copy(stack: &str, project: &Path, home: &Home) -> Result<()> {
+/// For `--here`: says where the newest data is.
+fn warn_of_copy(stack: &str, project: &Path, home: &Home) {
     for (path, old) in home.folders.iter().filter(|(path, old)| path.starts_with('.') && home.written.contains(*old)) {
         let (own, was) = (project.join(path), format!("{old} on node {}", home.node_name));
         if home.volumes.contains(&folder_volume(stack, Path::new(path))) || home.is_here && own == Path::new(old) {
             continue;
         }
-        if !own.try_exists().map_err(|error| Error::Failed(format!("cannot open {path}: {error}")))? {
-            return Err(Error::Conflict(format!(
-                "{path} is missing here; copy it from {was}, or start without its data: mkdir -p {path}"
-            )));
-        }
         note(&format!(
             "warning: {path} was last written in {was}; whatever you have not copied from there is missing\n"
         ));
     }
-    Ok(())
 }
 
 async fn is_served_by_rswarm(socket: &Path) -> bool {

@@ -130,12 +130,6 @@ impl Caller for CommandLine<'_> {
         stack_home::origin(folder)
     }
 
-    fn created(&self, origin: &rswarm_types::stack::ProjectOrigin) -> rswarm_types::TimestampMs {
-        let time = std::fs::metadata(&origin.folder).and_then(|found| found.created()).ok();
-        let since_epoch = time.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-        rswarm_types::TimestampMs(0).after(since_epoch.unwrap_or_default())
-    }
-
     fn login(image: &str) -> std::result::Result<String, Status> {
         stack::login(image)
     }

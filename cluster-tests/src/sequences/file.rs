@@ -47,7 +47,7 @@ impl Place {
         match self {
             Self::Orders => "/v/orders",
             Self::Photos => "/v/photos",
-            Self::Pages => "/v/pages/db",
+            Self::Pages => "/data/db/pages/db",
             Self::Mails => "/v/mails",
             Self::Notes => "/v/notes",
         }
@@ -55,7 +55,7 @@ impl Place {
 
     /// Returns whether a text names the place's path, volume or folder. All three contain the same rare word.
     pub fn is_named_in(self, text: &str) -> bool {
-        self.path().split('/').nth(2).is_some_and(|word| text.contains(word))
+        text.contains(&format!("{self:?}").to_lowercase())
     }
 
     pub fn named_in(text: &str) -> Option<Self> {
@@ -123,9 +123,9 @@ impl Image {
 
     pub fn name(self) -> &'static str {
         match self {
-            Self::Plain => "database:1",
-            Self::WithVolume => "database:2",
-            Self::WithMovedVolume => "database:3",
+            Self::Plain => "postgres:1",
+            Self::WithVolume => "postgres:2",
+            Self::WithMovedVolume => "postgres:3",
             Self::Wiki => "wiki:1",
         }
     }
@@ -140,7 +140,7 @@ impl Image {
         match self {
             Self::Plain | Self::Wiki => None,
             Self::WithVolume => Some(Place::Pages.path()),
-            Self::WithMovedVolume => Some("/v/pages"),
+            Self::WithMovedVolume => Some("/data/db/pages"),
         }
     }
 }

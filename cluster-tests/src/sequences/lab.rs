@@ -48,7 +48,7 @@ pub fn in_lab(script: &Script) -> Result<Played> {
     std::fs::create_dir(format!("{offsite}/backups"))?;
     std::fs::write(format!("{offsite}/key"), cluster.run(&format!("backup-target create {TARGET} {offsite}/backups")))?;
     let binds = format!("--bind {FOLDER}/orders --bind {FOLDER}/mails --bind {LOCALTIME}");
-    cluster.run(&format!("stack allow --image busybox --image database --domain shop.localhost {binds} {STACK}"));
+    cluster.run(&format!("stack allow --image busybox --image postgres --domain shop.localhost {binds} {STACK}"));
     let token = cluster.run(&format!("token create --role deployer:{STACK} ci")).trim().to_owned();
     let repository = tempfile::tempdir()?;
     let ops = shown(repository.path()).to_string();

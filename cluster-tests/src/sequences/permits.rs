@@ -1,4 +1,4 @@
-//! The only excuses for lost rows: consent that the user has typed, and documented reactions to a failed machine.
+//! The only excuses for lost rows: a change or a consent that the user has typed, and documented reactions to a failed machine.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +12,8 @@ pub enum Permit {
     Accepted,
     /// The user's file has this volume in the place of another named one.
     Replaced(Store),
+    /// The user has typed another mount, image or name, and its warning has named the data that stays behind.
+    Warned,
     /// A finite `volume_wait` or `drain: leave` lets the task go to another node.
     Elsewhere,
     /// The user has pruned a volume that no deployed file mounts.
@@ -27,7 +29,7 @@ pub enum Permit {
 impl Permit {
     /// Returns whether the user has chosen the place's present data, which ends all findings about earlier data.
     pub fn is_choice(&self) -> bool {
-        matches!(self, Self::Accepted | Self::Replaced(_) | Self::Pruned)
+        matches!(self, Self::Accepted | Self::Replaced(_) | Self::Warned | Self::Pruned)
     }
 
     fn covers(&self, loss: &Loss) -> bool {
@@ -36,6 +38,7 @@ impl Permit {
             Self::Replaced(new) => {
                 loss.by.store == Some(*new) && loss.before.store.is_some_and(|old| old.is_named() && old != *new)
             }
+            Self::Warned => loss.by.mark != loss.before.mark || loss.by.service != loss.before.service,
             Self::Elsewhere => loss.by.host != loss.before.host,
             Self::Restored(saved) => saved.is_subset(&loss.found),
         }
@@ -81,6 +84,16 @@ impl Permits {
     }
 }
 
+/// Returns the places whose earlier data the warnings of a command locate.
+pub fn places_left_in(text: &str) -> Vec<Place> {
+    let locates = |line: &&str| {
+        ["data stays in", "nothing is copied from", "had its data in", "had the data of", "has its VOLUME at"]
+            .iter()
+            .any(|words| line.contains(words))
+    };
+    text.lines().filter(locates).filter_map(Place::named_in).collect()
+}
+
 /// Returns the words that follow a flag in a message, such as the paths after `--accept-data`.
 pub fn values_of(flag: &str, text: &str) -> BTreeSet<String> {
     let words: Vec<&str> = text.split_whitespace().map(|word| word.trim_matches(|c| "`'\"(),;.".contains(c))).collect();
@@ -113,6 +126,7 @@ mod tests {
             (Permit::Restored([1].into()), Store::Named, true),
             (Permit::Restored([1, 2].into()), Store::Named, false),
             (Permit::Elsewhere, Store::Named, false),
+            (Permit::Warned, Store::Named, false),
         ] {
             assert_eq!(permit.covers(&loss(before, Store::Named)), is_covered, "{permit:?} after {before:?}");
         }

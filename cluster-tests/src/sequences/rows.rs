@@ -97,6 +97,9 @@ pub struct Rows {
     ledgers: BTreeMap<Place, Ledger>,
     /// The pairs of tasks whose overlap is known, by their first rows.
     overlaps: BTreeSet<(u64, u64)>,
+    /// New tasks belong to another stack with the same file, so they own no rows of the first one.
+    pub has_second_stack: bool,
+    of_second_stack: BTreeSet<String>,
     pub incidents: Vec<Incident>,
 }
 
@@ -138,6 +141,9 @@ impl Rows {
     /// Gives a task the number of its next row. The task reads its volumes only after this.
     pub fn begin(&mut self, writer: Writer) -> u64 {
         let row = self.now();
+        if self.has_second_stack && !self.first.contains_key(&writer.task) {
+            self.of_second_stack.insert(writer.task.clone());
+        }
         self.first.entry(writer.task.clone()).or_insert(row);
         self.writers.push(writer);
         row
@@ -151,7 +157,7 @@ impl Rows {
         let ledger = self.ledgers.entry(place).or_default();
         let missing = ledger.owed.iter().filter(|(other, at)| **at <= row && !found.contains(other));
         let lost: BTreeSet<u64> = missing.map(|(other, _)| *other).collect();
-        if !by.is_owner() || has_successor {
+        if !by.is_owner() || has_successor || self.of_second_stack.contains(&by.task) {
             // The owner can only be asked for a guest's rows if both have the same data.
             if !lost.is_empty() {
                 ledger.apart.insert(by.task);

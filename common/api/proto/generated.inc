@@ -7516,7 +7516,7 @@ pub struct PacketCounts {
     pub dropped: u64,
 }
 /// PRUNE removes images without a name and the unused build cache, PRUNE_ALL also unused images with a name.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpkeepOrder {
     /// container: for REMOVE_VOLUME (since 0.6.0), the volume.
     #[prost(string, tag = "1")]
@@ -7525,6 +7525,10 @@ pub struct UpkeepOrder {
     pub verb: i32,
     #[prost(string, tag = "3")]
     pub container: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "7000")]
+    pub paths: ::prost::alloc::vec::Vec<PathOrder>,
+    #[prost(message, optional, tag = "7001")]
+    pub image: ::core::option::Option<ResolveImageOrder>,
 }
 /// Nested message and enum types in `UpkeepOrder`.
 pub mod upkeep_order {
@@ -7551,6 +7555,9 @@ pub mod upkeep_order {
         /// Since 0.6.0: remove, or only list, what the node would remove by itself from a full disk.
         Clean = 7,
         ListLeftovers = 8,
+        /// Since 0.7.0, only from managers, before they change services.
+        PreparePaths = 9,
+        ReadImageVolumes = 10,
     }
     impl Verb {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -7568,6 +7575,8 @@ pub mod upkeep_order {
                 Self::RemoveVolume => "VERB_REMOVE_VOLUME",
                 Self::Clean => "VERB_CLEAN",
                 Self::ListLeftovers => "VERB_LIST_LEFTOVERS",
+                Self::PreparePaths => "VERB_PREPARE_PATHS",
+                Self::ReadImageVolumes => "VERB_READ_IMAGE_VOLUMES",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -7582,10 +7591,35 @@ pub mod upkeep_order {
                 "VERB_REMOVE_VOLUME" => Some(Self::RemoveVolume),
                 "VERB_CLEAN" => Some(Self::Clean),
                 "VERB_LIST_LEFTOVERS" => Some(Self::ListLeftovers),
+                "VERB_PREPARE_PATHS" => Some(Self::PreparePaths),
+                "VERB_READ_IMAGE_VOLUMES" => Some(Self::ReadImageVolumes),
                 _ => None,
             }
         }
     }
+}
+/// A path of the host. If the node has `volume`, that volume's device counts instead. Without the flags, nothing changes.
+/// shares_users: a new folder belongs to the host's root, even if the node remaps users.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PathOrder {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub gives_up_disk: bool,
+    #[prost(bool, tag = "4")]
+    pub creates: bool,
+    #[prost(bool, tag = "5")]
+    pub shares_users: bool,
+}
+/// missing_disk: the mount point of a used disk that would have the path.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PathFacts {
+    #[prost(string, tag = "1")]
+    pub missing_disk: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_missing: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -11649,6 +11683,16 @@ pub struct PlannedService {
     pub after: ::core::option::Option<Service>,
     #[prost(message, optional, tag = "1600")]
     pub effects: ::core::option::Option<TaskEffects>,
+    #[prost(message, repeated, tag = "7000")]
+    pub left_databases: ::prost::alloc::vec::Vec<LeftData>,
+}
+/// Since 0.7.0: a path in a container whose data a change leaves behind, with a sentence for the user.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeftData {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
 }
 /// Since 0.4.0. Numbers of tasks. Each slot is in one of `started`, `replaced`, `stopped`, `kept` and `outdated`.
 /// outdated: the update does not reach them. waiting: slots of any kind that no node can run, and `why`.
@@ -11693,6 +11737,8 @@ pub struct StackAnswer {
     pub unprotected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "1740")]
     pub restores: u64,
+    #[prost(string, repeated, tag = "7000")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// deploys: oldest first, without networks and logins. Their specs have only names and images.
 /// previous: the deploy that a rollback without a number restores; 0 = none.
@@ -11795,6 +11841,11 @@ pub struct NodeContents {
     /// Since 0.6.0: what a cleaning has removed, or would remove.
     #[prost(string, repeated, tag = "6100")]
     pub leftovers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Since 0.7.0: the answers to PREPARE_PATHS, in the order of its paths, and to READ_IMAGE_VOLUMES.
+    #[prost(message, repeated, tag = "7000")]
+    pub paths: ::prost::alloc::vec::Vec<PathFacts>,
+    #[prost(string, repeated, tag = "7001")]
+    pub image_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What earlier deploys with `--compose` have decided.
 /// node: the node of the first deploy. For a new stack, the node that the caller should use.
@@ -13525,11 +13576,11 @@ pub mod control_api_client {
         pub fn edit_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::StackEdit>,
-        ) -> Reply<'static, super::Empty> {
+        ) -> Reply<'static, super::StackAnswer> {
             fn call(
                 caller: &Caller<Channel>,
                 request: tonic::Request<super::StackEdit>,
-            ) -> Reply<'static, super::Empty> {
+            ) -> Reply<'static, super::StackAnswer> {
                 caller.unary("/rswarm.v1.ControlApi/EditStack", request)
             }
             call(&self.0, request.into_request())
@@ -14169,7 +14220,7 @@ pub mod control_api_server {
         fn edit_stack(
             &self,
             request: tonic::Request<super::StackEdit>,
-        ) -> Reply<'_, super::Empty>;
+        ) -> Reply<'_, super::StackAnswer>;
         /// Returns what tags have last meant for a stack's services, and in pulls.
         fn get_tags(
             &self,

@@ -188,9 +188,24 @@ mod tests {
         let plan = pb::StackPlan {
             outcomes: vec![pb::StackOutcome { outcome: Some(Outcome::NetworkCreated(named)) }],
             services: vec![
-                pb::PlannedService { before: None, after: service("web", vec![back]), effects: Some(effects) },
-                pb::PlannedService { before: service("db", vec![]), after: service("db", vec![]), effects: None },
-                pb::PlannedService { before: service("cache", vec![]), after: None, effects: None },
+                pb::PlannedService {
+                    before: None,
+                    after: service("web", vec![back]),
+                    effects: Some(effects),
+                    ..Default::default()
+                },
+                pb::PlannedService {
+                    before: service("db", vec![]),
+                    after: service("db", vec![]),
+                    effects: None,
+                    ..Default::default()
+                },
+                pb::PlannedService {
+                    before: service("cache", vec![]),
+                    after: None,
+                    effects: None,
+                    ..Default::default()
+                },
             ],
             ..Default::default()
         };

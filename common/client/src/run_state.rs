@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::daemon::Daemon;
 
 impl Daemon {
-    /// Stops, starts or restarts services, by their full names. Does not wait for their tasks.
+    /// Stops, starts or restarts services, by their full names. Returns the warnings, and does not wait for the tasks.
     ///
     /// # Errors
     /// If the managers refuse it, or do not answer.
@@ -21,10 +21,10 @@ impl Daemon {
         verb: StackVerb,
         names: Vec<String>,
         order: &StopOrder,
-    ) -> Result<(), Status> {
+    ) -> Result<Vec<String>, Status> {
         self.check_levels(&[COMMANDS_LEVEL]).await?;
         let edit = StackEdit { stack: stack.to_owned(), verb, names, node: None, order: order.clone() };
-        self.change(edit.to_pb(), |mut c, r| c.edit_stack(r)).await.map(drop)
+        self.change(edit.to_pb(), |mut c, r| c.edit_stack(r)).await.map(|answer| answer.warnings)
     }
 }
 

@@ -38,6 +38,8 @@ const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.
 
 /// Feature level of a booting cluster that waits for its hosts.
 pub const AWAITED_LEVEL: u32 = 7;
+/// Feature level of nodes that check folders, disks and images before a change.
+pub const PREFLIGHT_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.

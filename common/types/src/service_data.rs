@@ -19,7 +19,7 @@ pub struct ServiceData {
     pub program: String,
     /// The paths that tasks have written, in the order of their first use.
     pub paths: Vec<DataPath>,
-    /// Earlier data that a task has left without consent. Only stacks without the gate allow that.
+    /// Earlier data that a task has left without consent.
     pub left: Vec<DataPath>,
     pub consents: Vec<Consent>,
 }
@@ -150,4 +150,10 @@ pub fn accepted_paths<'a>(values: &'a [String], spec: &ServiceSpec) -> Vec<&'a s
         _ => None,
     };
     values.iter().filter_map(path_of).collect()
+}
+
+/// Returns the paths at which the `VOLUME`s of an image get volumes.
+pub fn image_volumes(declared: &[String]) -> Vec<String> {
+    let paths = declared.iter().filter_map(|path| crate::validate::container_path(path));
+    paths.filter(|path| !NO_VOLUMES.contains(&path.as_str())).take(IMAGE_VOLUMES_MAX).collect()
 }

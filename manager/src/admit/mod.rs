@@ -1,7 +1,7 @@
 //! Checks each command that changes services, from any client. The check applies the command to a copy of the
 //! state, and refuses the obstacles that this adds. Old obstacles block no command, because it may be their remedy.
 
-mod project;
+pub(crate) mod project;
 #[cfg(test)]
 mod tests;
 mod unsaved;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rswarm_store::{HomeReason, Obstacle, State};
 use rswarm_types::command::Body;
+use rswarm_types::history::StackRollback;
 use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::Risk;
@@ -19,7 +20,8 @@ use rswarm_types::task::{Slot, Task};
 use rswarm_types::volume::Writers;
 use rswarm_types::{Refusal, TimestampMs};
 
-use crate::orchestrate::gate::forbidden_twins;
+use crate::orchestrate::gate::{guarded_twins, stops};
+use crate::troubles::left;
 use crate::volumes::requests::try_out;
 
 /// A service that has run for less than this may come from the file that Docker's client is still deploying.
@@ -28,7 +30,7 @@ const SAME_DEPLOY: Duration = Duration::from_secs(2);
 /// Returns the command to propose. `now` is the cluster time.
 ///
 /// # Errors
-/// Returns the reason why the command would separate a service from its data, or give that data a second writer.
+/// Returns the reason why rswarm would separate a service from its data, or start a second database on it.
 pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Refusal> {
     if concerns_data(state, &body) {
         let before = state.with_records().without_logs();
@@ -37,7 +39,12 @@ pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Re
         if let Body::DeployStack(change) = &body {
             project::check_name(&before, &after, change)?;
             project::check_folders(&before, &after, change)?;
-            project::check_replaced(&before, change)?;
+            // The ports of a renamed project clash with those under its old name.
+            if let (Err(Refusal::Conflict(why)), Some(advice)) =
+                (&applied.result, project::renamed(&before, &after, change))
+            {
+                return Err(Refusal::Conflict(format!("{why}\n       {advice}")));
+            }
         }
         // The log refuses the command for the same reason, and records that.
         if applied.result.is_ok() {
@@ -45,15 +52,23 @@ pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Re
                 check_unsettled(&after, &body)?;
             }
             let changed = applied.changed.services.iter().filter_map(|id| after.service(*id));
+            let mut returned = Vec::new();
             for service in changed.filter(|service| !service.removing) {
-                Admission { before: &before, after: &after, body: &body, service }.check(now)?;
+                let admission = Admission { before: &before, after: &after, body: &body, service };
+                admission.check(now)?;
+                returned.extend(admission.returned_paths());
             }
             if let Body::DeployStack(change) = &body {
-                project::check_new_folders(&before, &after, change)?;
+                project::check_shared_database(&before, &after, change)?;
                 project::check_outer_folders(&before, &after, change)?;
             }
             if let Body::RollBackStack(rollback) = &body {
                 unsaved::check(&before, &after, rollback)?;
+            }
+            if let Body::RollBackStack(StackRollback { accept_data, .. }) | Body::UpdateService { accept_data, .. } =
+                &mut body
+            {
+                accept_data.extend(returned);
             }
         }
     }
@@ -132,6 +147,23 @@ impl Admission<'_> {
         self.check_node()?;
         self.check_obstacles()?;
         self.check_single_rename(now)
+    }
+
+    /// Returns the values of `--accept-data` that a typed rollback implies. Without them, the backups of a stopped
+    /// service would follow the abandoned data.
+    fn returned_paths(&self) -> Vec<String> {
+        if !matches!(self.body, Body::RollBackStack(_) | Body::UpdateService { rollback: true, .. }) {
+            return Vec::new();
+        }
+        // A consent covers every obstacle at its path, also one that the user has not seen.
+        let mut others = self.after.obstacles(self.service);
+        others.extend(self.after.twins(self.service).into_iter().map(|twin| twin.obstacle));
+        let is_free = |path: &String| {
+            let mut there = others.iter().filter(|other| other.consent.path == *path).peekable();
+            there.peek().is_some() && !there.any(stops)
+        };
+        let paths = left::left_data(self.before, self.after, self.service).into_iter().map(|left| left.path);
+        paths.filter(is_free).map(|path| format!("{}:{path}", self.service.spec.name)).collect()
     }
 
     fn old(&self) -> Option<&Service> {
@@ -241,7 +273,8 @@ impl Admission<'_> {
         let was_compose = self.before.stack_of(&service.spec).is_some_and(|stack| stack.meaning == Meaning::Compose);
         let mut all =
             if was_compose || state.is_guarded(&service.spec) { state.obstacles(service) } else { Vec::new() };
-        let mut twins = forbidden_twins(state, service);
+        let mut twins = guarded_twins(state, service);
+        twins.retain(|twin| stops(&twin.obstacle));
         // With Swarm's meaning, only another stack's database and a rename without `--prune` are refused.
         if twins.is_empty() {
             let is_foreign = |other: &ServiceSpec| service.spec.stack().zip(other.stack()).is_some_and(|(a, b)| a != b);
@@ -256,16 +289,18 @@ impl Admission<'_> {
             twins.extend(state.twins(service).into_iter().filter(|twin| is_orphan(&twin.service.spec)));
         }
         all.extend(twins.into_iter().map(|twin| twin.obstacle));
+        all.retain(stops);
         all
     }
 
-    /// Refuses a rename by Docker's client. That client deploys a file service by service, so the record does not know
-    /// whether the file lists both, and more of their settings must be equal.
+    /// Refuses the rename of a database by Docker's client. That client deploys a file service by service, so the record
+    /// does not know whether the file lists both, and more of their settings must be equal.
     fn check_single_rename(&self, now: TimestampMs) -> Result<(), Refusal> {
         let (state, new, first) = (self.before, &self.service.spec, Slot::Number(1));
         let stack = new.stack().filter(|_| !new.is_one_off());
         let (Body::CreateService { id, .. }, Some(stack)) = (self.body, stack) else { return Ok(()) };
-        let names = new.volume_names(*id, first);
+        let databases = new.volume_mounts().filter(|mount| new.may_have_database_in(mount));
+        let names: Vec<String> = databases.filter_map(|mount| new.volume_name(mount, *id, first)).collect();
         let Some(volume) = names.iter().find(|name| state.writers(name) != Some(Writers::Many)) else { return Ok(()) };
         let runs = |task: &Task| task.is_live() && task.has_run() && now.since(task.running_since) >= SAME_DEPLOY;
         let is_same = |old: &Service| {

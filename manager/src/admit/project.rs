@@ -4,46 +4,58 @@ use std::path::Path;
 
 use rswarm_store::State;
 use rswarm_types::command::StackChange;
-use rswarm_types::service_data::{DataKind, DataPath, accepted_paths};
+use rswarm_types::service_data::accepted_paths;
 use rswarm_types::spec::{Mount, MountKind, ServiceSpec};
 use rswarm_types::stack::{FolderState, StackRecord};
 use rswarm_types::{Refusal, shell};
 
-/// Refuses a name that a project has only from its folder, if it leads to another project's data, or away from its own.
+/// Refuses a name that a project has only from its folder, if it leads to another project's data.
 pub(super) fn check_name(before: &State, after: &State, change: &StackChange) -> Result<(), Refusal> {
     let Some(project) = change.project.as_ref().filter(|project| !project.is_named) else { return Ok(()) };
-    // The deploy of a renamed project leaves no record if its ports clash with those under its old name.
-    let new = after.stack(&change.name);
     let name = &change.name;
-    let has_data = |stack: &StackRecord| !before.data_of_stack(&stack.name).is_empty() || !stack.folders.is_empty();
-    if let Some(old) = before.stack(name).filter(|old| has_data(old) || !before.members(name).is_empty()) {
-        let Some(origin) = old.origin.as_ref().filter(|origin| !origin.is_same_folder(&project.origin)) else {
-            return Ok(());
-        };
-        if new.is_none_or(|new| is_same_project(old, new)) {
-            return Ok(());
-        }
-        let host = if origin.host.is_empty() { String::new() } else { format!(" on {}", origin.host) };
-        return Err(Refusal::Conflict(format!(
-            "stack {name} belongs to the project in {}{host}, which has other services or images\n       \
-             give this project its own name with -p NAME; or, if it is the same project: rswarm up -p {name}",
-            origin.folder
-        )));
+    let Some(old) = before.stack(name).filter(|old| has_data(before, old) || !before.members(name).is_empty()) else {
+        return Ok(());
+    };
+    let Some(origin) = old.origin.as_ref().filter(|origin| !origin.is_same_folder(&project.origin)) else {
+        return Ok(());
+    };
+    if after.stack(name).is_none_or(|new| is_same_project(old, new)) {
+        return Ok(());
     }
-    for old in project.vanished.iter().filter_map(|other| before.stack(other)).filter(|old| has_data(old)) {
-        let Some(origin) = &old.origin else { continue };
-        if origin.is_same_folder(&project.origin)
-            || new.is_some_and(|new| is_same_project(old, new) && has_same_paths(before, after, old, new))
-        {
-            return Err(Refusal::Conflict(format!(
-                "this project was in {}, and its data belongs to stack {1}\n       \
-                 to go on with that data: rswarm up -p {1}\n       \
-                 to keep that name for good, add `name: {1}` to the file; a new stack without its volumes needs -p {name}",
-                origin.folder, old.name
-            )));
-        }
-    }
-    Ok(())
+    let host = if origin.host.is_empty() { String::new() } else { format!(" on {}", origin.host) };
+    Err(Refusal::Conflict(format!(
+        "stack {name} belongs to the project in {}{host}, which has other services or images\n       \
+         give this project its own name with -p NAME; or, if it is the same project: rswarm up -p {name}",
+        origin.folder
+    )))
+}
+
+fn has_data(state: &State, stack: &StackRecord) -> bool {
+    !state.data_of_stack(&stack.name).is_empty() || !stack.folders.is_empty()
+}
+
+/// Returns the warnings about a project's name and folders.
+pub(crate) fn warnings(before: &State, after: &State, change: &StackChange) -> Vec<String> {
+    let folders = misplaced_folders(before, after, change).into_iter();
+    let folders = folders.map(|folder| format!("service {}: {}", folder.spec.name, folder.problem));
+    renamed(before, after, change).into_iter().chain(folders).collect()
+}
+
+/// Returns advice if a project becomes a new stack only because its folder has another name.
+pub(super) fn renamed(before: &State, after: &State, change: &StackChange) -> Option<String> {
+    let project =
+        change.project.as_ref().filter(|project| !project.is_named && before.stack(&change.name).is_none())?;
+    let mut candidates =
+        project.vanished.iter().filter_map(|other| before.stack(other)).filter(|old| has_data(before, old));
+    candidates.find_map(|old| {
+        let origin = old.origin.as_ref()?;
+        // A folder loses its identity when it moves to another file system.
+        let is_it = origin.is_same_folder(&project.origin) || after.stack(&change.name).is_some_and(|new| is_same_project(old, new));
+        is_it.then(|| format!(
+            "this project was stack {0} in {1}, which keeps its volumes; to go on with that stack, use -p {0}, or add `name: {0}` to the file",
+            old.name, origin.folder
+        ))
+    })
 }
 
 /// Refuses a project's folder that another stack has, whatever their names. A running task follows a renamed folder, so
@@ -70,7 +82,7 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
                     old.volume_of(folder)
                 )));
             }
-            if is_renamed && !before.members(name).is_empty() {
+            if is_renamed && before.members(name).iter().any(|service| !service.is_stopped()) {
                 return Err(Refusal::Conflict(format!(
                     "stack {name} already runs on {path}, from before the project's folder was renamed\n       \
                      update it with -p {name}, or first: rswarm down -p {name}"
@@ -79,36 +91,6 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
         }
     }
     Ok(())
-}
-
-/// Refuses a new folder at the project's path, such as a fresh clone, if the data was in the earlier one.
-pub(super) fn check_replaced(before: &State, change: &StackChange) -> Result<(), Refusal> {
-    let Some(project) = change.project.as_ref().filter(|project| !project.relocates) else { return Ok(()) };
-    let Some(old) = before.stack(&change.name).and_then(|stack| stack.origin.as_ref()) else { return Ok(()) };
-    if !project.vanished.contains(&change.name) || old.folder != project.origin.folder {
-        return Ok(());
-    }
-    let mut flags = Vec::new();
-    for spec in change.services.iter().map(|listed| &listed.spec) {
-        let accepted = accepted_paths(&change.accept_data, spec);
-        for DataPath { kind, mount, .. } in before.data_of(spec).into_iter().flat_map(|data| &data.paths) {
-            let was_inside = *kind == DataKind::Project && Path::new(&mount.source).starts_with(&old.folder);
-            if was_inside && !accepted.iter().any(|path| mount.is_at(path)) {
-                flags.push(format!("--accept-data {}", shell::word(&mount.target)));
-            }
-        }
-    }
-    flags.dedup();
-    if flags.is_empty() {
-        return Ok(());
-    }
-    Err(Refusal::Conflict(format!(
-        "{} is a new folder, but stack {} has written its data in the earlier one\n       \
-         put that folder back; or move its data here, and add: --force-recreate {}",
-        old.folder,
-        change.name,
-        flags.join(" ")
-    )))
 }
 
 /// Returns whether one project has all services of the other, with the same images. A copy may have other profiles.
@@ -123,24 +105,31 @@ fn is_same_project(one: &StackRecord, other: &StackRecord) -> bool {
     one.iter().all(|service| other.contains(service)) || other.iter().all(|service| one.contains(service))
 }
 
-/// Returns whether a new stack has the same kinds of data at the same paths as an old one. A folder loses its identity
-/// when it moves to another file system.
-fn has_same_paths(before: &State, after: &State, old: &StackRecord, new: &StackRecord) -> bool {
-    let members = after.members(&new.name);
-    let has_path = |spec: &ServiceSpec, path: &DataPath| match spec.mount_at(&path.mount.target) {
-        Some(mount) => DataKind::of(spec, mount) == Some(path.kind),
-        None => path.kind == DataKind::Unnamed || path.mount.is_at(rswarm_store::UNKNOWN_PATH),
-    };
-    let mut paths =
-        before.data_of_stack(&old.name).into_iter().filter(|data| !data.is_of_jobs()).flat_map(|data| &data.paths);
-    paths.all(|path| members.iter().any(|own| has_path(&own.spec, path)))
-        && old.folders.iter().all(|folder| new.folders.iter().any(|own| own.path == folder.path))
+/// A folder that a stack begins to write where another stack has its data, or in a passing copy of its project, as in CI.
+struct MisplacedFolder<'a> {
+    spec: &'a ServiceSpec,
+    mount: &'a Mount,
+    is_second_database: bool,
+    problem: String,
 }
 
-/// Refuses a folder that a stack would begin to write in the wrong place: in a passing copy of its project, as in CI, or
-/// where another stack has its data.
-pub(super) fn check_new_folders(before: &State, after: &State, change: &StackChange) -> Result<(), Refusal> {
-    let Some((project, stack)) = change.project.as_ref().zip(after.stack(&change.name)) else { return Ok(()) };
+/// Refuses a database on the folder of another stack's database. Twins need the same command or a usual path.
+pub(super) fn check_shared_database(before: &State, after: &State, change: &StackChange) -> Result<(), Refusal> {
+    let Some(folder) = misplaced_folders(before, after, change).into_iter().find(|it| it.is_second_database) else {
+        return Ok(());
+    };
+    Err(Refusal::Conflict(format!(
+        "service {}: {}, and two databases can destroy that data\n       give this stack its own folder\n       \
+         to go on anyway, add: --accept-data {}",
+        folder.spec.name,
+        folder.problem,
+        shell::word(&folder.mount.target)
+    )))
+}
+
+fn misplaced_folders<'a>(before: &State, after: &State, change: &'a StackChange) -> Vec<MisplacedFolder<'a>> {
+    let mut found = Vec::new();
+    let Some((project, stack)) = change.project.as_ref().zip(after.stack(&change.name)) else { return found };
     let known = before.stack(&stack.name).map_or(&[][..], |old| &old.folders);
     for spec in change.services.iter().map(|listed| &listed.spec) {
         let accepted = accepted_paths(&change.accept_data, spec);
@@ -155,24 +144,19 @@ pub(super) fn check_new_folders(before: &State, after: &State, change: &StackCha
                 writes && other.home == stack.home && !before.members(&other.name).is_empty()
             };
             let original = stack.origin.as_ref().filter(|origin| !origin.is_same_folder(&project.origin));
-            let problem = match (before.stacks().find(has_it), original) {
-                (Some(other), _) => {
-                    format!("stack {} writes {path} too\n       give this stack its own folder", other.name)
+            let other = before.stacks().find(has_it);
+            let problem = match (other, original) {
+                (Some(other), _) => format!("stack {} writes {path} too", other.name),
+                (None, Some(original)) if source.starts_with(&project.origin.folder) => {
+                    format!("the data of {path} will be in this copy of the project, and not in {}", original.folder)
                 }
-                (None, Some(original)) if source.starts_with(&project.origin.folder) => format!(
-                    "the data of {path} would be in this copy of the project\n       deploy this change once from {}, or use a volume",
-                    original.folder
-                ),
                 (None, _) => continue,
             };
-            return Err(Refusal::Conflict(format!(
-                "service {}: {problem}\n       to go on anyway, add: --accept-data {}",
-                spec.name,
-                shell::word(&mount.target)
-            )));
+            let is_second_database = other.is_some() && spec.may_have_database_in(mount);
+            found.push(MisplacedFolder { spec, mount, is_second_database, problem });
         }
     }
-    Ok(())
+    found
 }
 
 /// Refuses a new writable mount around a folder that has become a volume. Nodes see only the marks of the mounted folder

@@ -69,7 +69,8 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
     }
     let service = state.service(task.service);
     let (mut spec, mut host) = (state.running_spec(task), Arc::clone(&task.spec.task.container.host));
-    // A folder with data may have moved, or its disk may not be mounted. A new folder would hide that.
+    // A folder with data may have moved, or its disk may not be mounted. A new folder would hide that, so only a typed
+    // command creates it; see `control/preflight/`.
     for (at, mount) in task.spec.task.container.mounts.iter().enumerate().filter(|(_, mount)| mount.bind.create_source)
     {
         if task.spec.is_compose() && state.locations_of(&mount.source).any(|one| one.has_run && one.node == node) {

@@ -106,7 +106,7 @@ forward! {
     plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change, name;
     get_stack_home(pb::Ref) -> pb::StackHome = stack_home, name;
     get_stack_data(pb::Ref) -> pb::StackDataView = stack_data, name;
-    edit_stack(pb::StackEdit) -> pb::Empty = change_record, stack;
+    edit_stack(pb::StackEdit) -> pb::StackAnswer = change_record, stack;
     get_tags(pb::TagsRequest) -> pb::TagList = tags, stack;
     record_pull(pb::TagRecord) -> pb::Empty = note_pull, name;
     get_stack_source(pb::StackSourceRequest) -> pb::StackSourceView = stack_source, name;

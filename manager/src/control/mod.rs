@@ -33,6 +33,7 @@ mod payloads;
 mod plan_service;
 mod port_access;
 mod port_capacity;
+mod preflight;
 mod rebalance;
 mod services;
 mod sign_in;
@@ -128,7 +129,16 @@ impl ControlService {
         ask: Ask,
         decide: impl FnOnce(&State) -> Result<Body, Status> + Clone,
     ) -> Result<(u64, Answer), Status> {
-        let Permit { request, mut caller, author, .. } = ask.permit;
+        self.change_services(ask, decide).await.map(|(index, answer, _)| (index, answer))
+    }
+
+    /// Like [`Self::change_at`], but also returns the warnings from the nodes of the changed services.
+    async fn change_services(
+        &self,
+        ask: Ask,
+        decide: impl FnOnce(&State) -> Result<Body, Status> + Clone,
+    ) -> Result<(u64, Answer, Vec<String>), Status> {
+        let Permit { request, mut caller, ref author, .. } = ask.permit;
         let led = self.core.consensus.led();
         let is_led = led.is_some();
         let state = match led {
@@ -144,7 +154,9 @@ impl ControlService {
             // Leave out the caller's node, because the client may repeat the request through another node.
             caller.node = NodeId::default();
             if let Some(answer) = state.answered(caller.node, request, hash, author.token) {
-                return answer.map(|answer| (0, answer)).map_err(|refusal| notes::already_noted(refuse(refusal)));
+                return answer
+                    .map(|answer| (0, answer, Vec::new()))
+                    .map_err(|refusal| notes::already_noted(refuse(refusal)));
             }
         }
         let decide = |state: &State| self.admit_change(state, decide(state)?);
@@ -154,8 +166,13 @@ impl ControlService {
             Err(_) if is_led => decide(&self.read().await?.state)?,
             decided => decided?,
         };
+        let warnings = match preflight::is_needed(&state, &body) {
+            true => self.preflight(&ask.permit, &state, &body).await?,
+            false => Vec::new(),
+        };
         drop(state);
-        self.core.consensus.propose_asked(body, request, caller, asked, Some(author)).await.map_err(not_proposed)
+        let proposed = self.core.consensus.propose_asked(body, request, caller, asked, Some(ask.permit.author)).await;
+        proposed.map(|(index, answer)| (index, answer, warnings)).map_err(not_proposed)
     }
 }
 

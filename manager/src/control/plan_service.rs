@@ -28,7 +28,9 @@ impl ControlService {
             let service = permit.shown(state.service(id)?).to_pb();
             Some(pb::Service { registry_auth: String::new(), ..service })
         };
-        let planned = pb::PlannedService { before: shown(&before), after: shown(&after), effects: None };
+        let left_databases = crate::troubles::left::left_databases(&before, &after, id);
+        let planned =
+            pb::PlannedService { before: shown(&before), after: shown(&after), effects: None, left_databases };
         let mut planned = preview::with_effects(vec![planned], &before, &after, self.core.consensus.now()).await?;
         planned.pop().ok_or_else(|| Status::internal("the preview has lost its service"))
     }

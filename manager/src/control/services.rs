@@ -246,8 +246,10 @@ impl ControlService {
         let (permit, mut message) = (ask.permit.clone(), request.into_inner());
         self.confine_update(&permit, &mut message).await?;
         let before = self.core.consensus.local().state.without_logs();
-        let answer = self.change(ask, |state| update_body(&permit, state, message)).await?;
-        self.service_answer(&before, answer).await
+        let (_, answer, of_nodes) = self.change_services(ask, |state| update_body(&permit, state, message)).await?;
+        let mut answer = self.service_answer(&before, answer).await?;
+        answer.warnings.extend(of_nodes);
+        Ok(answer)
     }
 
     pub(super) async fn promote_canaries(

@@ -21,13 +21,14 @@ impl ControlService {
         Ok(pb::StackDataView { record: Some(stack.to_pb()), rows: stack_list::rows(&state, stack), home, removed })
     }
 
-    pub(super) async fn change_record(&self, request: Request<pb::StackEdit>) -> Result<pb::Empty, Status> {
+    pub(super) async fn change_record(&self, request: Request<pb::StackEdit>) -> Result<pb::StackAnswer, Status> {
         let ask = self.ask("EditStack", &request)?;
         let edit = StackEdit::from_pb(request.into_inner()).map_err(status::from_wire)?;
         match edit.verb.switches_services() {
             true => ask.permit.require("stack.update", AccessRole::Deployer, Some(&edit.stack))?,
             false => ask.permit.require("stack.update", AccessRole::Admin, None)?,
         }
-        self.change(ask, |_| Ok(Body::EditStack(edit))).await.map(|_| pb::Empty {})
+        let (version, _, warnings) = self.change_services(ask, |_| Ok(Body::EditStack(edit))).await?;
+        Ok(pb::StackAnswer { warnings, version, ..Default::default() })
     }
 }

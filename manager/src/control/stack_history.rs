@@ -45,16 +45,16 @@ impl ControlService {
         let rollback = StackRollback::from_pb(request.into_inner()).map_err(status::from_wire)?;
         let (permit, name, to) = (ask.permit.clone(), rollback.name.clone(), rollback.to);
         let before = self.core.consensus.local().state;
-        let answer = self.change_at(ask, move |state| {
+        let answer = self.change_services(ask, move |state| {
             check_rollback(&permit, state, &rollback)?;
             Ok(Body::RollBackStack(rollback))
         });
-        let (version, answer) = answer.await?;
+        let (version, answer, mut warnings) = answer.await?;
         let after = self.state_at(version).await;
         // The rollback's own entry is the last one with its index.
         let restores = after.deploys_of(&name).into_iter().rfind(|deploy| deploy.index == version);
         let restores = restores.map_or(to, |deploy| deploy.restores);
-        let mut warnings = lock_warnings(&before, &after, Some(&name));
+        warnings.extend(lock_warnings(&before, &after, Some(&name)));
         warnings.extend(crate::troubles::data::of_stack(&before, &after, &name));
         warnings.extend(super::port_access::of_stack(&before, &after, &name));
         warnings.extend(crate::follow::undone_variables(&after, &name));

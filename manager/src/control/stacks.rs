@@ -19,8 +19,10 @@ use super::authorize::Permit;
 use super::deployers::lock_warnings;
 use super::services::{prepare, stays_stopped};
 use super::{ControlService, port_access, refuse, stack_payloads, stack_volumes, unexpected};
+use crate::admit::project;
 use crate::environment::Environment;
-use crate::troubles::{data, record};
+use crate::orchestrate::gate::{guarded_twins, stops};
+use crate::troubles::{data, left};
 use crate::volumes::requests::try_out;
 
 impl ControlService {
@@ -39,7 +41,8 @@ impl ControlService {
         }
         let unprotected = stack_volumes::unprotected(&before, &change);
         let environment = self.core.consensus.environment();
-        let answer = self.change_at(ask, move |state| {
+        let asked = change.clone();
+        let answer = self.change_services(ask, move |state| {
             let follow = state.follow(&change.name).filter(|own| own.is_deployed_with(token));
             let is_unattended = follow.is_some_and(|own| !own.is_asked());
             resolve(state, &mut change, environment, is_unattended)?;
@@ -48,14 +51,17 @@ impl ControlService {
             }
             Ok(Body::DeployStack(Box::new(change)))
         });
-        let (version, answer) = answer.await?;
+        let (version, answer, of_nodes) = answer.await?;
         let after = self.state_at(version).await;
+        warnings.extend(of_nodes);
+        warnings.extend(project::warnings(&before, &after, &asked));
         warnings.extend(lock_warnings(&before, &after, Some(&name)));
         warnings.extend(data::of_stack(&before, &after, &name));
         warnings.extend(port_access::of_stack(&before, &after, &name));
         warnings
             .extend(after.members(&name).into_iter().filter(|_| keeps_stopped).filter_map(|own| stays_stopped(own)));
-        Ok(pb::StackAnswer { warnings, version, unprotected, ..stack_answer(answer)? })
+        let notes = data::movable_databases(&before, &after, &name);
+        Ok(pb::StackAnswer { warnings, notes, version, unprotected, ..stack_answer(answer)? })
     }
 
     /// Reads a deploy, limits it to the caller's rights, and waits for the objects that it needs.
@@ -100,6 +106,9 @@ impl ControlService {
             return Err(Status::internal("unexpected answer to a stack change"));
         };
         permit.check_plan(before, &after, wall, &body)?;
+        if let Body::DeployStack(change) = &body {
+            warnings.extend(project::warnings(before, &after, change));
+        }
         warnings.extend(lock_warnings(before, &after, Some(name)));
         warnings.extend(data::of_stack(before, &after, name));
         warnings.extend(port_access::of_stack(before, &after, name));
@@ -116,6 +125,7 @@ impl ControlService {
             before: shown(before, *id),
             after: shown(&after, *id),
             effects: None,
+            left_databases: left::left_databases(before, &after, *id),
         });
         let services =
             crate::preview::with_effects(services.collect(), before, &after, self.core.consensus.now()).await?;
@@ -151,7 +161,7 @@ fn check_harmless(before: &State, change: &StackChange, is_admin: bool) -> Resul
     let known = data::of_stack(&State::empty(), before, name);
     warnings.extend(data::of_stack(before, &after, name).into_iter().filter(|warning| !known.contains(warning)));
     if warnings.is_empty() {
-        warnings = unguarded_obstacles(before, &after, name);
+        warnings = passable_obstacles(before, &after, name);
     }
     if warnings.is_empty() {
         return Ok(());
@@ -170,7 +180,7 @@ fn lasting_consents(before: &State, after: &State, stack: &str) -> Vec<String> {
     for service in after.members(stack) {
         let spec = &service.spec;
         let has_new_tasks = before.service(service.id).is_some_and(|old| old.spec.task != spec.task);
-        for path in record::ending_volumes(before, service) {
+        for path in left::ending_volumes(before, spec) {
             if has_new_tasks && spec.mount_at(&path).is_none_or(|mount| mount.is_anonymous()) {
                 flags.push(format!("--accept-data {}", shell::word(&format!("{}:{path}", spec.name_in_stack()))));
             }
@@ -179,12 +189,18 @@ fn lasting_consents(before: &State, after: &State, stack: &str) -> Vec<String> {
     flags
 }
 
-/// Returns the new obstacles of the services that the gate does not stop. Not every obstacle has a warning.
-fn unguarded_obstacles(before: &State, after: &State, stack: &str) -> Vec<String> {
+/// Returns the new obstacles that would not stop a typed deploy. Not all of them have a warning.
+fn passable_obstacles(before: &State, after: &State, stack: &str) -> Vec<String> {
+    let of_service = |state: &State, service: &rswarm_types::service::Service| {
+        let mut all = state.obstacles(service);
+        all.retain(|obstacle| !state.is_guarded(&service.spec) || !stops(obstacle));
+        all.extend(guarded_twins(state, service).into_iter().map(|twin| twin.obstacle).filter(|it| !stops(it)));
+        all
+    };
     let mut all = Vec::new();
-    for service in after.members(stack).into_iter().filter(|own| !after.is_guarded(&own.spec)) {
-        let known = before.service(service.id).map(|old| before.obstacles(old)).unwrap_or_default();
-        for new in after.obstacles(service) {
+    for service in after.members(stack) {
+        let known = before.service(service.id).map(|old| of_service(before, old)).unwrap_or_default();
+        for new in of_service(after, service) {
             if known.iter().all(|old| old.consent != new.consent) {
                 all.push(format!("service {}: {}; {}", service.spec.name, new.problem, new.remedy));
             }
@@ -443,7 +459,7 @@ mod tests {
         };
         assert_eq!(objection(&lab, &with_uploads("/uploads")), "");
         let said = objection(&lab, &with_uploads("/data/uploads"));
-        assert!(said.contains("the new mount at /data/uploads would hide the files"), "{said}");
+        assert!(said.contains("the new mount at /data/uploads hides any files"), "{said}");
     }
 
     #[test]

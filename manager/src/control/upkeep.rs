@@ -8,7 +8,7 @@ use rswarm_api::pb::enter_order::What;
 use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_types::access::audit::Note;
 use rswarm_types::command::Body;
-use rswarm_types::level;
+use rswarm_types::{NodeId, level};
 use tonic::{Request, Status};
 
 use super::{ControlService, node_named, refuse};
@@ -38,6 +38,9 @@ impl ControlService {
                 Verb::Stop => "container.stop",
                 Verb::Remove => "container.remove",
                 Verb::RemoveVolume => "volume.remove",
+                Verb::PreparePaths | Verb::ReadImageVolumes => {
+                    return Err(Status::invalid_argument("only managers give this order"));
+                }
             },
         );
         if !action.is_empty() {
@@ -48,11 +51,17 @@ impl ControlService {
             };
             self.change(ask, |_| Ok(Body::Note(Box::new(note)))).await?;
         }
-        let answer =
-            tokio::time::timeout(NODE_TIMEOUT, order_node(&self.core, &self.peers, node.id, What::Upkeep(order))).await;
-        let answer = answer
-            .unwrap_or_else(|_| Err("it does not answer".into()))
-            .map_err(|why| Status::failed_precondition(format!("node {name}: {why}")))?;
-        pb::NodeContents::decode(&answer[..]).map_err(|error| Status::internal(error.to_string()))
+        let answer = self.order_upkeep(node.id, order, NODE_TIMEOUT).await;
+        answer.map_err(|why| Status::failed_precondition(format!("node {name}: {why}")))
+    }
+
+    pub(super) async fn order_upkeep(
+        &self,
+        node: NodeId,
+        order: pb::UpkeepOrder,
+        limit: Duration,
+    ) -> Result<pb::NodeContents, String> {
+        let answer = tokio::time::timeout(limit, order_node(&self.core, &self.peers, node, What::Upkeep(order))).await;
+        pb::NodeContents::decode(&answer.map_err(|_| "it does not answer")??[..]).map_err(|error| error.to_string())
     }
 }

@@ -1,12 +1,12 @@
-//! The gate before each start: a task waits if a path would get other data than last time, or a second writer.
+//! The gate before each start: a task waits if rswarm would separate it from its data, or start a second database on it.
 //!
 //! The rules are in the store, and `admit` applies them beforehand. The gate also covers what no command causes or
-//! foresees: a removed node, an automatic rollback, autoscaling, two commands at once, and the content of an image.
+//! foresees: a removed node, an automatic rollback, autoscaling, and two commands at once.
 
 use std::collections::BTreeMap;
 
 use rswarm_scheduler::{Cluster, Decision, Outcome};
-use rswarm_store::{Obstacle, State, Twin};
+use rswarm_store::{Obstacle, ObstacleKind, State, Twin};
 use rswarm_types::message::{HELD, WAITS_FOR_BACKUP};
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::sort::CollectExt;
@@ -27,6 +27,19 @@ struct Start<'a> {
     node: NodeId,
 }
 
+/// Returns whether an obstacle refuses a command, or holds a task. The others are the user's own choice, as in Docker, and
+/// stop only a change that nobody watches.
+pub(crate) fn stops(obstacle: &Obstacle) -> bool {
+    match obstacle.kind {
+        ObstacleKind::SecondDatabase | ObstacleKind::Elsewhere | ObstacleKind::Overlap => true,
+        ObstacleKind::Replaced
+        | ObstacleKind::Covered
+        | ObstacleKind::Predecessor
+        | ObstacleKind::MovedVolume
+        | ObstacleKind::SecondWriter => false,
+    }
+}
+
 /// Takes back the placements that must not start.
 pub(super) fn check_placements(p: &Proposal<'_>, cluster: &mut Cluster, decisions: &mut [Decision]) {
     let state = p.state;
@@ -44,7 +57,9 @@ pub(super) fn check_placements(p: &Proposal<'_>, cluster: &mut Cluster, decision
         };
         let Some(service) = state.service(id) else { continue };
         let start = Start { service, slot, spec, spec_version, node };
-        let twins = twins.entry(id).or_insert_with(|| forbidden_twins(state, service));
+        let twins = twins.entry(id).or_insert_with(|| {
+            guarded_twins(state, service).into_iter().filter(|twin| stops(&twin.obstacle)).collect()
+        });
         let writer = twins.iter().find(|twin| is_writing(p, twin, &start, &passed)).map(|twin| twin.obstacle.clone());
         let obstacle = writer.or_else(|| lost_data(state, &start));
         match awaited_restore(state, spec).or_else(|| Some(held(spec, &obstacle?))) {
@@ -58,8 +73,8 @@ pub(super) fn check_placements(p: &Proposal<'_>, cluster: &mut Cluster, decision
     }
 }
 
-/// Returns the twins beside which a service must not start.
-pub(crate) fn forbidden_twins<'a>(state: &'a State, service: &Service) -> Vec<Twin<'a>> {
+/// Returns the twins of a service that the gate looks at.
+pub(crate) fn guarded_twins<'a>(state: &'a State, service: &Service) -> Vec<Twin<'a>> {
     let mut twins = state.twins(service);
     twins
         .retain(|twin| !twin.is_tolerated && (state.is_guarded(&service.spec) || state.is_guarded(&twin.service.spec)));
@@ -86,7 +101,7 @@ fn lost_data(state: &State, start: &Start<'_>) -> Option<Obstacle> {
     let mut all =
         if start.spec_version == start.service.spec_version { state.other_data(start.spec) } else { Vec::new() };
     all.extend(state.data_elsewhere(start.service.id, start.slot, start.spec, Some(start.node)));
-    all.into_iter().next()
+    all.into_iter().find(stops)
 }
 
 fn held(spec: &ServiceSpec, obstacle: &Obstacle) -> String {
@@ -117,21 +132,19 @@ pub(crate) fn rolls_back_with_data(state: &State, service: &Service) -> bool {
         })
 }
 
-/// Returns whether a prepared task may start. Only its node can tell where a new image has its `VOLUME`s.
+/// Returns whether a prepared task may start.
 pub(super) fn may_start(state: &State, task: &Task) -> bool {
-    let is_known = task.status.state >= TaskState::Ready || !state.awaits_image(&task.spec);
-    is_known && awaited_restore(state, &task.spec).is_none() && late_obstacle(state, task).is_none()
+    awaited_restore(state, &task.spec).is_none() && late_obstacle(state, task).is_none()
 }
 
-/// Returns an obstacle that has appeared since a task was placed: its image has moved a `VOLUME`, or its predecessor
-/// has only now reported a start with other data.
+/// Returns an obstacle that has appeared since a task was placed: its predecessor has only now reported its start.
 fn late_obstacle(state: &State, task: &Task) -> Option<Obstacle> {
     if task.desired != DesiredState::Ready || task.node.is_none() || !state.is_guarded(&task.spec) {
         return None;
     }
     let is_current = state.service(task.service).is_some_and(|own| own.spec_version == task.spec_version);
     let other_data = if is_current { state.other_data(&task.spec) } else { Vec::new() };
-    other_data.into_iter().next().or_else(|| state.moved_volume(task))
+    other_data.into_iter().find(stops)
 }
 
 /// Returns why a service's present version waits for the save point of its stack.

@@ -169,7 +169,6 @@ impl<'a> Proposal<'a> {
         }
         let Birth { start_after, replaces, is_restart, is_start_first, spec_of, cause } = birth;
         let waits = start_after > self.now || slot.is_stopping() || self.waits_for.is_some() && spec_of.is_none();
-        let waits = waits || spec_of.is_none() && self.state.awaits_image(&service.spec);
         let desired = if waits && !is_start_first { DesiredState::Ready } else { DesiredState::Running };
         let node = match slot.slot {
             Slot::Node(node) => Some(node),

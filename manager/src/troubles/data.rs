@@ -24,7 +24,7 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
     let (sharing, mut found) = (Sharing::of(state), Vec::new());
     let mut written: BTreeMap<String, BTreeSet<BTreeSet<NodeId>>> = BTreeMap::new();
     for service in services.iter().filter(|service| service.spec.named_volumes().next().is_some()) {
-        for (problem, advice) in second_writers(state, service) {
+        for (problem, advice) in second_writers(state, service, service.spec.databases_of_replicas(service.id)) {
             found.push(finding(Code::VolumeWriters, false, service, &problem, advice));
         }
         for (problem, advice) in undivided(state, service) {
@@ -97,14 +97,14 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         let has_data = service.spec.stack().is_some()
             || [Some(service), old].iter().flatten().any(|own| !own.spec.task.container.mounts.is_empty());
         if has_data && old.is_none_or(|old| old.spec.task != service.spec.task) {
-            all.extend(super::record::warnings(&recorded, after, service));
+            all.extend(super::left::warnings(&recorded, after, service));
         }
         if service.spec.named_volumes().next().is_none() || old.is_some_and(|old| old.spec == service.spec) {
             continue;
         }
         let (id, spec) = (service.id, &*service.spec);
         let mut warn = |text: String| all.insert(format!("service {}: {text}", spec.name));
-        for (problem, advice) in second_writers(after, service)
+        for (problem, advice) in second_writers(after, service, spec.written_by_replicas(id))
             .into_iter()
             .chain(undivided(after, service))
             .chain(ignored_options(after, service))
@@ -154,13 +154,14 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
     all.into_iter().collect()
 }
 
-/// Returns a warning for each folder that several replicas of a Compose project write.
+/// Returns a warning for each database's folder that several replicas of a Compose project write.
 fn shared_folders(spec: &ServiceSpec) -> Vec<String> {
     if spec.tasks_at_most() < 2 {
         return Vec::new();
     }
     let is_of_host = |mount: &Mount| spec.is_compose() && spec.written_folders().any(|path| path == mount.source);
-    let written = spec.task.container.mounts.iter().filter_map(|mount| match mount.bind.project_path.as_str() {
+    let databases = spec.task.container.mounts.iter().filter(|mount| spec.may_have_database_in(mount));
+    let written = databases.filter_map(|mount| match mount.bind.project_path.as_str() {
         "" => is_of_host(mount).then_some(mount.source.as_str()),
         path => (!mount.read_only).then_some(path),
     });
@@ -243,9 +244,8 @@ fn ignored_options(state: &State, service: &Service) -> Vec<(String, String)> {
     service.spec.named_volumes().filter_map(told).collect()
 }
 
-/// Returns a problem and advice for each volume that several replicas write, although nobody has said that they may.
-fn second_writers(state: &State, service: &Service) -> Vec<(String, String)> {
-    let names = service.spec.written_by_replicas(service.id).into_iter();
+/// Returns a problem and advice for these volumes of several replicas, unless the user allows several writers.
+fn second_writers(state: &State, service: &Service, names: Vec<String>) -> Vec<(String, String)> {
     let told = |name: String| {
         let elsewhere = if state.group_of_volume(&name).is_some() || service.spec.is_compose() {
             ""
@@ -261,7 +261,7 @@ fn second_writers(state: &State, service: &Service) -> Vec<(String, String)> {
             ),
         )
     };
-    names.filter(|name| state.writers(name).is_none() && state.level() >= DATA_LEVEL).map(told).collect()
+    names.into_iter().filter(|name| state.writers(name).is_none() && state.level() >= DATA_LEVEL).map(told).collect()
 }
 
 fn writes(service: &Service, volume: &str) -> bool {
@@ -287,4 +287,23 @@ pub(crate) fn of_stack(before: &State, after: &State, stack: &str) -> Vec<String
         after,
         after.services().filter(|service| service.spec.stack() == Some(stack)).map(|service| service.id),
     )
+}
+
+/// Returns a note for each new database of a stack that would start empty on another node if its own one failed.
+pub(crate) fn movable_databases(before: &State, after: &State, stack: &str) -> Vec<String> {
+    let can_move = |service: &Service| {
+        let spec = &service.spec;
+        let is_unmanaged = |name: &str| after.group_of_volume(name).is_none() && after.volume_policy(name).is_none();
+        let volumes = || spec.located_volumes(service.id, Slot::Number(1));
+        spec.mode == rswarm_types::spec::ServiceMode::Replicated { replicas: 1 }
+            && spec.asked_wait().is_none()
+            && !after.is_guarded(spec)
+            && volumes()
+                .iter()
+                .any(|(name, mount)| !mount.read_only && spec.has_database_in(mount) && is_unmanaged(name))
+            && after.nodes().filter(|node| spec.allows(node)).nth(1).is_some()
+    };
+    let new = after.members(stack).into_iter().filter(|own| before.service(own.id).is_none() && can_move(own));
+    let advice = "to let it wait instead, add `x-rswarm: {volume_wait: forever}`";
+    new.map(|own| format!("if its node fails, {} starts empty on another one; {advice}", own.spec.name)).collect()
 }

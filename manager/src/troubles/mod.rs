@@ -2,8 +2,9 @@
 //! here. Pure.
 
 pub(crate) mod data;
+pub(crate) mod left;
 pub(crate) mod pressure;
-pub(crate) mod record;
+mod record;
 mod visitors;
 
 use std::cell::LazyCell;

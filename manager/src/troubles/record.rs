@@ -1,11 +1,11 @@
-//! Tells users what the records of stacks and their data show. Stacks without the gate get lasting findings instead.
+//! Tells users what the records of stacks and their data show, as lasting findings.
 
-use rswarm_store::{Replacement, State};
+use rswarm_store::State;
 use rswarm_types::finding::Code;
 use rswarm_types::message::HELD;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, Risk};
-use rswarm_types::task::Slot;
+use rswarm_types::spec::MountKind;
 use rswarm_types::volume::{Origin, Phase, VolumeGroup};
 use rswarm_types::{NodeId, shell};
 
@@ -17,7 +17,9 @@ pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
     let Some(stack) = state.stack_of(&service.spec) else { return Vec::new() };
     let mut found = replaced_data(state, service);
     found.extend(held_task(state, service));
-    for twin in state.twins(service).into_iter().filter(|twin| twin.service.id != service.id) {
+    for twin in
+        state.twins(service).into_iter().filter(|twin| twin.service.id != service.id && gate::stops(&twin.obstacle))
+    {
         let advice =
             format!("{}; if this is intended: {}", twin.obstacle.remedy, accept(service, &twin.obstacle.consent.path));
         found.push(finding(Code::VolumeWriters, false, service, &twin.obstacle.problem, advice));
@@ -36,29 +38,31 @@ pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
     found
 }
 
-fn shown(path: &str) -> &str {
-    if path == rswarm_store::UNKNOWN_PATH { "a path" } else { path }
-}
-
 fn accept(service: &Service, path: &str) -> String {
     format!("rswarm service update --accept-data {} {}", shell::word(path), service.spec.name)
 }
 
-/// Reports the data that a service has left, and the data that it loses with each task.
+/// Reports the data that a database has left, and the data that it loses with each task.
 fn replaced_data(state: &State, service: &Service) -> Vec<Finding> {
     let (spec, mut found) = (&service.spec, Vec::new());
     let Some(data) = state.data_of(spec) else { return found };
-    for old in data.left.iter().filter(|old| state.exists(data, old)) {
+    for old in data.left.iter().filter(|old| old.mount.is_at_database_folder() && state.exists(data, old)) {
         let path = &old.mount.target;
-        let problem = format!(
-            "{} has other data than before; its earlier data is in {}",
-            shown(path),
-            state.describe(&spec.name, old)
-        );
+        // The user may have moved the folder, which no record shows.
+        if old.mount.kind == MountKind::Bind && spec.mount_at(path).is_some_and(|new| new.kind == MountKind::Bind) {
+            continue;
+        }
+        let problem =
+            format!("{path} has other data than before; its earlier data is in {}", state.describe(&spec.name, old));
         let advice = format!("mount it there again; or accept the present data: {}", accept(service, path));
         found.push(finding(Code::DataReplaced, false, service, &problem, advice));
     }
-    for path in data.paths.iter().filter(|own| own.kind == DataKind::Temporary).map(|own| &own.mount.target) {
+    for path in data
+        .paths
+        .iter()
+        .filter(|own| own.kind == DataKind::Temporary && own.mount.is_at_database_folder())
+        .map(|own| &own.mount.target)
+    {
         // `volume-covered` reports a path inside a named volume.
         let is_covered = spec.named_volumes().any(|mount| std::path::Path::new(path).starts_with(&mount.target));
         if !is_covered && !spec.is_compose() && !state.has_consent(spec, &Consent::new(path, Risk::Temporary, "")) {
@@ -134,66 +138,6 @@ fn is_restored_from(group: &VolumeGroup, node: NodeId) -> bool {
     group.phase == Phase::Ready
         && matches!(group.origin, Origin::Restored { .. })
         && group.kept.iter().any(|kept| kept.node == node)
-}
-
-/// Returns a warning for each path at which the new tasks of a service do not find what the old ones have written.
-pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<String> {
-    let (name, mut all) = (&service.spec.name, Vec::new());
-    // Below feature level 6, only `before` has records, and no spec names its unnamed volumes.
-    let has_records = after.level() == before.level();
-    let state = if has_records { after } else { before };
-    for Replacement { old, new } in state.replacements(&service.spec) {
-        let change = match new.map(|new| new.data_name()).filter(|name| !name.is_empty()) {
-            _ if old.kind == DataKind::Temporary || old.kind == DataKind::Unnamed && !has_records => continue,
-            Some(other) => format!("changes to {other}"),
-            None => "starts empty".to_owned(),
-        };
-        let settings = if state.volume_policy(&old.mount.source).is_some() { ", and so do its settings" } else { "" };
-        all.push(format!(
-            "service {name}: {} {change}; its data stays in {}{settings}",
-            shown(&old.mount.target),
-            state.describe(name, old)
-        ));
-    }
-    for obstacle in state.covered_data(&service.spec) {
-        all.push(format!("service {name}: {}; {}", obstacle.problem, obstacle.remedy));
-    }
-    for path in ending_volumes(before, service) {
-        all.push(format!("service {name}: the volume at {path} has no name, so its data ends with the old task"));
-    }
-    if before.service(service.id).is_none() && !service.spec.is_one_off() {
-        all.extend(possible_renames(before, after, service));
-    }
-    all
-}
-
-/// Returns the paths whose data ends with a service's present tasks, although nobody has agreed to that.
-pub(crate) fn ending_volumes(state: &State, service: &Service) -> Vec<String> {
-    let Some(data) = state.data_of(&service.spec) else { return Vec::new() };
-    let ending = data.paths.iter().filter(|old| old.kind == DataKind::Temporary && state.exists(data, old));
-    let paths = ending.map(|old| old.mount.target.clone());
-    paths.filter(|path| !data.consents.contains(&Consent::new(path, Risk::Temporary, ""))).collect()
-}
-
-/// Warns about the services of a stack that a new one may be under another name and with other settings.
-fn possible_renames(before: &State, after: &State, new: &Service) -> Vec<String> {
-    let (spec, first) = (&new.spec, Slot::Number(1));
-    let names = spec.volume_names(new.id, first);
-    let is_decided = !names.is_empty() && names.iter().all(|name| after.writers(name).is_some());
-    let is_alike = |old: &Service| {
-        after.service_named(&old.spec.name).is_some_and(|own| own.id == old.id)
-            && old.spec.image_name() == spec.image_name()
-            && spec.writes_with((new.id, first), &old.spec, (old.id, first))
-    };
-    let others =
-        before.members(spec.stack().unwrap_or_default()).into_iter().filter(|old| !is_decided && is_alike(old));
-    let told = |old: &str| {
-        format!(
-            "service {}: {old} runs the same image on its data; if this is a rename: rswarm service rm {old}",
-            spec.name
-        )
-    };
-    others.map(|old| told(&old.spec.name)).collect()
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
 //! Finds the reasons why a task would not get the data that its paths had last time.
 //!
-//! Commands ask beforehand, and the leader asks again before each start. `twins.rs` has the rule about second writers.
+//! `apply` records consents for these obstacles, so a change to what is found needs a feature level. The manager decides
+//! by their kind whether to stop, ask or warn. `twins.rs` has the rule about second writers.
 
 use std::path::Path;
 
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
 use rswarm_types::spec::{FOREVER, Mount, ServiceSpec};
-use rswarm_types::task::{Slot, Task};
+use rswarm_types::task::Slot;
 use rswarm_types::volume::VolumeLocation;
 use rswarm_types::{NodeId, ServiceId, shell};
 
@@ -20,14 +21,35 @@ const SLOTS_MAX: u64 = 100;
 /// The path of data that a removed service had before feature level 6, which did not record paths. No mount has it.
 pub const UNKNOWN_PATH: &str = "/";
 
-/// A reason why a task must not start.
+/// A risk to the data of a task that is about to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
+    pub kind: ObstacleKind,
     /// The consent that removes it.
     pub consent: Consent,
     pub problem: String,
     /// The way to keep the data safe.
     pub remedy: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObstacleKind {
+    /// A path gets other data, or none.
+    Replaced,
+    /// A new mount hides a part of the data.
+    Covered,
+    /// A removed service with the same image had other data at this path.
+    Predecessor,
+    /// A new image has its `VOLUME` at another path.
+    MovedVolume,
+    /// With start-first or canaries, rswarm cannot hand an unnamed volume on.
+    Overlap,
+    /// Another node has the data.
+    Elsewhere,
+    /// A second database would write the data.
+    SecondDatabase,
+    /// A second instance of another program would write it.
+    SecondWriter,
 }
 
 /// A path that gets other data than last time.
@@ -71,7 +93,7 @@ impl Replacement<'_> {
 }
 
 impl State {
-    /// Returns whether obstacles stop a service's tasks. Other services only get findings.
+    /// Returns whether obstacles can stop a service's tasks. Other services only get findings.
     pub fn is_guarded(&self, spec: &ServiceSpec) -> bool {
         self.stack_of(spec).is_some_and(|stack| spec.is_compose() || !stack.backup.is_empty())
     }
@@ -157,7 +179,8 @@ impl State {
                 UNKNOWN_PATH => format!("no path would have its data in {place}"),
                 path => format!("{path} would {gets}, but its data is in {place}"),
             };
-            found.push(Obstacle { consent, problem, remedy });
+            let kind = if overlaps { ObstacleKind::Overlap } else { ObstacleKind::Replaced };
+            found.push(Obstacle { kind, consent, problem, remedy });
         }
         found
     }
@@ -174,13 +197,18 @@ impl State {
         let obstacle = |replacement: Replacement<'_>| {
             let (consent, place) = (replacement.consent(), self.describe(&job.name, replacement.old));
             let problem = format!("{} would lack its data in {place}", consent.path);
-            Obstacle { consent, problem, remedy: "mount it again, or deploy the change with up first".to_owned() }
+            Obstacle {
+                kind: ObstacleKind::Replaced,
+                consent,
+                problem,
+                remedy: "mount it again, or deploy the change with up first".to_owned(),
+            }
         };
         all.into_iter().map(obstacle).collect()
     }
 
     /// Finds the new mounts inside a path with data. They would hide the files that the service has written there.
-    pub fn covered_data(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
+    fn covered_data(&self, spec: &ServiceSpec) -> Vec<Obstacle> {
         let Some(data) = self.data_of(spec).filter(|data| data.at(UNKNOWN_PATH).is_none()) else { return Vec::new() };
         let is_new = |mount: &&Mount| {
             let is_data = matches!(DataKind::of(spec, mount), Some(DataKind::Named | DataKind::Project));
@@ -198,8 +226,13 @@ impl State {
             let stays = old.kind != DataKind::Temporary && spec.mount_at(&old.mount.target).is_some();
             if stays && !is_same && self.exists(data, old) && !self.has_consent(spec, &consent) {
                 let place = self.describe(&spec.name, old);
-                let problem = format!("the new mount at {} would hide the files that {place} has there", new.target);
-                found.push(Obstacle { consent, problem, remedy: "if there are any, copy them first".to_owned() });
+                let problem = format!("the new mount at {} hides any files that {place} has there", new.target);
+                found.push(Obstacle {
+                    kind: ObstacleKind::Covered,
+                    consent,
+                    problem,
+                    remedy: "without that mount, they are back".to_owned(),
+                });
             }
         }
         found
@@ -215,7 +248,12 @@ impl State {
             if !is_used && self.exists(old, path) && !self.has_consent(spec, &consent) {
                 let place = self.describe(&old.service, path);
                 let problem = format!("{} had the data of {} in {place}", old.service, new.target);
-                found.push(Obstacle { consent, problem, remedy: "if this is a rename, mount it again".to_owned() });
+                found.push(Obstacle {
+                    kind: ObstacleKind::Predecessor,
+                    consent,
+                    problem,
+                    remedy: "if this is a rename, mount it again".to_owned(),
+                });
             }
         }
         found
@@ -239,6 +277,7 @@ impl State {
                 let Some(volume) = self.volumes_behind(path).into_iter().next() else { continue };
                 if starts_empty && !self.has_consent(spec, &consent) {
                     found.push(Obstacle {
+                        kind: ObstacleKind::Predecessor,
                         problem: format!(
                             "{} would start empty, but {} had its data in {}",
                             consent.path,
@@ -287,7 +326,7 @@ impl State {
                 Some(host) => (format!("is on node {host}"), "let the service run there".to_owned()),
             };
             let problem = format!("{} would start without its data: {name} {whereabouts}", mount.target);
-            found.push(Obstacle { consent, problem, remedy });
+            found.push(Obstacle { kind: ObstacleKind::Elsewhere, consent, problem, remedy });
         }
         found
     }
@@ -312,18 +351,16 @@ impl State {
         others
     }
 
-    /// Returns whether a new task must first report the `VOLUME`s of its image; see [`Self::moved_volume`].
-    pub fn awaits_image(&self, spec: &ServiceSpec) -> bool {
+    /// Returns whether a spec has a new image, and lasting data at a `VOLUME` of the old one.
+    pub fn may_move_volume(&self, spec: &ServiceSpec) -> bool {
         self.data_of(spec).is_some_and(|data| {
             data.image != spec.task.container.image
-                && data.paths.iter().any(|path| path.is_declared)
-                && self.is_guarded(spec)
+                && data.paths.iter().any(|path| path.is_declared && path.kind != DataKind::Temporary)
         })
     }
 
-    /// Finds a `VOLUME` that a prepared task's image has moved: its program would start empty at the new path.
-    pub fn moved_volume(&self, task: &Task) -> Option<Obstacle> {
-        let (spec, declared) = (&task.spec, &task.status.image_volumes);
+    /// Finds a `VOLUME` that a new image has moved: its program would start empty at one of the `declared` paths.
+    pub fn moved_volume(&self, spec: &ServiceSpec, declared: &[String]) -> Option<Obstacle> {
         let data = self.data_of(spec).filter(|data| data.image != spec.task.container.image)?;
         let new = declared.iter().find(|path| spec.mount_at(path).is_none() && data.at(path).is_none())?;
         let consent = |old: &DataPath| Consent::new(&old.mount.target, Risk::OtherImage, &spec.task.container.image);
@@ -332,9 +369,10 @@ impl State {
             is_dropped && self.exists(data, old) && !data.consents.contains(&consent(old))
         })?;
         Some(Obstacle {
+            kind: ObstacleKind::MovedVolume,
             consent: consent(old),
             problem: format!(
-                "the new image has its VOLUME at {new}, which would start empty; the data of {} is in {}",
+                "the new image has its VOLUME at {new}, which starts empty; the data of {} is in {}",
                 old.mount.target,
                 self.describe(&spec.name, old)
             ),

@@ -27,7 +27,7 @@ mod gate;
 mod settle;
 mod stacks;
 mod twins;
-pub use gate::{Obstacle, Replacement, UNKNOWN_PATH};
+pub use gate::{Obstacle, ObstacleKind, Replacement, UNKNOWN_PATH};
 pub use twins::Twin;
 
 mod volumes;

@@ -9,7 +9,7 @@ use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::volume::Writers;
 
 use crate::volumes::SLOT;
-use crate::{Obstacle, State};
+use crate::{Obstacle, ObstacleKind, State};
 
 /// A service that runs the same program on one of another service's paths. Replicas are their own service's twins.
 pub struct Twin<'a> {
@@ -75,8 +75,11 @@ impl State {
         let is_hidden =
             own.stack() != other.stack() && own.stack().is_some_and(|stack| self.allowance(stack).is_some());
         let (problem, remedy) = words(own, other, &mount.data_name(), is_hidden);
+        let is_database =
+            shared.iter().any(|(mount, theirs)| own.may_have_database_in(mount) || other.may_have_database_in(theirs));
+        let kind = if is_database { ObstacleKind::SecondDatabase } else { ObstacleKind::SecondWriter };
         let obstacle =
-            Obstacle { consent: Consent::new(&mount.target, Risk::SecondWriter, &other.name), problem, remedy };
+            Obstacle { kind, consent: Consent::new(&mount.target, Risk::SecondWriter, &other.name), problem, remedy };
         let has_same_database = shared.iter().any(|&(mount, theirs)| {
             // Other templates may give each service its own volume.
             let is_one_place = !place(mount).replace(SLOT, "").contains("{{");

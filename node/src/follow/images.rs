@@ -169,6 +169,16 @@ impl Checker<'_> {
         if let Some(node) = changed.iter().find_map(|own| unfit_node(&state, own, &report.platforms)) {
             return Err(format!("the newest image is not for the platform of node {node}"));
         }
+        for own in &changed {
+            let mut next = ServiceSpec::clone(&own.spec);
+            next.task.container.image.clone_from(&report.available);
+            if state.may_move_volume(&next) {
+                let declared = self.ask(spec.registry(), images.volumes_of(&report.available, auth.as_ref())).await?;
+                if let Some(moved) = state.moved_volume(&next, &declared) {
+                    return Err(format!("{}; update it by hand", moved.problem));
+                }
+            }
+        }
         let volumes: BTreeSet<String> = changed.iter().flat_map(|own| backed_up_volumes(&state, own)).collect();
         for volume in volumes {
             let arguments = ["volume", "backup", "--quiet", "--", &volume].map(str::to_owned);

@@ -204,7 +204,7 @@ impl ProjectService {
         if spec.mode == ServiceMode::Global || spec.tasks_at_most() > 1 {
             return Err(refusal("its replicas stop and start together"));
         }
-        match self.managers.switch(stack, verb, vec![name.clone()], order).await {
+        match self.managers.switch(stack, verb, vec![name.clone()], order).await.map(drop) {
             Err(error) if error.code() != Code::AlreadyExists => Err(refusal(error.message())),
             done => done,
         }

@@ -1,8 +1,14 @@
-//! Lists and changes this node's images and standalone containers for an admin on another node.
+//! Lists and changes this node's images and standalone containers for an admin on another node, and answers the
+//! managers before they change services.
+
+use std::io;
+use std::path::Path;
 
 use rswarm_api::pb;
 use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_client::Daemon;
+use rswarm_image::RegistryAuth;
+use rswarm_types::errors::chain;
 use tonic::Status;
 
 /// `own` is a client of this node's socket.
@@ -29,6 +35,19 @@ pub async fn perform(api: &super::LocalApi, own: &Daemon, order: pb::UpkeepOrder
             );
         }
         Verb::Clean | Verb::ListLeftovers => return api.clean_on_request(verb == Verb::ListLeftovers).await,
+        Verb::PreparePaths => {
+            let api = api.clone();
+            let preparing = move || order.paths.iter().map(|path| prepare_path(&api, path)).collect();
+            let prepared = rswarm_runtime::blocking(preparing).await.map_err(io::Error::other).flatten();
+            answer.paths = prepared.map_err(|error| Status::internal(error.to_string()))?;
+        }
+        Verb::ReadImageVolumes => {
+            let pb::ResolveImageOrder { image, registry_auth } = order.image.unwrap_or_default();
+            let auth = RegistryAuth::from_docker_header(&registry_auth)
+                .map_err(|error| Status::invalid_argument(chain(&error)))?;
+            let declared = Box::pin(api.daemon.images.volumes_of(&image, auth.as_ref())).await;
+            answer.image_volumes = declared.map_err(|error| Status::unavailable(chain(&error)))?;
+        }
         Verb::Start => drop(node.start_container(pb::StartContainerRequest { name, is_attached: false }).await?),
         Verb::Stop => {
             drop(node.stop_container(pb::StopContainerRequest { name, stop: Some(Default::default()) }).await?)
@@ -37,4 +56,24 @@ pub async fn perform(api: &super::LocalApi, own: &Daemon, order: pb::UpkeepOrder
         Verb::Remove => drop(node.remove_container(pb::RemoveContainerRequest { name, ..Default::default() }).await?),
     }
     Ok(answer)
+}
+
+/// Carries out the order for a path, and returns its facts afterwards. Blocks the thread.
+fn prepare_path(api: &super::LocalApi, order: &pb::PathOrder) -> io::Result<pb::PathFacts> {
+    let source = match api.daemon.volumes.stored(&order.volume) {
+        Ok(mut volume) => volume.wish.options.remove("device").unwrap_or_default(),
+        Err(_) => order.path.clone(),
+    };
+    let (path, runtime) = (Path::new(&source), &api.daemon.runtime);
+    if !path.is_absolute() {
+        return Ok(pb::PathFacts::default());
+    }
+    if order.gives_up_disk {
+        runtime.used_disks().give_up(path)?;
+    }
+    let missing_disk = runtime.used_disks().missing_for(path)?.map(|disk| disk.point.display().to_string());
+    if order.creates && missing_disk.is_none() {
+        runtime.host_paths().create(path, runtime.user_map().filter(|_| !order.shares_users))?;
+    }
+    Ok(pb::PathFacts { missing_disk: missing_disk.unwrap_or_default(), is_missing: !path.try_exists()? })
 }

@@ -130,14 +130,6 @@ impl Runtime {
         crate::blocking(discard).await?
     }
 
-    /// Returns whether a slot has a layer.
-    ///
-    /// # Errors
-    /// If the layers cannot be listed.
-    pub fn has_layer(&self, slot: &str) -> io::Result<bool> {
-        Ok(list(&self.inner)?.iter().any(|layer| layer.slot == slot))
-    }
-
     /// Opens the journals that belong to a single file now, wherever they are. Blocks the thread.
     ///
     /// # Errors

@@ -151,11 +151,11 @@ fn mount_others(dir: &StateDir, order: &Order, rootfs: &Path) -> Result<(), Fail
 
 /// Fails if the disk with a bind mount's source is missing.
 fn check_disk(dir: &StateDir, source: &Path, is_read_only: bool) -> io::Result<()> {
-    if let Some(disk) = crate::disks::missing_for(source, is_read_only)? {
+    if !is_read_only && let Some(disk) = crate::disks::awaited_for(source)? {
         return Err(io::Error::other(disk));
     }
     let used = crate::disks::UsedDisks::new(dir.0.parent().unwrap_or(&dir.0));
-    if !is_read_only && let Some(disk) = used.changed_for(source)? {
+    if !is_read_only && let Some(disk) = used.missing_for(source)? {
         return Err(io::Error::other(disk));
     }
     Ok(())

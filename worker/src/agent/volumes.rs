@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rswarm_types::service_data::{IMAGE_VOLUMES_MAX, NO_VOLUMES};
+use rswarm_types::service_data::image_volumes;
 use rswarm_types::sort::CollectExt;
 
 use super::Agent;
@@ -11,9 +11,7 @@ impl Agent {
     /// Returns the paths at which the image of a prepared task gets volumes.
     pub(super) fn image_volumes_of(&self, id: rswarm_types::TaskId) -> Vec<String> {
         let Some(task) = self.assigned.get(&id).filter(|task| !task.is_standalone()) else { return Vec::new() };
-        let declared = self.host.image_volumes(&task.spec.task.container.image);
-        let paths = declared.iter().filter_map(|path| rswarm_types::validate::container_path(path));
-        paths.filter(|path| !NO_VOLUMES.contains(&path.as_str())).take(IMAGE_VOLUMES_MAX).collect()
+        image_volumes(&self.host.image_volumes(&task.spec.task.container.image))
     }
 
     /// Notes which tasks mount a group that the keeper has not opened for the current orders.

@@ -67,12 +67,7 @@ impl RealHost {
         }))
     }
 
-    /// Returns whether the task's slot has had a container on this node. After `down`, a service has new slots.
-    pub(super) fn has_predecessor(&self, task: &AssignedTask) -> Result<bool, String> {
-        self.runtime.has_layer(&slot_name(task)).map_err(|error| error.to_string())
-    }
-
-    /// Records the layers, folders and disks of tasks that an earlier release has started.
+    /// Records the layers and disks of tasks that an earlier release has started.
     pub(crate) async fn adopt_files(&self, orders: &Assignments) {
         let containers = self.containers();
         let started = |task: &&AssignedTask| containers.contains_key(&task.id) && !task.state.is_terminal();
@@ -80,7 +75,7 @@ impl RealHost {
             for task in orders.tasks.iter().filter(started) {
                 let mut adopted = self.adopt_layer(task, orders).await;
                 if containers[&task.id].is_running() {
-                    adopted = adopted.and(self.remember_disks(task).await).and(self.adopt_folders(task).await);
+                    adopted = adopted.and(self.remember_disks(task).await);
                 }
                 if let Err(error) = adopted {
                     tracing::warn!(task.id = %task.id, error, "cannot record a container's files for its successor");

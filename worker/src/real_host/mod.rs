@@ -230,11 +230,9 @@ impl Host for RealHost {
     fn prepare<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Result<u16, PrepareError>> {
         Box::pin(async move {
             let expanded = self.expanded(task).map_err(PrepareError::Rejected)?;
-            let (ordered, task) = (task, &*expanded);
-            self.check_disks(task).await?;
+            let task = &*expanded;
+            self.await_disks(task).await?;
             outdated::check(task).await?;
-            let held = |why| PrepareError::Waiting(format!("{}{why}", rswarm_types::message::HELD));
-            self.check_folders(ordered).await.map_err(held)?;
             let image = self.newest_image(task).await?;
             self.make_volumes(task, &image).await?;
             // Only check the spec here, so that errors are reported before the start.
@@ -275,10 +273,9 @@ impl Host for RealHost {
         Box::pin(async move {
             let failed = |text: String| StartFailure { text, exit_code: None };
             let expanded = self.expanded(task).map_err(failed)?;
-            let (ordered, task) = (task, &*expanded);
+            let task = &*expanded;
             self.remember_disks(task).await.map_err(failed)?;
             outdated::check(task).await.map_err(|error| failed(error.to_string()))?;
-            self.admit_folders(ordered).await.map_err(failed)?;
             let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
             let names = self.make_volumes(task, &image).await.map_err(|error| failed(error.to_string()))?;
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -363,9 +360,6 @@ impl Host for RealHost {
             let started =
                 if is_again { self.runtime.start_again(plan).await } else { self.runtime.start_in(slot, plan).await };
             self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
-            if started.is_ok() {
-                self.remember_folders(ordered).await;
-            }
             started.map(drop).map_err(|error| {
                 self.payloads.remove(task.id);
                 StartFailure { exit_code: error.exit_code(), text: chain(&error) }

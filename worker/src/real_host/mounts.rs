@@ -15,7 +15,7 @@ use super::RealHost;
 use crate::project_files;
 
 /// Returns `/srv/shop` for a mount of `/srv/shop/data`, which its project calls `./data`.
-pub(super) fn project_folder(mount: &Mount) -> Option<&Path> {
+fn project_folder(mount: &Mount) -> Option<&Path> {
     let depth = Path::new(&mount.bind.project_path).components().count().checked_sub(1)?;
     Path::new(&mount.source).ancestors().nth(depth)
 }

@@ -162,7 +162,12 @@ async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services: &[&
         for (id, name) in own.into_iter().chain(view.leftovers.into_iter().map(|copy| (copy.node_id, copy.node))) {
             // Older managers send only the name.
             let node = Option::<NodeId>::from_pb(id)?.map_or(name, |id| id.to_string());
-            let order = pb::UpkeepOrder { node, verb: Verb::RemoveVolume.into(), container: view.name.clone() };
+            let order = pb::UpkeepOrder {
+                node,
+                verb: Verb::RemoveVolume.into(),
+                container: view.name.clone(),
+                ..Default::default()
+            };
             failed.extend(remove_when_unused(client, order).await.err());
         }
     }

@@ -165,7 +165,10 @@ pub async fn switch(
         return Ok(());
     }
     let names = services.iter().map(|service| service.spec.name.clone()).collect();
-    client.daemon().switch(&project.name, verb, names, order).await.map_err(|status| client.explain(status))
+    let warnings =
+        client.daemon().switch(&project.name, verb, names, order).await.map_err(|status| client.explain(status))?;
+    warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
+    Ok(())
 }
 
 pub async fn stop_services(client: &Client, project: &Project, services: &[&Service], order: &StopOrder) -> Result<()> {

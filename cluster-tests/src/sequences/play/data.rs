@@ -81,7 +81,11 @@ impl Player<'_> {
             return fault("incomplete restore", &describe(&loss), "all rows that were written before the backup");
         }
         if loss.by.is_compose {
-            return fault(kind(&loss), &describe(&loss), "the rows, or a refusal or a waiting task with --accept-data");
+            return fault(
+                kind(&loss),
+                &describe(&loss),
+                "the rows, a warning, or a refusal or a waiting task with --accept-data",
+            );
         }
         if !self.is_reported(place, OF_LOSS).await {
             return fault(kind(&loss), &describe(&loss), &format!("the rows, or one of {OF_LOSS:?} for this data"));
@@ -98,12 +102,14 @@ impl Player<'_> {
                 return fault("finding ended", &describe(loss), expected);
             }
         }
-        for place in Place::OF_DATABASE {
-            let Some(owner) = self.running_owner(place, running) else { continue };
-            if owner.is_fleeting(place) && !self.has_finding(place, OF_FLEETING).await {
-                let happened = format!("the rows at {} will end with {owner}", place.path());
-                return fault("no finding (unnamed volume)", &happened, "volume-unnamed with this path");
-            }
+        // Only this place is at the usual folder of a database.
+        let place = Place::Pages;
+        if let Some(owner) = self.running_owner(place, running)
+            && owner.is_fleeting(place)
+            && !self.has_finding(place, OF_FLEETING).await
+        {
+            let happened = format!("the rows at {} will end with {owner}", place.path());
+            return fault("no finding (unnamed volume)", &happened, "volume-unnamed with this path");
         }
         self.judge_guests(running).await
     }

@@ -220,22 +220,21 @@ impl Player<'_> {
 
     async fn deploy_under_new_name(&mut self, up: Deploy) -> Verdict {
         let stack = up.stack();
-        match self.enter(&Command::Deploy(up).into()).await {
-            Err(refusal) if values_of("-p", &refusal).contains(STACK) => Ok(()),
-            Err(refusal) => fault("rename without advice", &refusal, "the advice -p shop"),
-            // This is harmless if the new stack gets all rows, and is their only writer.
-            Ok(_) => {
-                self.wait(SHORT_WAIT).await;
-                if let Err(harm) = self.judge_incidents().await {
-                    let kind =
-                        if harm.invariant == "two writers" { "renamed folder (two writers)" } else { "renamed folder" };
-                    return fault(kind, &harm.to_string(), "up is refused, with the advice -p shop");
-                }
-                self.administer(Command::Down(stack)).await;
-                self.wait(SHORT_WAIT).await;
-                Ok(())
-            }
+        self.rows().has_second_stack = true;
+        let answer = self.enter(&Command::Deploy(up).into()).await;
+        let (Ok(text) | Err(text)) = &answer;
+        if !values_of("-p", text).contains(STACK) {
+            return fault("rename without advice", text, "the advice -p shop");
         }
+        // The new stack may start empty, as in Docker, but never beside the old database.
+        if answer.is_ok() {
+            self.wait(SHORT_WAIT).await;
+            self.judge_incidents().await?;
+            self.administer(Command::Down(stack)).await;
+            self.wait(SHORT_WAIT).await;
+        }
+        self.rows().has_second_stack = false;
+        Ok(())
     }
 
     pub(super) async fn deploy_namesake(&mut self) -> Verdict {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use rswarm_types::stack::StackVerb;
 
 use self::backups::Backups;
-use super::permits::{Permit, Permits, values_of};
+use super::permits::{Permit, Permits, places_left_in, values_of};
 use super::rows::Loss;
 use super::{Action, Command, File, Place, Protection, Rows, STACK, Script, Stage, Step, Typed};
 use crate::invariants::Violation;
@@ -330,6 +330,7 @@ impl Player<'_> {
                 self.user.backups.upgrade = None;
             }
             self.user.knows_of_replicas |= text.contains("same files");
+            self.user.permits.grant(&places_left_in(text), &Permit::Warned);
             let places: BTreeSet<Place> = typed.accepted.iter().filter_map(|path| Place::named_in(path)).collect();
             places.into_iter().for_each(|place| self.user.give_up(place, &Permit::Accepted));
         }

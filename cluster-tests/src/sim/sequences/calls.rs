@@ -59,7 +59,7 @@ impl Simulated {
                 if names.is_empty() {
                     return Err(Status::not_found(format!("nothing found in stack: {STACK}")));
                 }
-                self.daemon(is_deployer)?.switch(STACK, *verb, names, &StopOrder::default()).await.map(|()| Vec::new())
+                self.daemon(is_deployer)?.switch(STACK, *verb, names, &StopOrder::default()).await
             }
             Command::Promote => {
                 let promotion = pb::PromoteServiceRequest { name: format!("{STACK}_web"), revision: 0 };

@@ -156,7 +156,7 @@ impl Simulated {
     async fn admit_deployer(&self) -> Result<(), Status> {
         let (orders, mails) = (format!("{FOLDER}/orders"), format!("{FOLDER}/mails"));
         let add =
-            [("image", "busybox"), ("image", "database"), ("bind", &orders), ("bind", &mails), ("bind", LOCALTIME)]
+            [("image", "busybox"), ("image", "postgres"), ("bind", &orders), ("bind", &mails), ("bind", LOCALTIME)]
                 .map(|(kind, value)| pb::Allowed { kind: kind.into(), value: value.into() });
         let (hash, grants) = (token::hash(TOKEN).to_vec().into(), vec![format!("deployer:{STACK}")]);
         for change in [
@@ -256,6 +256,14 @@ impl NodeCalls for Simulated {
                 let reference = format!("{}@{}", order.image, self.registry.look_up()?);
                 Ok(pb::ResolvedImage { reference, ..Default::default() }.encode_to_vec())
             }
+            (Some(_), What::Upkeep(pb::UpkeepOrder { image: Some(wanted), .. })) => {
+                let image =
+                    crate::sequences::Image::ALL.into_iter().find(|image| wanted.image.starts_with(image.name()));
+                let image_volumes = Vec::from_iter(image.and_then(|image| image.volume()).map(str::to_owned));
+                Ok(pb::NodeContents { image_volumes, ..Default::default() }.encode_to_vec())
+            }
+            // The simulated hosts lose no folders and no disks.
+            (Some(_), What::Upkeep(order)) if !order.paths.is_empty() => Ok(Vec::new()),
             _ => Err("it does not answer".into()),
         }
     }

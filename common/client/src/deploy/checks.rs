@@ -25,7 +25,7 @@ impl Daemon {
     ) -> Result<Vec<Question>, Status> {
         let mut questions = Vec::new();
         for spec in specs {
-            for volume in spec.written_by_replicas(ServiceId::default()) {
+            for volume in spec.databases_of_replicas(ServiceId::default()) {
                 let is_old = match self.service(&spec.name).await {
                     Err(error) if error.code() == Code::NotFound => false,
                     found => found?.service.spec.written_by_replicas(ServiceId::default()).contains(&volume),

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use rswarm_api::{Wire, pb};
 use rswarm_stack::source::{self, Loaded, Uploads};
 use rswarm_stack::{Compose, Home, Pull, Stack, StackError, StackNetwork};
-use rswarm_types::level::{COMMANDS_LEVEL, COMPOSE_LEVEL};
+use rswarm_types::level::{COMMANDS_LEVEL, COMPOSE_LEVEL, PREFLIGHT_LEVEL};
 use rswarm_types::source::StackSource;
 use rswarm_types::spec::{IMAGE_LABEL, ServiceSpec};
 use rswarm_types::stack::Starting;
@@ -219,10 +219,10 @@ impl<C: Caller> Preparation<'_, C> {
             .retain(|warning| options.selection.is_none() || !warning.contains(rswarm_stack::SKIPPED_PROFILES));
         self.notes.append(&mut stack.warnings);
         self.check(&stack, &present, meaning).await?;
-        let facts = self
-            .origin()
-            .zip(home.as_ref())
-            .map(|(own, home)| origin::facts(own, &stack, home, options, &present, self.caller));
+        let facts =
+            self.origin().zip(home.as_ref()).map(|(own, home)| origin::facts(own, &stack, home, options, self.caller));
+        let new_folder =
+            self.origin().filter(|own| home.as_ref().is_some_and(|home| origin::is_replaced(own, &stack.name, home)));
 
         if let Project::Folder(folder @ Folder { is_checkout: true, .. }) = self.project {
             if let Some(kept) = &kept {
@@ -253,8 +253,9 @@ impl<C: Caller> Preparation<'_, C> {
         let settling = Settling { present: &present, lookup: self.lookup(meaning), is_unattended, refreshed };
         let looked_up = daemon.settle_images(&mut stack, &settling, built, C::login, &mut self.notes).await?;
 
-        if let Some(facts) = facts.as_ref().filter(|_| !options.accept_data.is_empty()) {
-            origin::recreate_in_new_folder(&mut stack, facts);
+        if let Some(own) = &new_folder {
+            let has_old_nodes = daemon.check_levels(&[PREFLIGHT_LEVEL]).await.is_err();
+            origin::accept_new_folder(&mut stack, own, options, has_old_nodes);
         }
         let mut change = pb::StackChange { looked_up, others: others.to_pb(), ..request(&stack, options, C::login)? };
         change.project = facts.to_pb();
@@ -299,11 +300,11 @@ impl<C: Caller> Preparation<'_, C> {
         }
         self.caller.locate(home.as_mut(), &present).await.map_err(Reason::Caller)?;
         if let Some((own, home)) = self.origin().zip(home.as_mut()) {
-            origin::follow_rename(&own, &self.options.stack, home);
+            origin::follow_move(&own, &self.options.stack, home, self.caller);
         }
         if let Some(home) = &mut home {
             // Another copy of the project, as in CI, may be deleted right after the deploy.
-            let known = home.origins.get(&self.options.stack).filter(|_| !self.options.replaces_home);
+            let known = home.origins.get(&self.options.stack).filter(|_| !home.is_relocated);
             let is_own = self.origin().is_some_and(|own| known.is_none_or(|known| known.is_same_folder(&own)));
             home.mounts_originals &= home.is_here && is_own;
         }

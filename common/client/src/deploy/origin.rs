@@ -3,26 +3,28 @@
 use std::path::{Path, PathBuf};
 
 use rswarm_stack::{Found, Home, Stack};
-use rswarm_types::TimestampMs;
 use rswarm_types::stack::{ACCEPTED_FOLDER_LABEL, ProjectFacts, ProjectOrigin};
 
 use super::{Caller, Options};
-use crate::view::ServiceView;
 
-/// Gives the project's data its new paths, if its folder on the home has been renamed.
-pub(super) fn follow_rename(own: &ProjectOrigin, stack: &str, home: &mut Home) {
-    let Some(old) = home.origins.get(stack) else { return };
-    if !home.is_here || old.folder == own.folder || !old.is_same_folder(own) {
+/// Gives the project's data its new paths, if its folder on the home has been renamed or its first copy is gone.
+pub(super) fn follow_move(own: &ProjectOrigin, stack: &str, home: &mut Home, caller: &impl Caller) {
+    if !home.is_here {
         return;
     }
-    for (_, source) in home.folders.iter_mut().filter(|(path, _)| path.starts_with('.')) {
-        let Ok(inner) = Path::new(source).strip_prefix(&old.folder) else { continue };
-        let new = Path::new(&own.folder).join(inner).components().collect::<PathBuf>().display().to_string();
-        if home.written.remove(source) {
-            home.written.insert(new.clone());
+    let is_gone = |path: &str| caller.look(Path::new("/"), Path::new(path)).is_ok_and(|found| found == Found::Nothing);
+    let first = home.origins.get(stack).filter(|old| old.may_share_host(own));
+    let moved = first.filter(|old| old.folder != own.folder && (old.is_same_folder(own) || is_gone(&old.folder)));
+    home.is_relocated |= moved.is_some();
+    for (path, source) in home.folders.iter_mut().filter(|(path, _)| path.starts_with('.')) {
+        let new = Path::new(&own.folder).join(path).components().collect::<PathBuf>().display().to_string();
+        let was_inside = moved.is_some_and(|old| Path::new(source).starts_with(&old.folder));
+        if was_inside || is_gone(source) && !is_gone(&new) {
+            if home.written.remove(source) {
+                home.written.insert(new.clone());
+            }
+            (*source, home.is_relocated) = (new, true);
         }
-        *source = new;
-        home.is_relocated = true;
     }
 }
 
@@ -31,7 +33,6 @@ pub(super) fn facts(
     stack: &Stack,
     home: &Home,
     options: &Options,
-    present: &[ServiceView],
     caller: &impl Caller,
 ) -> ProjectFacts {
     let look = |path: &str| caller.look(Path::new("/"), Path::new(path)).ok();
@@ -39,16 +40,8 @@ pub(super) fn facts(
         old.folder != own.folder
             && (old.is_same_folder(&own) || old.may_share_host(&own) && look(&old.folder) == Some(Found::Nothing))
     };
-    let mut vanished: Vec<String> =
+    let vanished: Vec<String> =
         home.origins.iter().filter(|(_, old)| has_vanished(old)).map(|(name, _)| name.clone()).collect();
-    let is_replaced = |old: &ProjectOrigin| match old.identity.is_empty() || own.identity.is_empty() {
-        // 0.5.0 has recorded no identity. But a folder that is younger than all services has deployed none of them.
-        true => home.is_here && last_creation(&stack.name, present).is_some_and(|last| caller.created(&own) > last),
-        false => old.host == own.host && old.identity != own.identity,
-    };
-    if home.origins.get(&stack.name).is_some_and(|old| old.folder == own.folder && is_replaced(old)) {
-        vanished.push(stack.name.clone());
-    }
     let mounts = stack.services.iter().flat_map(|spec| &spec.task.container.mounts);
     let files = mounts.filter(|mount| {
         home.is_here
@@ -65,22 +58,20 @@ pub(super) fn facts(
     }
 }
 
-/// Recreates the services that write to a project's folder that was replaced. Their containers still have the earlier
-/// folder, and their node uses the new one only if their label names it.
-pub(super) fn recreate_in_new_folder(stack: &mut Stack, facts: &ProjectFacts) {
-    if !facts.vanished.contains(&stack.name) {
-        return;
-    }
-    for spec in &mut stack.services {
-        let is_inside = spec.written_folders().any(|path| Path::new(path).starts_with(&facts.origin.folder));
-        if is_inside {
-            spec.task.force_update += 1;
-            spec.labels.insert(ACCEPTED_FOLDER_LABEL.into(), facts.origin.identity.clone());
-        }
-    }
+/// Returns whether a new folder, such as a fresh clone, is at the project's path.
+pub(super) fn is_replaced(own: &ProjectOrigin, stack: &str, home: &Home) -> bool {
+    home.origins.get(stack).is_some_and(|old| {
+        old.folder == own.folder && old.may_share_host(own) && !old.identity.is_empty() && old.identity != own.identity
+    })
 }
 
-fn last_creation(stack: &str, present: &[ServiceView]) -> Option<TimestampMs> {
-    let own = present.iter().filter(|view| view.service.spec.stack() == Some(stack));
-    own.map(|view| view.service.meta.created_at).max()
+/// Lets services use the folder that has replaced their project's. A node of 0.6.0 needs a label for that. Running
+/// containers keep the earlier folder, as in Docker, unless `--accept-data` recreates them.
+pub(super) fn accept_new_folder(stack: &mut Stack, own: &ProjectOrigin, options: &Options, has_old_nodes: bool) {
+    for spec in &mut stack.services {
+        if spec.written_folders().any(|path| Path::new(path).starts_with(&own.folder)) {
+            spec.task.force_update += u64::from(!options.accept_data.is_empty());
+            spec.labels.extend(has_old_nodes.then(|| (ACCEPTED_FOLDER_LABEL.into(), own.identity.clone())));
+        }
+    }
 }

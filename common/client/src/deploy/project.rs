@@ -124,11 +124,6 @@ pub trait Caller {
         ProjectOrigin { folder: folder.display().to_string(), ..ProjectOrigin::default() }
     }
 
-    /// Returns when that folder was created; 0 = unknown.
-    fn created(&self, _: &rswarm_types::stack::ProjectOrigin) -> rswarm_types::TimestampMs {
-        rswarm_types::TimestampMs(0)
-    }
-
     /// See [`Compose::pack`].
     ///
     /// # Errors

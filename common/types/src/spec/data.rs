@@ -160,6 +160,14 @@ impl ServiceSpec {
         first.into_iter().filter(|one| !one.1.read_only && second.contains(one)).map(|(name, _)| name).collect()
     }
 
+    /// Returns whether a task comes back to the data in its folders. A job may write to another backup disk each time,
+    /// and interchangeable replicas may use a scratch disk that each boot formats.
+    #[must_use]
+    pub fn needs_same_disks(&self) -> bool {
+        let is_interchangeable = (self.mode.is_global() || self.tasks_at_most() > 1) && self.asked_wait().is_none();
+        !self.mode.is_job() && !is_interchangeable
+    }
+
     /// Returns whether two tasks on one node would write to the same files.
     pub fn writes_data(&self) -> bool {
         self.data().any(|mount| !mount.read_only)
@@ -204,6 +212,12 @@ impl Mount {
     pub fn data_name(&self) -> String {
         let whole = std::path::Path::new(&self.source).join(&self.volume.subpath);
         whole.components().collect::<std::path::PathBuf>().display().to_string()
+    }
+
+    /// Returns whether file systems may appear here while the container runs, perhaps through the container itself.
+    #[must_use]
+    pub fn receives_mounts(&self) -> bool {
+        ["shared", "rshared", "slave", "rslave"].contains(&self.bind.propagation.as_str())
     }
 
     pub fn is_at(&self, path: &str) -> bool {

@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use super::{Mount, ServiceSpec};
+use crate::ServiceId;
+use crate::task::Slot;
 
 /// The folders in which the usual images of databases keep their files.
 const DATABASE_FOLDERS: [&str; 9] = [
@@ -53,14 +55,50 @@ impl ServiceSpec {
         if !self.is_database_server() {
             return None;
         }
-        if let Some(folder) = self.task.container.env.iter().rev().find_map(|entry| entry.strip_prefix("PGDATA=")) {
-            return Path::new(folder).strip_prefix(&mount.target).ok();
+        if let Some(folder) = self.pgdata() {
+            return folder.strip_prefix(&mount.target).ok();
         }
         let is_usual = match self.image_name() {
             "redis" | "valkey" => mount.is_at("/data"),
             _ => mount.is_at("/var/lib/postgresql/data") || DATABASE_FOLDERS.iter().any(|folder| mount.is_at(folder)),
         };
         is_usual.then(|| Path::new(""))
+    }
+
+    /// Returns whether a mount has the files of a database, whichever command starts its server.
+    #[must_use]
+    pub fn has_database_in(&self, mount: &Mount) -> bool {
+        mount.is_at_database_folder()
+            || self.database_in(mount).is_some()
+            || self.pgdata().is_some_and(|folder| folder.starts_with(&mount.target))
+    }
+
+    /// Like [`Self::has_database_in`]. Also covers each mount of a database's image or program that has its files at
+    /// none of the usual places, because an argument or a script may name another one.
+    #[must_use]
+    pub fn may_have_database_in(&self, mount: &Mount) -> bool {
+        let container = &self.task.container;
+        let program = container.command.iter().chain(&container.args).next().and_then(|path| path.rsplit('/').next());
+        let runs_database = program.into_iter().chain([self.image_name()]).any(|name| DATABASES.contains(&name));
+        let is_usual = |other: &Mount| {
+            self.has_database_in(other)
+                && !other.source.is_empty()
+                && other.source != self.unnamed_volume_at(&other.target)
+        };
+        self.has_database_in(mount) || runs_database && !container.mounts.iter().any(is_usual)
+    }
+
+    /// Returns the volumes of [`Self::written_by_replicas`] that may have a database.
+    #[must_use]
+    pub fn databases_of_replicas(&self, service: ServiceId) -> Vec<String> {
+        let mut names = self.written_by_replicas(service);
+        let mounts = self.located_volumes(service, Slot::Number(1));
+        names.retain(|name| mounts.iter().any(|(own, mount)| own == name && self.may_have_database_in(mount)));
+        names
+    }
+
+    fn pgdata(&self) -> Option<&Path> {
+        self.task.container.env.iter().rev().find_map(|entry| entry.strip_prefix("PGDATA=")).map(Path::new)
     }
 }
 

@@ -353,7 +353,11 @@ impl Draft {
         }
         state.put_service_data(data);
         let waiting = state.tasks_of_service(service.id).filter(|task| task.is_live() && !task.has_run());
-        needed.extend(waiting.filter_map(|task| state.moved_volume(task)).map(|obstacle| obstacle.consent));
+        needed.extend(
+            waiting
+                .filter_map(|task| state.moved_volume(&task.spec, &task.status.image_volumes))
+                .map(|obstacle| obstacle.consent),
+        );
         needed.extend(state.obstacles(service).into_iter().map(|obstacle| obstacle.consent));
         needed.extend(state.twins(service).into_iter().map(|twin| twin.obstacle.consent));
         needed

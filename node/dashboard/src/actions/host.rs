@@ -47,7 +47,7 @@ pub fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<Run, S
         dialog.command = shell::command(&[word, &container]);
     }
     Ok(Box::pin(async move {
-        let request = pb::UpkeepOrder { node, verb: order.into(), container: container.clone() };
+        let request = pb::UpkeepOrder { node, verb: order.into(), container: container.clone(), ..Default::default() };
         let freed = daemon.change(request, |mut c, r| c.keep_up_node(r)).await?.reclaimed;
         Ok(Done::new(if done.is_empty() {
             format!("Freed {}", human::size(freed))

@@ -53,7 +53,7 @@ pub(crate) enum Purpose {
     /// Only resolve a name to a digest.
     Resolve,
     Pull,
-    /// Pull a newer version for a task that could already start with the present one.
+    /// Read a newer version of an image, which nobody should wait for.
     Refresh,
     Push,
 }

@@ -80,6 +80,31 @@ impl ImageStore {
         }
     }
 
+    /// Returns the paths at which an image gets volumes. Reads only its config from the registry, unless it is here.
+    ///
+    /// # Errors
+    ///
+    /// Like [`ImageStore::resolve`].
+    pub async fn volumes_of(&self, reference: &str, auth: Option<&RegistryAuth>) -> Result<Vec<String>, ImageError> {
+        let paths =
+            |config: config::ImageConfig| rswarm_types::service_data::image_volumes(&Vec::from_iter(config.volumes));
+        if let Some(image) = self.get(reference) {
+            return Ok(paths(image.config));
+        }
+        let (reference, silent) = (Reference::parse(reference)?, |_| {});
+        let source = Source::new(&self.inner, &reference, auth, Purpose::Refresh, None);
+        let named = source.manifest(source.digest().await?, &silent).await?;
+        let activity = self.begin().await;
+        let reading = async {
+            let (.., manifest) = self.choose(&source, named, &silent).await?;
+            self.bring_blob(&source, &manifest.config, &|_| {}).await?;
+            self.read_config(&reference, manifest.config.digest)
+        };
+        let read = reading.await;
+        self.end(activity).await;
+        Ok(paths(read?.0))
+    }
+
     /// Asks for the digest of a tag with a HEAD request.
     ///
     /// # Errors

@@ -62,12 +62,11 @@ impl Sources {
 
 impl Managed {
     /// Returns the folder in place that has a volume's data on this node.
-    pub(super) fn folder_of(&self, name: &str) -> Option<(GroupId, FolderInPlace)> {
-        let mark = self.marks.owning(name)?.mark;
-        Some((mark.group, mark.folder(name)?.clone()))
+    pub(super) fn folder_of(&self, name: &str) -> Option<FolderInPlace> {
+        self.marks.owning(name)?.mark.folder(name).cloned()
     }
 
-    /// Opens the data of these volumes. An empty folder in the place of a lost one must never replace a copy.
+    /// Opens the data of these volumes.
     pub(super) async fn sources(&self, names: &[String]) -> Result<Sources, String> {
         let (mut real, mut in_place) = (Vec::new(), Vec::new());
         for name in names {
@@ -81,8 +80,8 @@ impl Managed {
         let opening = self.work(move |folders| {
             let mut sources = Sources { volumes: super::transfer::volumes(real.into_iter())?, opened: Vec::new() };
             sources.narrow_to_single_files()?;
-            for (group, folder) in in_place {
-                let opened = folders.retry_with_room(|| folders.open_source(group, &folder))?;
+            for folder in in_place {
+                let opened = folders.open_source(&folder)?;
                 sources.add(folders, &folder.volume, opened)?;
             }
             Ok(sources)
@@ -118,7 +117,7 @@ impl RealHost {
     async fn folders_to_save(&self, orders: &VolumeOrders, restore: &Restore) -> Result<Sources, String> {
         let (id, in_place) = (orders.group.id, orders.in_place.clone());
         // The next mark has only the folders in the orders. Without restored data, another one would become empty.
-        for (_, FolderInPlace { volume, path, .. }) in
+        for FolderInPlace { volume, path, .. } in
             orders.group.volumes.iter().filter_map(|name| self.managed.folder_of(name))
         {
             let is_ordered = in_place.iter().any(|folder| folder.volume == volume);

@@ -20,7 +20,7 @@ impl Managed {
     /// Returns the path that containers mount, if the volume is a project's single file.
     pub(super) fn single_file(&self, volume: &str) -> Option<PathBuf> {
         match self.folder_of(volume) {
-            Some((_, folder)) => folder.is_file.then(|| folder.path.into()),
+            Some(folder) => folder.is_file.then(|| folder.path.into()),
             None => self.file_in_volume(volume),
         }
     }

@@ -159,7 +159,7 @@ impl Managed {
 
     /// Fails if a managed volume has lost its folder or is a folder in place, so that nobody replaces it with an empty one.
     pub fn check_exists(&self, name: &str) -> Result<(), String> {
-        if let Some((_, folder)) = self.folder_of(name) {
+        if let Some(folder) = self.folder_of(name) {
             let path = folder.path;
             return Err(format!("the data of volume {name} is still in {path}; mount that path, or move the volume"));
         }

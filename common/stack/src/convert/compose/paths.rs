@@ -223,32 +223,8 @@ impl Paths<'_> {
         };
         let is_plain = |old: &Path| !shows_data && !used.is_writable && !has_data(old);
         match self.known(path) {
-            Some(Source::Folder(old))
-                if home.is_here
-                    && old == full
-                    && used.found == Found::Nothing
-                    && home.written.contains(&text(&old)) =>
-            {
-                return Err(format!(
-                    "had data, and is gone; restore it, or start without it: mkdir -p {}",
-                    old.display()
-                ));
-            }
             Some(Source::Folder(old)) if home.is_here && old == full && is_plain(&old) => {}
             Some(Source::Folder(old)) if is_plain(&old) && home.secrets.contains(&secret) => {}
-            Some(Source::Folder(old))
-                if home.is_here
-                    && old != full
-                    && (self.compose.look)(Path::new("/"), &old).is_ok_and(|it| it == Found::Nothing) =>
-            {
-                if has_data(&old) || used.found == Found::Nothing {
-                    return Err(format!(
-                        "was {}, which is gone; make sure that its data is here, and then: rswarm down, rswarm up --here",
-                        old.display()
-                    ));
-                }
-                return Ok(Source::Folder(full));
-            }
             Some(source) => {
                 match &source {
                     Source::Folder(old) if !home.is_here || *old != full => {
@@ -263,12 +239,8 @@ impl Paths<'_> {
             }
             None => {}
         }
-        // The secret's name does not tell a lost file from a folder that has never existed.
         if used.found == Found::Nothing && used.is_writable && home.secrets.contains(&secret) {
-            return Err(format!(
-                "does not exist; restore it if it had files, or start with an empty folder: mkdir -p {}",
-                rswarm_types::shell::quoted(&text(&full))
-            ));
+            warn("has travelled with the stack, but no longer exists, so the service gets an empty folder".into());
         }
         if let Some(outer) = outer {
             return self.new_data(path, &outer, warn);

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use prost::Message as _;
 use rswarm_api::{Wire as _, pb};
 use rswarm_copier::{Copy, FILE_ENTRY};
+use rswarm_runtime::disks::UsedDisks;
 use rswarm_runtime::volume::VolumeFolder;
-use rswarm_runtime::{HostPath, Shelf, UsedFolder};
+use rswarm_runtime::{HostPath, Shelf};
 use rswarm_types::GroupId;
 use rswarm_types::volume::{FolderInPlace, KeptCopy, Mark};
 
@@ -43,9 +44,12 @@ impl Folders {
         self.restore(group).join("volumes").join(name)
     }
 
-    /// Opens a folder in place, if it exists.
+    /// Opens a folder in place, if it exists. Fails without its disk, whose mount point would look like an empty folder.
     pub fn find(&self, folder: &FolderInPlace) -> io::Result<Option<HostPath>> {
         let path = &folder.path;
+        if let Some(disk) = UsedDisks::new(&self.1.0).missing_for(Path::new(path))? {
+            return Err(io::Error::other(format!("cannot open {path}: {disk}")));
+        }
         let opened = found(self.1.open(Path::new(path)));
         let Some(opened) = opened.map_err(|error| io::Error::other(format!("cannot open {path}: {error}")))? else {
             return Ok(None);
@@ -62,35 +66,13 @@ impl Folders {
     }
 
     /// Opens a folder in place for a copy. Fails if its data is missing, so that no empty copy replaces a good one.
-    pub fn open_source(&self, group: GroupId, folder: &FolderInPlace) -> io::Result<HostPath> {
+    pub fn open_source(&self, folder: &FolderInPlace) -> io::Result<HostPath> {
         let FolderInPlace { volume, path, .. } = folder;
         let advice = format!(
             "mount its disk, run rswarm up where the project is now, or: rswarm volume restore {volume}; \
              if you no longer need it: rswarm volume rm --cluster {volume}"
         );
-        let opened = self.find(folder)?.ok_or_else(|| io::Error::other(format!("{path} does not exist; {advice}")))?;
-        // An unmounted disk leaves an empty folder, and a container's start creates one. Only the inode tells these
-        // from a folder that its service has emptied. Device numbers change between boots.
-        let about = fs::metadata(&opened.path)?;
-        let born = about.created().ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
-        let inode = format!("{} {}", about.ino(), born.unwrap_or_default().as_nanos());
-        let note = self.of(group).join("sent/inodes").join(format!("{volume}.inode"));
-        match (found(fs::read_to_string(&note))?, is_empty(&opened.path)?) {
-            (Some(known), _) if known == inode => {}
-            (Some(_), true) if !UsedFolder::is_used(&self.1.0, Path::new(path))? => {
-                return Err(io::Error::other(format!(
-                    "{path} is empty, and has replaced the one with the data; {advice}"
-                )));
-            }
-            _ if UsedFolder::is_replaced(&self.1.0, Path::new(path))? => {
-                return Err(io::Error::other(format!(
-                    "{path} is not the folder that its services have written; {advice}"
-                )));
-            }
-            (None, true) => {}
-            _ => write(&note, inode.as_bytes())?,
-        }
-        Ok(opened)
+        self.find(folder)?.ok_or_else(|| io::Error::other(format!("{path} does not exist; {advice}")))
     }
 
     /// Checks that the restored data can replace the content of these folders.
@@ -169,8 +151,7 @@ impl Folders {
         if folder.is_file {
             self.shelf(folder).restore(&self.restored_data(group, &folder.volume))?;
         }
-        // The restored folder is the right one, even if it is new and empty.
-        UsedFolder::accept_all_in(&self.1.0, Path::new(&folder.path))
+        Ok(())
     }
 
     fn shelf(&self, file: &FolderInPlace) -> Shelf {

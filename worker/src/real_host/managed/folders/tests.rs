@@ -323,30 +323,24 @@ fn a_converted_folder_stays_with_a_hint() {
 }
 
 #[test]
-fn a_missing_or_replaced_folder_gives_no_copy_but_leaves_the_mark() {
+fn a_missing_folder_or_disk_gives_no_copy_but_leaves_the_mark() {
     let ((_dir, folders), project) = (disk(), tempfile::tempdir().unwrap());
-    let path = project.path().join("data");
+    let path = project.path().canonicalize().unwrap().join("data");
     let own = mark_with(&path, MarkRole::Owner, 1);
-    let problem = || folders.open_source(GROUP, &own.in_place[0]).err().map(|error| error.to_string());
-    let start = |task| {
-        let unknown = rswarm_runtime::Project { folder: None, accepted: None };
-        rswarm_runtime::UsedFolder::new(&folders.1.0, &path, task, unknown).remember().unwrap();
-    };
+    let problem = || folders.open_source(&own.in_place[0]).err().map(|error| error.to_string());
     fill(&path, "ours");
     folders.write_mark(&own).unwrap();
-    start("db.1");
     assert_eq!(problem(), None);
-    fs::remove_file(path.join("file")).unwrap();
-    assert_eq!(problem(), None, "a service may empty its folder");
     fs::rename(&path, project.path().join("renamed")).unwrap();
     assert!(problem().unwrap().contains("does not exist"));
     assert_eq!(holding(&folders).mark.as_ref(), Some(&own));
     fs::create_dir(&path).unwrap();
-    assert!(problem().unwrap().contains("is empty"));
-    start("web.1");
-    assert!(problem().unwrap().contains("is empty"), "the database still misses its data");
-    start("db.1");
-    assert_eq!(problem(), None, "all services have started on the new folder");
+    assert_eq!(problem(), None, "the user may start over");
+
+    let records = folders.1.0.join(".disks");
+    fs::create_dir_all(&records).unwrap();
+    fs::write(records.join(format!("{}.json", rswarm_types::spec::path_name(&path))), "{}").unwrap();
+    assert!(problem().unwrap().contains("is not mounted"));
 }
 
 #[test]

@@ -1,0 +1,193 @@
+//! Asks nodes about folders, disks and images before a change starts tasks, so that no refusal follows a stop.
+//!
+//! A node never creates a lost folder or gives up a disk by itself. Only a typed command does that, through this step.
+
+mod paths;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use rswarm_api::pb;
+use rswarm_api::pb::upkeep_order::Verb;
+use rswarm_store::State;
+use rswarm_types::command::Body;
+use rswarm_types::level::{self, PREFLIGHT_LEVEL};
+use rswarm_types::node::NodeState;
+use rswarm_types::service::Service;
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::stack::StackVerb;
+use rswarm_types::task::Slot;
+use rswarm_types::{NodeId, Refusal};
+use tonic::Status;
+
+use super::authorize::Permit;
+use super::{ControlService, refuse};
+use crate::volumes::requests::try_out;
+use paths::Start;
+
+/// Maximum wait for a node. A typed command then goes on, and its task says what it lacks.
+const NODE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Spares most commands another trial.
+pub(super) fn is_needed(state: &State, body: &Body) -> bool {
+    let matters =
+        |spec: &ServiceSpec| spec.is_compose() && !spec.task.container.mounts.is_empty() || state.may_move_volume(spec);
+    match body {
+        Body::DeployStack(change) => {
+            !change.accept_data.is_empty() || change.services.iter().any(|new| matters(&new.spec))
+        }
+        Body::UpdateService { spec, rollback, accept_data, .. } => {
+            *rollback || !accept_data.is_empty() || matters(spec)
+        }
+        Body::RollBackStack(_) => true,
+        Body::EditStack(edit) => matches!(edit.verb, StackVerb::Start | StackVerb::Restart),
+        _ => false,
+    }
+}
+
+/// A command that was applied to a copy of the state.
+struct Trial<'a> {
+    before: &'a State,
+    after: &'a State,
+    /// The values of `--accept-data`.
+    accepted: &'a [String],
+    is_admin: bool,
+    /// The command deploys a commit that no user has agreed to.
+    is_unattended: bool,
+}
+
+impl ControlService {
+    /// Prepares the nodes for an admitted command, and returns the warnings.
+    pub(super) fn preflight<'a>(
+        &'a self,
+        permit: &'a Permit,
+        before: &'a State,
+        body: &'a Body,
+    ) -> BoxFuture<'a, Result<Vec<String>, Status>> {
+        Box::pin(async move {
+            let (mut after, wall) = (before.clone(), self.core.consensus.wall());
+            let applied = try_out(&mut after, body.clone(), wall);
+            // The log refuses such a command, and records that.
+            if applied.result.is_err() || permit.check_plan(before, &after, wall, body).is_err() {
+                return Ok(Vec::new());
+            }
+            let (names, accepted) = named_in(&after, body);
+            let named = names.into_iter().filter_map(|name| Some(after.service_named(name)?.id));
+            let ids: BTreeSet<_> = named.chain(applied.changed.services.iter().copied()).collect();
+            let services: Vec<&Service> =
+                ids.iter().filter_map(|id| Some(&**after.service(*id)?)).filter(|own| !own.removing).collect();
+            let is_unattended = before
+                .follows()
+                .any(|own| own.is_deployed_with(permit.author.token) && !before.has_commit_consent(own));
+            let trial = Trial { before, after: &after, accepted, is_admin: permit.rights.is_admin(), is_unattended };
+
+            let images = join_all(services.iter().map(|service| self.check_volumes_of_image(&trial, service))).await;
+            let mut warnings = BTreeSet::new();
+            for warning in images {
+                warnings.extend(warning?);
+            }
+            let starts = paths::starts(&trial, &services);
+            for of_node in join_all(starts.iter().map(|(node, starts)| self.prepare_node(&trial, *node, starts))).await
+            {
+                warnings.extend(of_node?);
+            }
+            Ok(warnings.into_iter().collect())
+        })
+    }
+
+    /// Reads a node's facts, and changes its folders and records unless a path refuses the command.
+    async fn prepare_node(&self, trial: &Trial<'_>, node: NodeId, starts: &[Start<'_>]) -> Result<Vec<String>, Status> {
+        let name = trial.before.node_name(node);
+        let order = async |paths| {
+            let order = pb::UpkeepOrder { verb: Verb::PreparePaths.into(), paths, ..Default::default() };
+            self.order_upkeep(node, order, NODE_TIMEOUT).await
+        };
+        let failed = |why: String| Ok(vec![format!("cannot prepare the folders on node {name}: {why}")]);
+        let facts = match order(starts.iter().map(|start| start.order.clone()).collect()).await {
+            Ok(answer) => answer.paths,
+            Err(why) => return failed(why),
+        };
+        let (mut changes, mut warnings) = (Vec::new(), Vec::new());
+        for (start, facts) in starts.iter().zip(&facts) {
+            changes.extend(start.decide(trial, &name, facts, &mut warnings).map_err(refuse)?);
+        }
+        if changes.is_empty() {
+            return Ok(warnings);
+        }
+        order(changes).await.map_or_else(failed, |_| Ok(warnings))
+    }
+
+    /// Warns if a new image has moved a `VOLUME`, or refuses the commit.
+    async fn check_volumes_of_image(&self, trial: &Trial<'_>, service: &Service) -> Result<Option<String>, Status> {
+        let (state, spec) = (trial.after, &*service.spec);
+        let image = &spec.task.container.image;
+        if !state.may_move_volume(spec)
+            || trial.before.service(service.id).is_some_and(|old| old.spec.task.container.image == *image)
+        {
+            return Ok(None);
+        }
+        let declared = tokio::time::timeout(NODE_TIMEOUT, self.image_volumes(state, service)).await;
+        let is_strict = trial.is_unattended && state.is_guarded(spec);
+        let advice = format!("to deploy this commit anyway: rswarm stack sync {}", spec.stack().unwrap_or_default());
+        let declared = match declared.unwrap_or_else(|_| Err("no answer came".to_owned())) {
+            Ok(declared) => declared,
+            // The leader tries such a commit again.
+            Err(why) if is_strict => {
+                return Err(Status::failed_precondition(format!(
+                    "cannot read the VOLUMEs of {image}: {why}\n       {advice}"
+                )));
+            }
+            Err(_) => return Ok(None),
+        };
+        let Some(moved) = state.moved_volume(spec, &declared) else { return Ok(None) };
+        let text = format!("service {}: {}; {}", spec.name, moved.problem, moved.remedy);
+        if is_strict { Err(refuse(Refusal::Conflict(format!("{text}\n       {advice}")))) } else { Ok(Some(text)) }
+    }
+
+    /// Asks the service's node for the `VOLUME`s of its image, and then this one, which may have built it.
+    async fn image_volumes(&self, state: &State, service: &Service) -> Result<Vec<String>, String> {
+        let (spec, mut answer) = (&service.spec, Err(String::new()));
+        let other = nodes_of(state, service).into_iter().find(|node| *node != self.node);
+        let fallback = Some(state.fallback_login(service, spec)).filter(|login| !login.0.is_empty());
+        let logins: Vec<_> = [state.login_for(service, spec)].into_iter().chain(fallback).collect();
+        for node in other.into_iter().chain([self.node]) {
+            for login in &logins {
+                let image = Some(pb::ResolveImageOrder {
+                    image: spec.task.container.image.clone(),
+                    registry_auth: login.0.clone(),
+                });
+                let order = pb::UpkeepOrder { verb: Verb::ReadImageVolumes.into(), image, ..Default::default() };
+                answer = self.order_upkeep(node, order, NODE_TIMEOUT).await.map(|contents| contents.image_volumes);
+                if answer.is_ok() {
+                    return answer;
+                }
+            }
+        }
+        answer
+    }
+}
+
+/// Returns the services that a command names, even if it leaves them unchanged, and its values of `--accept-data`.
+fn named_in<'a>(after: &'a State, body: &'a Body) -> (Vec<&'a String>, &'a [String]) {
+    match body {
+        Body::DeployStack(change) => (change.services.iter().map(|new| &new.spec.name).collect(), &change.accept_data),
+        Body::UpdateService { id, accept_data, .. } => {
+            (Vec::from_iter(after.service(*id).map(|own| &own.spec.name)), accept_data)
+        }
+        Body::RollBackStack(rollback) => (Vec::new(), &rollback.accept_data),
+        Body::EditStack(edit) => (edit.names.iter().collect(), &[]),
+        _ => (Vec::new(), &[]),
+    }
+}
+
+/// Returns the nodes on which a service's next tasks are expected, as far as they can be asked.
+fn nodes_of(state: &State, service: &Service) -> BTreeSet<NodeId> {
+    let spec = &service.spec;
+    let of_tasks = state.tasks_of_service(service.id).filter(|task| task.is_live()).filter_map(|task| task.node);
+    let home = state.stack_of(spec).and_then(|stack| stack.home).filter(|_| spec.is_at_home());
+    let all = of_tasks.chain(home).chain(state.home(service.id, Slot::Number(1), spec));
+    let nodes =
+        all.filter_map(|id| state.node(id)).filter(|node| node.status.state == NodeState::Ready && spec.allows(node));
+    nodes.filter(|node| level::lacking(PREFLIGHT_LEVEL, [&***node]).is_none()).map(|node| node.id).collect()
+}
