@@ -1,12 +1,14 @@
 //! The commands `user`, `token`, `role`, `stack allow` and `whoami`.
 
-use rswarm_api::pb;
 use rswarm_api::pb::change_access_request::{self as request, Change};
+use rswarm_api::{Wire as _, pb};
 use rswarm_types::access::Rights;
+use rswarm_types::access::allowance::Allowed;
 
 use crate::args::access::{Allow, CreateToken, Grants, Holder, Role, Token, User};
 use crate::args::ui::Whoami;
 use crate::client::Client;
+use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::human::now;
 use crate::listing::ListArgs;
@@ -70,11 +72,42 @@ async fn whole_list(client: &Client) -> Result<pb::AccessList> {
     list(client).await
 }
 
+async fn send(client: &Client, change: Change) -> Result<pb::AccessAnswer> {
+    client.change(pb::ChangeAccessRequest { change: Some(change) }, async |mut c, r| c.change_access(r).await).await
+}
+
 async fn change(client: &Client, change: Change) -> Result<()> {
-    let request = pb::ChangeAccessRequest { change: Some(change) };
-    let answer = client.change(request, async |mut c, r| c.change_access(r).await).await?;
-    answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
+    show_answer(client, send(client, change).await?).await
+}
+
+/// Prints the warnings of a change. At a terminal, a question takes the place of each one about a locked stack.
+async fn show_answer(client: &Client, answer: pb::AccessAnswer) -> Result<()> {
+    for warning in &answer.warnings {
+        match answer.locks.iter().find(|lock| lock.warning == *warning && super::data_checks::can_ask()) {
+            Some(lock) => approve(client, lock).await?,
+            None => note(&format!("warning: {warning}\n")),
+        }
+    }
     Ok(())
+}
+
+/// Asks whether a stack's deployers may use what already runs, and allows it.
+async fn approve(client: &Client, lock: &pb::StackLock) -> Result<()> {
+    let (stack, missing) = (&lock.stack, Vec::<Allowed>::from_pb(lock.missing.clone())?);
+    let named: Vec<String> = missing
+        .iter()
+        .map(|one| format!("the {} {}", one.kind(), one.hidden().value()).trim_end().to_owned())
+        .collect();
+    note(&format!("{stack} uses {}.\n", visible(&named.join(", "))));
+    missing.iter().filter_map(Allowed::warning).for_each(|danger| note(&format!("warning: {}\n", visible(&danger))));
+    let later = format!("rswarm stack allow {stack}");
+    // The role is granted already, so the end of the input only means no.
+    if !is_confirmed("Let its deployers deploy it with these? They cannot build images.", &later).unwrap_or(false) {
+        note(&format!("Only admins can change or enter {stack}. To see why: {later}\n"));
+        return Ok(());
+    }
+    let allow = request::Allow { stack: stack.clone(), add: lock.missing.clone(), remove: Vec::new() };
+    send(client, Change::Allow(allow)).await.map(drop)
 }
 
 async fn remove(client: &Client, names: Vec<String>, removal: fn(String) -> Change) -> Result<()> {
@@ -165,15 +198,16 @@ async fn create_token(client: &Client, args: CreateToken) -> Result<()> {
     specs::check_roles(&args.roles)?;
     let (lifetime_ms, (secret, hash)) = (specs::lifetime_ms(&args.expires)?, new_token()?);
     let new = request::CreateToken { name: args.name.clone(), hash, grants: args.roles, lifetime_ms };
-    match change(client, Change::CreateToken(new)).await {
-        Ok(()) => {
+    match send(client, Change::CreateToken(new)).await {
+        Ok(answer) => {
             let end =
                 if lifetime_ms == 0 { "never expires".to_owned() } else { format!("expires in {}", args.expires) };
             let (name, variable) = (&args.name, token::VARIABLE);
             note(&format!(
                 "Created token {name}, which {end}. It is shown only once; clients read it from {variable}.\n"
             ));
-            line(&secret)
+            line(&secret)?;
+            show_answer(client, answer).await
         }
         Err(error @ Error::OutcomeUnknown(_)) => {
             note("Keep this token. It works if `rswarm token ls` shows its name:\n");

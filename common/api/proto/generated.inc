@@ -695,10 +695,22 @@ pub mod change_access_request {
         Allow(Allow),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AccessAnswer {
     #[prost(string, repeated, tag = "1")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "7000")]
+    pub locks: ::prost::alloc::vec::Vec<StackLock>,
+}
+/// Since 0.7.0: the allowances that a new deployer's stack lacks. warning: the one among the answer's that says the same.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackLock {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub missing: ::prost::alloc::vec::Vec<Allowed>,
+    #[prost(string, tag = "3")]
+    pub warning: ::prost::alloc::string::String,
 }
 /// Needs no token. The client makes the session's token. hash: its SHA-256.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -40,6 +40,8 @@ const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.
 pub const AWAITED_LEVEL: u32 = 7;
 /// Feature level of nodes that check folders, disks and images before a change.
 pub const PREFLIGHT_LEVEL: u32 = 7;
+/// Feature level at which the settings that rswarm has generated for a service lock no stack.
+pub const GENERATED_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.

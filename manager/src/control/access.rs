@@ -54,6 +54,7 @@ impl ControlService {
         let after = self.state_at(version).await;
         Ok(pb::AccessAnswer {
             warnings: [warnings(&after, &wanted), remaining, ended_follows(&before, &after)].concat(),
+            locks: granted_stacks(&after, &wanted).into_iter().filter_map(|stack| lock(&after, stack)).collect(),
         })
     }
 }
@@ -128,15 +129,25 @@ fn warnings(state: &State, wanted: &Change) -> Vec<String> {
             let added = parsed_allowances(add).unwrap_or_default();
             added.iter().filter_map(Allowed::warning).chain(lock_warning(state, stack)).collect()
         }
-        Change::CreateUser(CreateUser { grants, .. })
-        | Change::CreateToken(CreateToken { grants, .. })
-        | Change::Grants(Grants { add: grants, .. }) => {
-            let rights = Rights::new(parsed_grants(grants).unwrap_or_default());
-            let deployed = |stack: &&str| rights.role(Some(*stack)) == Some(AccessRole::Deployer);
-            state.stack_names().into_iter().filter(deployed).filter_map(|stack| lock_warning(state, stack)).collect()
-        }
-        Change::SetPassword(_) | Change::RemoveUser(_) | Change::RemoveToken(_) => Vec::new(),
+        _ => granted_stacks(state, wanted).into_iter().filter_map(|stack| lock_warning(state, stack)).collect(),
     }
+}
+
+/// Returns the stacks that get a deployer through a change.
+fn granted_stacks<'a>(state: &'a State, wanted: &Change) -> Vec<&'a str> {
+    let (Change::CreateUser(CreateUser { grants, .. })
+    | Change::CreateToken(CreateToken { grants, .. })
+    | Change::Grants(Grants { add: grants, .. })) = wanted
+    else {
+        return Vec::new();
+    };
+    let rights = Rights::new(parsed_grants(grants).unwrap_or_default());
+    state.stack_names().into_iter().filter(|stack| rights.role(Some(stack)) == Some(AccessRole::Deployer)).collect()
+}
+
+fn lock(state: &State, stack: &str) -> Option<pb::StackLock> {
+    let missing = Some(rules::missing_allowances(state, stack)).filter(|missing| !missing.is_empty())?;
+    Some(pb::StackLock { stack: stack.to_owned(), missing: missing.to_pb(), warning: lock_warning(state, stack)? })
 }
 
 /// Names the access that somebody keeps after losing other access. `state` does not have the change yet.

@@ -143,7 +143,7 @@ fn project_volumes(state: &State, name: &str, stack: &StackRecord) -> Vec<String
 
 /// Keeps the originals of unchanged files through a deploy from a client that cannot see them.
 pub(super) fn keep_originals(state: &State, change: &mut StackChange) {
-    if super::deployers::has_deployers(state, &change.name) {
+    if state.level() < rswarm_types::level::GENERATED_LEVEL && super::deployers::has_deployers(state, &change.name) {
         return;
     }
     for new in &mut change.services {

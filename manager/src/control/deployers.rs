@@ -170,12 +170,16 @@ impl ControlService {
             let state = self.core.consensus.local().state;
             rules::prepare_for_admin(&state, &change.name, &mut specs);
             if has_deployers(&state, &change.name) {
-                specs.into_iter().for_each(|spec| rules::keep_on_workers(&state, &change.name, spec));
+                for spec in specs {
+                    rules::keep_on_workers(&state, &change.name, spec);
+                    rules::keep_capabilities(&state, &change.name, spec);
+                }
             }
             return Ok(());
         }
         let state = self.read().await?.state;
         rules::prefix_traefik_names(&state, &change.name, &mut specs);
+        specs.into_iter().for_each(|spec| rules::keep_capabilities(&state, &change.name, spec));
         permit.check_parts(&state, change)?;
         // An admin's edit would otherwise mount a folder that the deployer has chosen.
         change.source.iter_mut().for_each(|source| Arc::make_mut(source).is_at_home = false);
@@ -253,6 +257,15 @@ pub(super) fn lock_warnings(before: &State, after: &State, stack: Option<&str>) 
         all.extend(new.map(|why| format!("only admins can change or enter stack {stack} after this change: {why}")));
     }
     all
+}
+
+/// Returns a warning if a deploy has given a project services that lack capabilities because of its deployers.
+pub(super) fn capability_warning(before: &State, after: &State, stack: &str) -> Option<String> {
+    let has_new = || after.members(stack).iter().any(|own| own.spec.is_compose() && before.service(own.id).is_none());
+    (has_deployers(after, stack) && has_new()).then(|| {
+        let names = rswarm_types::validate::DOCKER_ADDS.join(" and ");
+        format!("in a stack with deployers, new services get Docker's capabilities {names} only with cap_add")
+    })
 }
 
 pub(super) fn has_deployers(state: &State, stack: &str) -> bool {

@@ -54,6 +54,7 @@ impl ControlService {
         let (version, answer, of_nodes) = answer.await?;
         let after = self.state_at(version).await;
         warnings.extend(of_nodes);
+        warnings.extend(super::deployers::capability_warning(&before, &after, &name));
         warnings.extend(project::warnings(&before, &after, &asked));
         warnings.extend(lock_warnings(&before, &after, Some(&name)));
         warnings.extend(data::of_stack(&before, &after, &name));

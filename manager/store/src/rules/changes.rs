@@ -14,6 +14,7 @@ use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::task::Slot;
 use rswarm_types::volume::{BackupSettings, Hook, VolumePolicy, VolumeSettings};
 
+use super::generated::{predecessor, without_kept, without_own};
 use super::owners::{services_of, services_outside, stack_of_service};
 use super::review::{Findings, allowed, rolls_back};
 use crate::state::State;
@@ -52,7 +53,7 @@ impl Findings<'_> {
         let (state, stack, spec) = (self.state, self.stack, &*service.spec);
         let (object, login_of) = (format!("service {}", spec.name), kept_login(before, service, auth));
         self.review(&object, |review| {
-            review.service(spec);
+            review.service(&without_kept(state, spec, predecessor(before, stack, spec).into_iter().flat_map(specs)));
             check_login(review, login_of.as_deref(), spec);
             check_claims(before, review);
             let image = &spec.task.container.image;
@@ -93,7 +94,7 @@ impl Findings<'_> {
     /// Checks the revisions to which a failed update returns. The managers' own rollback has no author, and a deployer
     /// can make an update fail.
     fn revisions(&mut self, service: &Service, login_of: Option<&str>) {
-        let spec = &service.spec;
+        let (state, spec) = (self.state, &service.spec);
         let updates_itself = self.state.level() >= rswarm_types::level::SOURCES_LEVEL && spec.updates_itself();
         if !rolls_back(spec) && spec.canary.is_none() && !updates_itself {
             return;
@@ -108,7 +109,7 @@ impl Findings<'_> {
         for revision in &service.revisions {
             let object = format!("service {}, which {cause} can return to revision {}", spec.name, revision.number);
             self.review(&object, |review| {
-                review.service(&revision.spec);
+                review.service(&without_own(state, &revision.spec));
                 check_login(review, login_of, &revision.spec);
             });
         }

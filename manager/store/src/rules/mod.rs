@@ -4,6 +4,7 @@
 //! runs them, so a change to them needs a new feature level.
 
 mod changes;
+mod generated;
 mod owners;
 mod review;
 mod traefik;
@@ -22,9 +23,10 @@ use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenI
 
 use crate::state::State;
 pub use changes::{allows_copies, fits_only_managers, has_image, needs_workers};
+pub use generated::keep_capabilities;
 pub use owners::{stack_of_network, stack_of_payload, stack_of_service, stack_of_volume};
 use review::{Findings, allowed, payload_allowance};
-pub use review::{locked, overlaps};
+pub use review::{locked, missing_allowances, overlaps};
 pub use traefik::prefix_traefik_names;
 
 /// Constraint that keeps a deployer's tasks off the managers.
@@ -69,7 +71,9 @@ pub fn check_enter(state: &State, task: &Task) -> Result<(), Refusal> {
     let stack = of_service(state, task.service).ok_or_else(outside_stacks)?;
     check_unlocked(state, stack)?;
     let mut findings = Findings::new(state, stack);
-    findings.review(&format!("task {}", task.name()), |review| review.task(&task.spec.task));
+    findings.review(&format!("task {}", task.name()), |review| {
+        review.task(&generated::without_own(state, &task.spec).task)
+    });
     denied(&format!("only admins can enter this task of stack \"{stack}\""), findings.lines)
 }
 
@@ -79,8 +83,11 @@ pub fn prepare(state: &State, stack: &str, spec: &mut ServiceSpec) {
     // Docker's API shows this text in place of the real settings, and an admin's client sends what it was shown back
     // with each update. The text could thus add a bind mount to an admin's `docker service scale`.
     spec.as_given.clear();
+    generated::drop_new_aliases(state, stack, spec, false, &|_| true);
+    let known = generated::predecessor(state, stack, spec).and_then(|old| old.spec.compose.as_ref());
     // An admin's `exec NAME` must not lead into a container whose deployer has chosen another stack's name.
     if let Some(own) = &mut spec.compose
+        && known.is_none_or(|known| known.container_name != own.container_name)
         && !own.container_name.strip_prefix(stack).is_some_and(|rest| rest.starts_with(['_', '-']))
     {
         own.container_name.clear();
@@ -90,7 +97,6 @@ pub fn prepare(state: &State, stack: &str, spec: &mut ServiceSpec) {
     if needs_workers(state, stack) && !has_role {
         placement.constraints.push(WORKERS_ONLY.to_owned());
     }
-    drop_short_name(state, stack, spec, &|_| true);
     prefix_traefik_names(state, stack, &mut [spec]);
 }
 
@@ -98,7 +104,7 @@ pub fn prepare(state: &State, stack: &str, spec: &mut ServiceSpec) {
 pub fn prepare_for_admin(state: &State, stack: &str, specs: &mut [&mut ServiceSpec]) {
     let allowed = allowed(state, stack);
     for spec in specs.iter_mut() {
-        drop_short_name(state, stack, spec, &|name| allowed.contains(&Allowed::Network(name.into())));
+        generated::drop_new_aliases(state, stack, spec, true, &|name| allowed.contains(&Allowed::Network(name.into())));
     }
     if allowed.iter().any(|allowed| matches!(allowed, Allowed::Domain(_)))
         && !traefik::shares_names(state, stack, specs)
@@ -119,19 +125,6 @@ pub fn keep_on_workers(state: &State, stack: &str, spec: &mut ServiceSpec) {
         && needs_workers(state, stack)
     {
         new.clone_from(old);
-    }
-}
-
-/// Removes the alias that a compose file gives each service from the selected networks of others.
-fn drop_short_name(state: &State, stack: &str, spec: &mut ServiceSpec, selects: &dyn Fn(&str) -> bool) {
-    let short = spec.name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
-    for attachment in &mut spec.task.networks {
-        if state
-            .find_network(&attachment.target)
-            .is_ok_and(|network| stack_of_network(network) != Some(stack) && selects(&network.spec.name))
-        {
-            attachment.aliases.retain(|alias| Some(alias.as_str()) != short);
-        }
     }
 }
 

@@ -10,6 +10,7 @@ use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::spec::{FailureAction, NetworkDriver, ServiceSpec, TaskSpec};
 use rswarm_types::{NetworkId, PayloadId};
 
+use super::generated::without_own;
 use super::owners::{services_of, stack_of_network, stack_of_payload, stack_of_service, stacks};
 use crate::apply::last_good;
 use crate::state::State;
@@ -19,6 +20,17 @@ use crate::state::State;
 /// If one container has more than the stack is allowed, a new image, a config, a shared volume or `exec` would give
 /// that to the deployers.
 pub fn locked(state: &State, stack: &str) -> Vec<String> {
+    locks(state, stack).lines
+}
+
+/// Returns the allowances that would end a stack's lock. Empty = it has none, or they would not be enough.
+pub fn missing_allowances(state: &State, stack: &str) -> Vec<Allowed> {
+    let Findings { lines, wanted, .. } = locks(state, stack);
+    let is_first = |(at, one): &(usize, &Allowed)| wanted.len() == lines.len() && !wanted[..*at].contains(one);
+    wanted.iter().enumerate().filter(is_first).map(|(_, one)| one.clone()).collect()
+}
+
+fn locks<'a>(state: &'a State, stack: &'a str) -> Findings<'a> {
     let mut findings = Findings::new(state, stack);
     for other in stacks(state) {
         if overlaps(stack, other) {
@@ -28,17 +40,19 @@ pub fn locked(state: &State, stack: &str) -> Vec<String> {
     for service in services_of(state, stack) {
         let (name, mut seen) = (&service.spec.name, Vec::<&TaskSpec>::new());
         if !service.removing {
-            findings.review(&format!("service {name}"), |review| review.service(&service.spec));
+            findings.review(&format!("service {name}"), |review| review.service(&without_own(state, &service.spec)));
             seen.push(&service.spec.task);
             if let Some(spec) = pending_revision(service) {
                 let object = format!("the revision of service {name} that a failure of its update restores");
-                findings.review(&object, |review| review.service(&spec));
+                findings.review(&object, |review| review.service(&without_own(state, &spec)));
             }
         }
         for task in state.tasks_of_service(service.id).filter(|task| !task.status.state.is_terminal()) {
             let spec = &task.spec.task;
             if !seen.iter().any(|known| std::ptr::eq(*known, spec) || *known == spec) {
-                findings.review(&format!("an old task of service {name}"), |review| review.task(spec));
+                findings.review(&format!("an old task of service {name}"), |review| {
+                    review.task(&without_own(state, &task.spec).task)
+                });
                 seen.push(spec);
             }
         }
@@ -47,10 +61,10 @@ pub fn locked(state: &State, stack: &str) -> Vec<String> {
     if let Some(target) = state.pending_rollback(stack) {
         for spec in target.specs().filter(|spec| has_prefix(&spec.name, stack)) {
             let object = format!("service {} of deploy {}, which a failed deploy restores", spec.name, target.number);
-            findings.review(&object, |review| review.service(spec));
+            findings.review(&object, |review| review.service(&without_own(state, spec)));
         }
     }
-    findings.lines
+    findings
 }
 
 /// Returns whether two different stacks could own the same names. DNS and Traefik ignore the case of names.
@@ -81,11 +95,13 @@ pub(super) struct Findings<'a> {
     pub stack: &'a str,
     /// One line for each setting, with its object and the fix.
     pub lines: Vec<String>,
+    /// The allowance for each line that has one.
+    wanted: Vec<Allowed>,
 }
 
 impl<'a> Findings<'a> {
     pub fn new(state: &'a State, stack: &'a str) -> Self {
-        Self { state, stack, lines: Vec::new() }
+        Self { state, stack, lines: Vec::new(), wanted: Vec::new() }
     }
 
     pub fn refuse(&mut self, object: &str, problem: &str, advice: &str) {
@@ -111,7 +127,8 @@ impl<'a> Findings<'a> {
                 Reference::Volume(_) => {}
             }
         }
-        for Excess { field, advice } in review.excesses {
+        for Excess { field, advice, wanted } in review.excesses {
+            self.wanted.extend(wanted);
             self.refuse(object, &field, &advice);
         }
     }

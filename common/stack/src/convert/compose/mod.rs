@@ -65,12 +65,9 @@ pub fn finish(
     (0..specs.len()).for_each(|at| inherit(specs, at, &mut done));
     let payloads = paths::resolve(context, compose, &entries, specs, report);
     place(&entries, specs);
-    match compose.home.is_limited || compose.home.has_deployers {
-        true => report.warn_at(
-            services.place,
-            &format!("in a stack with deployers, containers lack Docker's capabilities {}", DOCKER_ADDS.join(" and ")),
-        ),
-        false => specs.iter_mut().for_each(add_capabilities),
+    // In a stack with deployers, the managers decide: a service keeps them if it has them.
+    if !compose.home.is_limited && !compose.home.has_deployers {
+        specs.iter_mut().for_each(add_capabilities);
     }
     payloads
 }

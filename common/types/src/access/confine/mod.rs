@@ -55,6 +55,8 @@ pub struct Excess {
     /// The setting with its value, such as `bind mount "/etc"`.
     pub field: String,
     pub advice: String,
+    /// The allowance that permits the setting.
+    pub wanted: Option<Allowed>,
 }
 
 /// A part of a spec that names something which others may own.
@@ -103,13 +105,14 @@ impl<'a> Review<'a> {
 
     /// Records a setting that no allowance permits.
     pub fn refuse(&mut self, field: String, advice: impl Into<String>) {
-        self.excesses.push(Excess { field, advice: advice.into() });
+        self.excesses.push(Excess { field, advice: advice.into(), wanted: None });
     }
 
     /// Records a setting unless the stack has this allowance.
     pub fn need(&mut self, field: String, wanted: &Allowed) {
         if !self.allows(wanted) {
-            self.refuse(field, format!("an admin can allow it: rswarm stack allow {wanted} {}", self.stack));
+            let advice = format!("an admin can allow it: rswarm stack allow {wanted} {}", self.stack);
+            self.excesses.push(Excess { field, advice, wanted: Some(wanted.clone()) });
         }
     }
 
