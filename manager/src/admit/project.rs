@@ -30,6 +30,15 @@ pub(super) fn check_name(before: &State, after: &State, change: &StackChange) ->
     )))
 }
 
+/// A stopped database counts as a writer, because nothing checks its folder when it starts again.
+fn has_database(spec: &ServiceSpec) -> bool {
+    spec.task
+        .container
+        .mounts
+        .iter()
+        .any(|mount| !mount.bind.project_path.is_empty() && spec.may_have_database_in(mount))
+}
+
 fn has_data(state: &State, stack: &StackRecord) -> bool {
     !state.data_of_stack(&stack.name).is_empty() || !stack.folders.is_empty()
 }
@@ -68,7 +77,7 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
     for old in before.stacks().filter(|old| old.name != new.name && old.home == new.home) {
         let Some(origin) = &old.origin else { continue };
         let is_renamed = project.vanished.contains(&old.name)
-            && (origin.is_same_folder(&project.origin) || origin.identity.is_empty() && is_same_project(old, new));
+            && (origin.is_same_folder(&project.origin) || is_same_project(old, new));
         for folder in old.folders.iter().filter(|folder| folder.is_written) {
             let (path, name) = (&folder.path, &old.name);
             let mut own = new.folders.iter().filter(|own| own.state != FolderState::Volume);
@@ -82,7 +91,9 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
                     old.volume_of(folder)
                 )));
             }
-            if is_renamed && before.members(name).iter().any(|service| !service.is_stopped()) {
+            if is_renamed
+                && before.members(name).iter().any(|service| !service.is_stopped() || has_database(&service.spec))
+            {
                 return Err(Refusal::Conflict(format!(
                     "stack {name} already runs on {path}, from before the project's folder was renamed\n       \
                      update it with -p {name}, or first: rswarm down -p {name}"

@@ -53,17 +53,17 @@ impl LocalApi {
     /// Checks a standalone container before it is created.
     pub(super) async fn check_container(&self, container: &ContainerSpec) -> Result<(), Status> {
         self.check_project(&container.labels).await?;
-        self.check_database(container)?;
+        self.check_own_tasks(container)?;
         self.check_volumes(&container.mounts).await
     }
 
-    /// Refuses a second database of Docker Compose on a node that cannot read its tasks, such as a locked manager.
-    fn check_database(&self, container: &ContainerSpec) -> Result<(), Status> {
+    /// Refuses a container of Docker Compose on the data of a running task, if the node cannot tell that task's project.
+    fn check_own_tasks(&self, container: &ContainerSpec) -> Result<(), Status> {
         let Some(project) = project_of(&container.labels).filter(|_| self.cluster_worker().is_err()) else {
             return Ok(());
         };
-        let mut databases = container.mounts.iter().filter(|mount| mount.is_at_database_folder() && !mount.read_only);
-        if databases.any(|mount| self.daemon.runtime.has_task_on(&mount.source)) {
+        let mut written = container.mounts.iter().filter(|mount| !mount.read_only);
+        if written.any(|mount| self.daemon.runtime.has_task_on(&mount.source)) {
             return Err(Status::invalid_argument(refusal(project)));
         }
         Ok(())

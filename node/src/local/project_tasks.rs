@@ -204,10 +204,17 @@ impl ProjectService {
         if spec.mode == ServiceMode::Global || spec.tasks_at_most() > 1 {
             return Err(refusal("its replicas stop and start together"));
         }
-        match self.managers.switch(stack, verb, vec![name.clone()], order).await.map(drop) {
+        match self.managers.switch(stack, verb, vec![name.clone()], order).await.map(log_warnings) {
             Err(error) if error.code() != Code::AlreadyExists => Err(refusal(error.message())),
             done => done,
         }
+    }
+}
+
+/// Docker's answer to a start has no place for warnings.
+fn log_warnings(warnings: Vec<String>) {
+    for warning in warnings {
+        tracing::warn!(warning, "a container starts with a warning");
     }
 }
 

@@ -31,9 +31,12 @@ impl RealHost {
                 return Err(PrepareError::Waiting(told(why + &advice)));
             }
             check_listed_disks(folder.clone()).await.map_err(|why| PrepareError::Waiting(told(why)))?;
+            if !mount.read_only && task.spec.may_have_database_in(mount) {
+                check_disks_of_database(folder.clone()).await.map_err(|why| PrepareError::Failed(told(why)))?;
+            }
             // The managers forbid creating a folder that has had data. A job may find its last output deleted.
             let must_exist = !mount.bind.project_path.is_empty() && !mount.bind.create_source && !mount.read_only;
-            if must_exist && !task.spec.mode.is_job() && !folder.exists() {
+            if must_exist && !task.spec.mode.is_job() && is_missing(folder.clone()).await {
                 let why = told("it is missing; put it back, or create it to start empty".to_owned());
                 return Err(PrepareError::Waiting(format!("{HELD}{why}")));
             }
@@ -135,4 +138,20 @@ async fn check_listed_disks(folder: PathBuf) -> Result<(), String> {
         Ok(Some(disk)) => Err(disk.to_string()),
         Err(error) => Err(format!("cannot list the host's disks: {error}")),
     }
+}
+
+/// Fails if a database lacks a listed disk, also after the boot. No record covers a disk inside its folder, or a
+/// standalone container.
+async fn check_disks_of_database(folder: PathBuf) -> Result<(), String> {
+    let listed = blocking(move || Ok::<_, std::io::Error>((disks::missing()?, disks::resolve(&folder))));
+    let (missing, folder) = listed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    missing
+        .iter()
+        .find(|disk| disk.holds(&folder) || disk.is_part_of(&folder))
+        .map_or(Ok(()), |disk| Err(disk.to_string()))
+}
+
+/// The start reports any other error.
+async fn is_missing(folder: PathBuf) -> bool {
+    matches!(blocking(move || folder.try_exists()).await, Ok(Ok(false)))
 }

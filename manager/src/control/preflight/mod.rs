@@ -106,6 +106,11 @@ impl ControlService {
         let failed = |why: String| Ok(vec![format!("cannot prepare the folders on node {name}: {why}")]);
         let facts = match order(starts.iter().map(|start| start.order.clone()).collect()).await {
             Ok(answer) => answer.paths,
+            Err(why) if starts.iter().any(Start::is_abandoned) => {
+                let problem =
+                    format!("cannot tell whether the project's earlier folder is on a missing disk of node {name}");
+                return Err(Status::failed_precondition(format!("{problem}: {why}; try again")));
+            }
             Err(why) => return failed(why),
         };
         let (mut changes, mut warnings) = (Vec::new(), Vec::new());
@@ -127,7 +132,7 @@ impl ControlService {
         {
             return Ok(None);
         }
-        let declared = tokio::time::timeout(NODE_TIMEOUT, self.image_volumes(state, service)).await;
+        let declared = tokio::time::timeout(2 * NODE_TIMEOUT, self.image_volumes(state, service)).await;
         let is_strict = trial.is_unattended && state.is_guarded(spec);
         let advice = format!("to deploy this commit anyway: rswarm stack sync {}", spec.stack().unwrap_or_default());
         let declared = match declared.unwrap_or_else(|_| Err("no answer came".to_owned())) {
@@ -138,7 +143,10 @@ impl ControlService {
                     "cannot read the VOLUMEs of {image}: {why}\n       {advice}"
                 )));
             }
-            Err(_) => return Ok(None),
+            Err(why) => {
+                let is_database = spec.task.container.mounts.iter().any(|mount| spec.has_database_in(mount));
+                return Ok(is_database.then(|| format!("cannot check whether {image} has moved its VOLUME: {why}")));
+            }
         };
         let Some(moved) = state.moved_volume(spec, &declared) else { return Ok(None) };
         let text = format!("service {}: {}; {}", spec.name, moved.problem, moved.remedy);

@@ -40,7 +40,8 @@ pub(super) fn starts<'a>(trial: &Trial<'a>, services: &[&'a Service]) -> BTreeMa
         if accepted.is_empty() && (!spec.is_compose() || runs && !is_replaced) {
             continue;
         }
-        let (changed, nodes) = (left_data(before, after, service), nodes_of(after, service));
+        // In `after`, the command's own consents hide some of these paths.
+        let (changed, nodes) = (left_data(before, before, service), nodes_of(after, service));
         for mount in &spec.task.container.mounts {
             let Some(order) = question(service, mount) else { continue };
             let is_accepted = accepted.iter().any(|path| mount.is_at(path));
@@ -88,6 +89,11 @@ fn question(service: &Service, mount: &Mount) -> Option<pb::PathOrder> {
 }
 
 impl Start<'_> {
+    /// Returns whether the command leaves this path for a copy of the project.
+    pub fn is_abandoned(&self) -> bool {
+        self.mount.kind == MountKind::Bind && self.order.path != self.mount.source
+    }
+
     /// Returns the order that changes the node, if the path needs one.
     pub fn decide(
         &self,

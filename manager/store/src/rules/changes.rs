@@ -14,7 +14,7 @@ use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::task::Slot;
 use rswarm_types::volume::{BackupSettings, Hook, VolumePolicy, VolumeSettings};
 
-use super::generated::{predecessor, without_kept, without_own};
+use super::generated::{predecessor, without_kept};
 use super::owners::{services_of, services_outside, stack_of_service};
 use super::review::{Findings, allowed, rolls_back};
 use crate::state::State;
@@ -53,7 +53,7 @@ impl Findings<'_> {
         let (state, stack, spec) = (self.state, self.stack, &*service.spec);
         let (object, login_of) = (format!("service {}", spec.name), kept_login(before, service, auth));
         self.review(&object, |review| {
-            review.service(&without_kept(state, spec, predecessor(before, stack, spec).into_iter().flat_map(specs)));
+            review.service(&without_kept(state, spec, predecessor(before, stack, spec).map(|old| &*old.spec)));
             check_login(review, login_of.as_deref(), spec);
             check_claims(before, review);
             let image = &spec.task.container.image;
@@ -109,7 +109,7 @@ impl Findings<'_> {
         for revision in &service.revisions {
             let object = format!("service {}, which {cause} can return to revision {}", spec.name, revision.number);
             self.review(&object, |review| {
-                review.service(&without_own(state, &revision.spec));
+                review.service(&without_kept(state, &revision.spec, Some(spec)));
                 check_login(review, login_of, &revision.spec);
             });
         }

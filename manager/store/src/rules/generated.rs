@@ -23,14 +23,10 @@ pub(super) fn predecessor<'a>(state: &'a State, stack: &str, spec: &ServiceSpec)
     (stack_of_service(old) == Some(stack)).then_some(old)
 }
 
-/// Returns a spec for its review, without the generated settings that one of the `earlier` specs has too.
-pub(super) fn without_kept<'a>(
-    state: &State,
-    spec: &ServiceSpec,
-    earlier: impl IntoIterator<Item = &'a ServiceSpec>,
-) -> ServiceSpec {
+/// Returns a spec for its review, without the generated settings that the service's `present` spec has too.
+pub(super) fn without_kept(state: &State, spec: &ServiceSpec, present: Option<&ServiceSpec>) -> ServiceSpec {
     let mut spec = spec.clone();
-    for old in earlier.into_iter().filter(|_| state.level() >= GENERATED_LEVEL) {
+    if let Some(old) = present.filter(|_| state.level() >= GENERATED_LEVEL) {
         let (names, had, has) = (aliases(old), &old.task.container, &mut spec.task.container);
         for attachment in &mut spec.task.networks {
             let Some(same) = old.task.networks.iter().find(|own| own.target == attachment.target) else { continue };
@@ -49,7 +45,7 @@ pub(super) fn without_kept<'a>(
 
 /// Like [`without_kept`], for a spec that the cluster already has.
 pub(super) fn without_own(state: &State, spec: &ServiceSpec) -> ServiceSpec {
-    without_kept(state, spec, [spec])
+    without_kept(state, spec, Some(spec))
 }
 
 /// Removes generated aliases from the selected networks of others, unless the service already has them there.

@@ -240,6 +240,13 @@ impl Paths<'_> {
             None => {}
         }
         if used.found == Found::Nothing && used.is_writable && home.secrets.contains(&secret) {
+            // A commit that deletes a file must not replace it with an empty volume.
+            if !home.is_here {
+                return Err(format!(
+                    "does not exist; restore it if it had files, or start with an empty folder: mkdir -p {}",
+                    rswarm_types::shell::quoted(&text(&full))
+                ));
+            }
             warn("has travelled with the stack, but no longer exists, so the service gets an empty folder".into());
         }
         if let Some(outer) = outer {
