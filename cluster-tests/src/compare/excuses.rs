@@ -6,10 +6,10 @@ use std::path::Path;
 use anyhow::Result;
 use serde_json::Value;
 
+use super::Script;
 use super::engine::Engine;
 use super::facts::Kind;
 use super::file::DATABASE_PATH;
-use super::{Script, Variant};
 
 pub struct Excuse {
     pub name: &'static str,
@@ -64,11 +64,10 @@ const KNOWN_FAILURES: &[Excuse] = &[
         applies: |it| it.earlier.last().is_some_and(|step| step.starts_with("docker ") && step.contains(" rm ")),
     },
     Excuse {
-        name: "a reboot splits a project",
-        effect: Parts,
-        applies: |it| it.step == "reboot" && it.variant == Variant::SecondNode,
+        name: "a change of ports keeps a container's files",
+        effect: Allows(&[Kind::OwnRows]),
+        applies: |it| it.has_changed_ports(),
     },
-    Excuse { name: "TMP oom", effect: Allows(&[Kind::OomScore]), applies: |_| std::env::var_os("TMP_OOM").is_some() },
 ];
 
 pub fn all() -> impl Iterator<Item = &'static Excuse> {
@@ -84,7 +83,6 @@ impl Excuse {
 /// The state of Docker's host before a step.
 pub(super) struct Situation<'a> {
     docker: &'a Engine<'a>,
-    variant: Variant,
     earlier: &'a [String],
     step: &'a str,
     folder: String,
@@ -123,7 +121,7 @@ impl<'a> Situation<'a> {
         let file = std::fs::read(docker.outside(&folder).join("compose.yaml")).unwrap_or_default();
         let (file, has_disk) = (serde_json::from_slice(&file).unwrap_or_default(), docker.has_disk()?);
         let (earlier, step) = (&script.steps[..number], &script.steps[number]);
-        Ok(Self { docker, variant: script.variant, earlier, step, folder, file, mounts, has_disk })
+        Ok(Self { docker, earlier, step, folder, file, mounts, has_disk })
     }
 
     fn is_up(&self) -> bool {
@@ -178,6 +176,13 @@ impl<'a> Situation<'a> {
 
     fn lacks_folder(&self) -> bool {
         self.mounts.iter().any(|mount| mount.is_running && mount.source.starts_with('/') && !self.exists(&mount.source))
+    }
+
+    fn has_changed_ports(&self) -> bool {
+        let files = self.earlier.iter().filter(|step| step.ends_with("> compose.yaml"));
+        let mut counts: Vec<usize> = files.map(|file| file.matches(":80\"").count()).collect();
+        counts.dedup();
+        counts.len() > 1
     }
 
     /// Returns whether the database has had several sources, and a volume among them.

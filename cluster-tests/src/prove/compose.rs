@@ -29,9 +29,6 @@ fn run(case: &Case) -> Result<Counts> {
     };
     let began = Instant::now();
     let plan = plan.shrink(played.steps, |simpler| {
-        if std::env::var_os("TMP_NOSHRINK").is_some() {
-            return false;
-        }
         let Some(Ok(again)) = (began.elapsed() < SHRINK_FOR).then(|| play(simpler, Dockerd::Newer)) else {
             return false;
         };

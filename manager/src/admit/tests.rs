@@ -49,8 +49,9 @@ fn running(spec: ServiceSpec) -> Lab {
 }
 
 #[test]
-fn a_renamed_service_is_refused_while_its_predecessor_would_keep_running() {
+fn a_renamed_database_is_refused_while_its_predecessor_would_keep_running() {
     let mut spec = service("db", "rows", "/rows");
+    spec.task.container.env.push("PGDATA=/rows".into());
     spec.labels.remove(COMPOSE_LABEL);
     let lab = running(spec.clone());
     spec.name = "shop_pg".into();
@@ -69,23 +70,29 @@ fn a_renamed_service_is_refused_while_its_predecessor_would_keep_running() {
     assert_eq!(accepts(&spec, false), [true, true]);
 }
 
+/// Returns the warnings of a deploy, which must be admitted.
+fn warnings(lab: &Lab, body: Body) -> String {
+    let mut after = lab.state.clone();
+    try_out(&mut after, admit(&lab.state, body, TimestampMs(lab.now)).unwrap(), TimestampMs(0)).result.unwrap();
+    crate::troubles::data::of_stack(&lab.state, &after, "shop").join("\n")
+}
+
 #[test]
-fn a_consent_holds_for_one_change() {
-    let [old, new] = ["/old", "/new"].map(|folder| [service("db", folder, PATH)]);
+fn another_folder_starts_with_one_warning() {
+    let [old, mut new] = ["/old", "/new"].map(|folder| [service("db", folder, PATH)]);
     let mut lab = running(old[0].clone());
-    assert!(!admits(&lab, deploy(&new, &[&format!("web:{PATH}")])));
-    force(&mut lab, deploy(&old, &[PATH]));
-    assert!(!admits(&lab, deploy(&new, &[])));
-    force(&mut lab, deploy(&new, &[&format!("db:{PATH}")]));
-    assert_eq!(lab.running(DB).len(), 1);
-    assert!(!admits(&lab, deploy(&old, &[])));
+    assert!(warnings(&lab, deploy(&new, &[])).contains("nothing is copied from /old"));
+    force(&mut lab, deploy(&new, &[]));
+    assert_eq!(lab.running(DB)[0].spec.task.container.mounts[0].source, "/new");
+    new[0].task.force_update += 1;
+    assert_eq!(warnings(&lab, deploy(&new, &[])), "");
 }
 
 #[test]
 fn the_refusal_of_an_update_names_the_command_that_has_the_flag() {
     let mut spec = service("db", "rows", PATH);
     let lab = running(spec.clone());
-    spec.task.container.mounts.clear();
+    spec.mode = rswarm_types::spec::ServiceMode::Replicated { replicas: 2 };
     let update = Body::UpdateService {
         id: DB,
         version: lab.state.service(DB).unwrap().meta.version,
@@ -100,7 +107,7 @@ fn the_refusal_of_an_update_names_the_command_that_has_the_flag() {
 }
 
 #[test]
-fn a_new_name_of_a_volume_is_consent_but_a_rollback_and_other_updates_are_not() {
+fn a_rollback_starts_on_the_earlier_volume() {
     let mut lab = running(service("db", "old", PATH));
     let renamed = deploy(&[service("db", "new", PATH)], &[]);
     assert!(admits(&lab, renamed.clone()));
@@ -108,8 +115,7 @@ fn a_new_name_of_a_volume_is_consent_but_a_rollback_and_other_updates_are_not() 
     lab.rollback(DB);
     lab.update(DB, |spec| spec.task.force_update += 1);
     lab.run_for(Duration::from_secs(30));
-    assert!(lab.running(DB).is_empty());
-    assert!(lab.tasks(DB).iter().any(|task| task.status.error.contains(&format!("--accept-data {PATH}"))));
+    assert_eq!(lab.running(DB)[0].spec.task.container.mounts[0].source, "old");
 }
 
 #[test]
@@ -262,27 +268,27 @@ fn a_rollback_to_an_image_without_a_registry_survives_down_and_up() {
 }
 
 #[test]
-fn a_new_mount_inside_a_volume_needs_consent() {
+fn a_new_mount_inside_a_volume_gets_a_warning() {
     let mut spec = service("db", "site", "/site");
     let lab = running(spec.clone());
     spec.task.container.mounts.extend(service("db", "uploads", "/site/uploads").task.container.mounts);
     let specs = [spec];
-    assert!(!admits(&lab, deploy(&specs, &[])));
+    assert!(warnings(&lab, deploy(&specs, &[])).contains("hides any files"));
     assert!(admits(&lab, deploy(&specs, &["/site/uploads"])));
 }
 
 #[test]
-fn a_rename_after_down_keeps_the_check_of_its_folders() {
+fn a_renamed_database_is_told_of_its_earlier_folder() {
     let with_folder = |name: &str, folder: &str| {
-        let mut spec = service(name, &format!("/shop/{folder}"), "/uploads");
+        let mut spec = service(name, &format!("/shop/{folder}"), PATH);
         spec.task.container.mounts[0].bind.project_path = format!("./{folder}");
         spec.task.container.args = vec![name.to_owned()];
         spec
     };
     let mut lab = running(with_folder("db", "old"));
     force(&mut lab, Body::RemoveStack { name: "shop".into() });
-    assert!(admits(&lab, deploy(&[with_folder("web", "old")], &[])));
-    assert!(!admits(&lab, deploy(&[with_folder("web", "new")], &[])));
+    assert_eq!(warnings(&lab, deploy(&[with_folder("web", "old")], &[])), "");
+    assert!(warnings(&lab, deploy(&[with_folder("web", "new")], &[])).contains("/shop/old"));
 }
 
 #[test]

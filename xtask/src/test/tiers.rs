@@ -71,6 +71,7 @@ pub const MAIN_CLUSTERS: &[&str] = &[
 
 /// Tests that keep the machine busy for a minute or more. Beside other tests, their nodes would miss heartbeats.
 pub const HEAVY_CLUSTERS: &[&str] = &[
+    "::netns_tools compare::",
     "::netns_tools prove::",
     "::netns_tools scale::",
     "::netns dashboard::",

@@ -234,7 +234,7 @@ fn an_empty_mount_point_passes_neither_for_the_data_folder_nor_for_a_containers_
     let album = format!(
         "--mount type=bind,src={root}/photos,dst=/p {BUSYBOX} sh -c 'cp /p/photo /p/copy; touch /p/ran; sleep 999'"
     );
-    cluster.create(&format!("--detach --name album --restart-delay 500ms {album}"));
+    cluster.create(&format!("--detach --name album --env PGDATA=/p --restart-delay 500ms {album}"));
     cluster.until("the task does not start", || has_logged("photos is not mounted"));
     sh(m1, &format!("mount -n --bind {root}/disk {root}/photos"));
     cluster.until("the task finds its data", || text(folder.path().join("disk/copy")) == "wedding\n");

@@ -70,8 +70,6 @@ fn a_new_home_needs_the_folders_of_the_lost_one(cluster: &Cluster) {
     cluster.until("the task waits for consent", || rswarm(cluster.manager(), "status").stdout.contains(consent));
     cluster.run(consent);
     notes.run("down");
-    let renamed = Project::new(cluster, "notes", &[("pg", "volumes: [/data]")], "");
-    refused(cluster.manager(), &renamed.line("up")).says(4, &["data in volume notes_db.1.data"]);
     let named = |name: &str| {
         Project::new(
             cluster,
@@ -80,10 +78,10 @@ fn a_new_home_needs_the_folders_of_the_lost_one(cluster: &Cluster) {
             &format!("volumes: {{rows: {{name: {name}}}}}"),
         )
     };
-    refused(cluster.manager(), &named("rows").line("up")).says(4, &["`name: notes_db.1.data`"]);
+    let warnings = rswarm(cluster.manager(), &named("rows").line("up --dry-run")).stderr;
+    assert!(warnings.contains("its data stays in volume notes_db.1.data"), "{warnings}");
     named("notes_db.1.data").run("up");
     refused(cluster.manager(), &new.line("up")).says(4, &["a node that was removed"]);
-    refused(cluster.manager(), &new.line("up --here")).says(4, &["./data is missing here"]);
     new.write("data/rows", "copied");
     new.run("up --here");
     assert_eq!(cluster.run("exec wiki_db cat /data/rows"), "copied");
@@ -127,7 +125,7 @@ fn files_travel(cluster: &Cluster) {
 }
 
 fn folders_keep_data(cluster: &Cluster) {
-    let services = [("db", "volumes: ['./data:/data']")];
+    let services = [("db", "volumes: ['./data:/data'], environment: [PGDATA=/data]")];
     let project = Project::new(cluster, "shop", &services, "");
     let add = |row: u32| cluster.run(&format!("exec shop_db sh -c 'printf {row} >> /data/rows; cat /data/rows'"));
     project.run("up");
@@ -140,9 +138,10 @@ fn folders_keep_data(cluster: &Cluster) {
     refused(cluster.manager(), &project.line("up -p twin")).says(4, &["shop_db runs the same program"]);
     let (data, away) = (project.folder.join("data"), project.folder.join("away"));
     fs::rename(&data, &away).unwrap();
-    refused(cluster.manager(), &project.line("up")).says(2, &["./data had data, and is gone"]);
-    assert!(!rswarm(cluster.manager(), "service update --quiet --force shop_db").is_success() && !data.exists());
+    project.run("up");
+    assert!(!data.exists(), "a deploy that starts nothing creates nothing");
     fs::rename(&away, &data).unwrap();
+    cluster.run("service update --quiet --force shop_db");
 
     cluster.run(&format!("run -d --name writer -v {}:/data {BUSYBOX} sleep 999", data.display()));
     refused(cluster.manager(), &project.line("up --to-volume ./data")).says(1, &["belongs to no service"]);

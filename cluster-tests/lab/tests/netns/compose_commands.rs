@@ -40,7 +40,7 @@ fn a_project_is_installed_and_backed_up(cluster: &Cluster) {
     shop.says("rswarm compose ls", "running(2)");
     shop.says("rswarm compose link --prefix $PWD; bin/docker-compose config --services", "web\ndb");
     the_link_follows_dockers_context(&shop);
-    shop.refuses(
+    shop.says(
         "sed \"s,'rows:/rows',,\" compose.yml >bare.yml; rswarm compose -f bare.yml run --rm --no-deps web true",
         "would lack its data",
     );

@@ -140,10 +140,8 @@ fn a_commit_needs_consent_for_other_data(ops: &Ops) {
     ops.push("mail", "volumes: ['./one:/rows']");
     ops.sh("rswarm stack deploy -q --compose --pull never --git https://$SERVER/mail.git#main --git-secret mail mail");
     ops.push("mail", "volumes: ['./two:/rows']");
-    ops.fails("rswarm stack sync -q mail", "--accept-data /rows");
-    ops.sh("rswarm stack sync -q --accept-data /rows mail");
+    ops.sh("rswarm stack sync -q mail");
     ops.push("mail", "volumes: ['./three:/rows']");
-    ops.fails("rswarm stack sync -q mail", "--accept-data /rows");
     for wanted in ["its data stays in volume mail_folder.two", "the variables of stack mail stay as they were"] {
         ops.fails("rswarm stack sync -q --set PW=sesame mail", wanted);
     }

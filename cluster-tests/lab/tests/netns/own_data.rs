@@ -25,9 +25,8 @@ fn nodes_protect_the_data_of_projects() {
     a_restart_waits_for_a_lost_folder(&cluster, &folder);
     the_journal_outlives_down_unless_its_database_changes(&cluster, &folder);
     down(&cluster);
-    removing_the_record_accepts_a_lost_disk(&cluster, &folder);
+    the_advised_command_gives_up_a_lost_disk(&cluster, &folder);
     a_new_volume_does_not_expire_the_backups_of_a_removed_one(&cluster, &folder);
-    a_restart_waits_in_a_fresh_clone_until_up_accepts_it(&cluster, &folder);
 }
 
 #[track_caller]
@@ -178,40 +177,18 @@ fn a_replaced_database_gets_no_old_journal(cluster: &Cluster, folder: &Path) {
 
 fn a_restart_waits_for_a_lost_folder(cluster: &Cluster, folder: &Path) {
     let on_host = |script: &str| sh(cluster.manager(), &format!("cd {}; {script}", folder.display()));
-    on_host("echo rows > data/table; mv data old; mkdir data; touch data/.gitkeep");
+    on_host("echo rows > data/table; mv data old");
     cluster.run(&format!("kill {}", cluster.run("ps -q").trim()));
-    await_reason(cluster, "an empty one has replaced it");
-    on_host("rm -r data; mv old data");
+    await_reason(cluster, "it is missing");
+    on_host("mv old data");
     cluster.await_running("shop_db", 1);
     assert_eq!(cluster.run("exec shop_db cat /data/table"), "rows\n");
 
     stop(cluster);
     on_host("rm -r data");
-    cluster.run("service update -d --env-add LOST=1 --replicas 1 shop_db");
-    await_reason(cluster, "it is missing");
-    let tasks = cluster.run("service ps --no-trunc shop_db");
-    on_host(tasks.split_once("run on that node: ").unwrap().1.split(['"', '\n']).next().unwrap());
+    let said = rswarm(cluster.manager(), "service update -d --env-add LOST=1 --replicas 1 shop_db").stderr;
+    assert!(said.contains("data is missing on node m1, and starts empty"), "{said}");
     cluster.await_running("shop_db", 1);
-}
-
-fn a_restart_waits_in_a_fresh_clone_until_up_accepts_it(cluster: &Cluster, folder: &Path) {
-    let project = folder.with_file_name("wiki");
-    let clone = || {
-        fs::create_dir_all(project.join("data")).unwrap();
-        fs::write(project.join("data/README"), "The database lives here.").unwrap();
-        let deploy = "{restart_policy: {delay: 100ms}, update_config: {monitor: 100ms}}";
-        let db = format!("image: {BUSYBOX}, command: sleep 999, stop_signal: SIGKILL, volumes: ['./data:/data']");
-        fs::write(project.join("compose.yaml"), format!("services: {{db: {{{db}, deploy: {deploy}}}}}")).unwrap();
-    };
-    clone();
-    up(cluster, &project);
-    fs::rename(&project, folder.with_file_name("old-wiki")).unwrap();
-    clone();
-    cluster.run("service update -d --force wiki_db");
-    cluster
-        .until("the task waits", || cluster.run("service ps --no-trunc wiki_db").contains("a new copy of the project"));
-    cluster.run(&format!("up --accept-data /data --project-directory {}", project.display()));
-    cluster.await_running("wiki_db", 1);
 }
 
 fn the_journal_outlives_down_unless_its_database_changes(cluster: &Cluster, folder: &Path) {
@@ -232,15 +209,14 @@ fn the_journal_outlives_down_unless_its_database_changes(cluster: &Cluster, fold
     assert_eq!(sh(cluster.manager(), "cat /var/lib/rswarm/containers/.journals/*/item-wal"), "more");
 }
 
-fn removing_the_record_accepts_a_lost_disk(cluster: &Cluster, folder: &Path) {
+fn the_advised_command_gives_up_a_lost_disk(cluster: &Cluster, folder: &Path) {
     let (m1, point) = (cluster.manager(), folder.join("mnt").display().to_string());
-    sh(m1, &format!("umount -n --lazy {point}; mount -n -t ramfs other {point}"));
+    sh(m1, &format!("umount -n --lazy {point}"));
     let mount = format!("--constraint node.hostname==m1 --mount type=bind,src={point},dst=/d");
     cluster.create(&format!("-d --name shop_db {mount} {BUSYBOX} sleep 999"));
-    await_reason(cluster, "rm /var/lib/rswarm/containers/.disks/");
-    sh(m1, "truncate -s 1 /var/lib/rswarm/containers/.disks/*mnt*");
-    await_reason(cluster, "cannot tell whether its disk is mounted");
-    sh(m1, "rm /var/lib/rswarm/containers/.disks/*mnt*");
+    let advice = "service update --accept-data /d shop_db";
+    await_reason(cluster, advice);
+    cluster.run(advice);
     cluster.await_running("shop_db", 1);
 }
 

@@ -19,8 +19,11 @@ fn a_project_keeps_its_data_through_every_entrance() {
     }
     projects_get_their_records_without_a_restart(&cluster);
     std::thread::scope(|scope| {
-        for part in [every_entrance_refuses_other_data, a_folder_and_its_name_stay_together, an_image_moves_its_volume]
-        {
+        for part in [
+            every_entrance_refuses_only_a_second_database,
+            a_folder_and_its_name_stay_together,
+            an_image_moves_its_volume,
+        ] {
             let cluster = &cluster;
             scope.spawn(move || part(cluster));
         }
@@ -39,7 +42,6 @@ fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
     for project in [&running, &down] {
         project.says(&format!("rswarm up -q; {}", in_task("touch")), "");
     }
-    running.refuses("rswarm service update --mount-rm /db running_web", "--accept-data /db");
     down.says("rswarm down", "");
     let container = cluster.container("m1", "running_web");
     for host in ["w1", "m1"].map(|name| cluster.host(name)) {
@@ -49,13 +51,8 @@ fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
     }
     cluster.until("the level rises", || down.try_sh("rswarm stack rm --forget unknown").is_ok());
     down.says("rswarm stack data -q down | LC_ALL=C sort", "./rows\ndb\nweb:/site\n");
-    down.refuses("sed 's,db:/db,/db,' compose.yml >changed.yml; rswarm up -f changed.yml", "volume down_db");
-    down.refuses("cd ..; mv down away; cd away; rswarm up", "rswarm up -p down");
-    running.refuses(
-        "cd ..; mv away down; mv running away; cp -a away running; cd running; rswarm up",
-        "--accept-data /rows",
-    );
-    running.says("cd ..; rm -r running; mv away running", "");
+    down.says("sed 's,db:/db,/db,' compose.yml >changed.yml; rswarm up --dry-run -f changed.yml", "volume down_db");
+    down.says("cd ..; mv down away; cd away; rswarm up --dry-run; cd ..; mv away down", "use -p down");
     for project in [&running, &down] {
         project.says(&format!("rswarm stack deploy -q -c compose.yml $(basename $PWD); {}", in_task("ls")), "");
         project.says("rswarm stack data -q $(basename $PWD) | LC_ALL=C sort", "./rows\ndb\nweb:/site\n");
@@ -63,34 +60,40 @@ fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
     assert_eq!(cluster.container("m1", "running_web"), container);
 }
 
-fn every_entrance_refuses_other_data(cluster: &Cluster) {
+fn every_entrance_refuses_only_a_second_database(cluster: &Cluster) {
     let shop = Project::new(cluster, "shop", "volumes: ['./old:/var/lib/postgresql']", "");
-    let refusal = "--accept-data /var/lib/postgresql";
-    shop.says(&format!("rswarm up -q; sed -i s/old:/new:/ compose.yml; rswarm up -q {refusal}"), "its data stays in");
-    shop.says("rswarm exec shop_web touch /var/lib/postgresql/rows", "");
-    let in_files = ["s/new:/other:/", "s/volumes:/x-volumes:/", "s/volumes:/scale: 2, volumes:/"];
-    for change in in_files {
-        shop.says(&format!("sed '{change}' compose.yml >changed.yml"), "");
-        for entrance in ["up -f changed.yml", "up --dry-run -f changed.yml", "stack deploy -c changed.yml shop"] {
-            shop.refuses(&format!("rswarm {entrance}"), refusal);
-        }
-        shop.refuses("rswarm stack deploy --checkout .. --checkout /shop -c changed.yml shop", refusal);
-        shop.says("python3 upload.py shop {} changed.yml", refusal);
-        shop.refuses(&format!("EDITOR=\"sed -i '{change}'\" rswarm stack edit -y shop"), refusal);
+    let (refusal, warning) = ("--accept-data /var/lib/postgresql", "nothing is copied from");
+    shop.says("rswarm up -q; sed -i s/old:/new:/ compose.yml; rswarm up -q", warning);
+    assert!(!shop.says("rswarm exec shop_web touch /var/lib/postgresql/rows; rswarm up -q", "").contains(warning));
+    let change = "s/volumes:/scale: 2, volumes:/";
+    shop.says(&format!("sed '{change}' compose.yml >changed.yml"), "");
+    for entrance in
+        ["up -f changed.yml", "up --dry-run -f changed.yml", "stack deploy -c changed.yml shop", "up -p second"]
+    {
+        shop.refuses(&format!("rswarm {entrance}"), refusal);
     }
+    shop.refuses("rswarm stack deploy --checkout .. --checkout /shop -c changed.yml shop", refusal);
+    shop.says("python3 upload.py shop {} changed.yml", refusal);
+    shop.refuses(&format!("EDITOR=\"sed -i '{change}'\" rswarm stack edit -y shop"), refusal);
     for client in ["rswarm", DOCKER] {
-        for change in ["update --mount-rm /var/lib/postgresql shop_web", "scale shop_web=2", "rollback shop_web"] {
-            shop.refuses(&format!("{client} service {change}"), refusal);
-        }
+        shop.refuses(&format!("{client} service scale shop_web=2"), refusal);
     }
-    shop.refuses("rswarm stack rollback shop", refusal);
-    shop.refuses("rswarm up -p second", refusal);
-    shop.refuses(
-        "rswarm down; sed s/new:/old:/ compose.yml >changed.yml; rswarm stack deploy -c changed.yml shop",
-        refusal,
-    );
-    shop.says("rswarm up -q; rswarm exec shop_web ls /var/lib/postgresql", "rows");
-    shop.says(r#"python3 upload.py shop '{"accept_data": ["/var/lib/postgresql"]}' changed.yml"#, "Deploying shop");
+
+    shop.says("sed s/new:/old:/ compose.yml >changed.yml", "");
+    let at_terminal = |answer: &str, line: &str| format!("echo {answer} | script -qec 'rswarm {line}' /dev/null");
+    for line in [
+        "up -f changed.yml",
+        "stack rollback shop",
+        "service rollback shop_web",
+        "service update --mount-rm /var/lib/postgresql shop_web",
+    ] {
+        shop.refuses(&at_terminal("n", line), "nothing was changed");
+    }
+    shop.says(&at_terminal("y", "up -q -f changed.yml"), "[y/N]");
+    shop.says(&at_terminal("n", &format!("up -q {refusal}")), warning);
+    shop.says("rswarm exec shop_web ls /var/lib/postgresql", "rows");
+    shop.says("echo y | script -qec 'rswarm token create --role deployer:shop ci' /dev/null", "shop uses the bind");
+    assert!(!shop.says("rswarm stack allow shop", "/new").contains("only admins"));
     shop.says("rswarm stack rm --forget --detach=false shop; rswarm up --dry-run -f changed.yml", "shop_web");
 }
 
@@ -101,9 +104,15 @@ fn a_folder_and_its_name_stay_together(cluster: &Cluster) {
         Project::new(cluster, "other/wiki", "image: 'localhost:5999/app:1', volumes: ['db:/db']", "volumes: {db: {}}");
     other.refuses("rswarm up", "belongs to the project in");
     other.says("cp ../../wiki/compose.yml .; rswarm up -q", "this copy is not used");
-    other.refuses("sed -i '/web:/s,volumes: .,&./more:/more\\, ,' compose.yml; rswarm up", "this copy of the project");
-    wiki.refuses("sed s/999/998/ compose.yml >staging.yml; rswarm up -f staging.yml -p staging", "stack wiki writes");
-    other.refuses("cd ../..; mv wiki notes; cd notes; rswarm up", "rswarm up -p wiki");
+    other.says(
+        "sed -i '/web:/s,volumes: .,&./more:/more\\, ,' compose.yml; rswarm up --dry-run",
+        "this copy of the project",
+    );
+    wiki.says(
+        "sed s/999/998/ compose.yml >staging.yml; rswarm up --dry-run -f staging.yml -p staging",
+        "stack wiki writes",
+    );
+    other.refuses("cd ../..; mv wiki notes; cd notes; rswarm up", "with -p wiki");
     other.refuses("cd ../../notes; rswarm up -p notes", "rswarm down -p wiki");
     other.says("cd ../../notes; rswarm up -q -p wiki; rswarm exec wiki_web ls /pages/home /db/rows", "");
 }
@@ -112,10 +121,8 @@ fn an_image_moves_its_volume(cluster: &Cluster) {
     let mail = Project::new(cluster, "mail", "image: 'localhost:5999/app:${V}'", "");
     mail.says("V=1 rswarm up -q; rswarm exec mail_web touch /site/inbox", "");
     mail.says("V=1 rswarm up --dry-run", "Nothing would change");
-    mail.says("V=3 rswarm up --no-wait", "");
-    cluster
-        .until("the task is held", || mail.says("rswarm status || true", "").contains("--accept-data /site mail_web"));
-    mail.says("rswarm service update -q --accept-data /site mail_web; rswarm exec mail_web env", "VERSION=3");
+    mail.says("V=3 rswarm up -q", "VOLUME at /moved, which starts empty; the data of /site is in");
+    mail.says("rswarm exec mail_web env", "VERSION=3");
 }
 
 fn one_flag_protects_a_project(cluster: &Cluster) {
@@ -140,11 +147,8 @@ fn one_flag_protects_a_project(cluster: &Cluster) {
     assert_eq!(table.matches(" ago ").count(), 3, "{table}");
 
     write("posts");
-    blog.refuses("cd ..; mv blog old; cp -a old blog; cd blog; V=1 rswarm up", "--accept-data /content");
-    blog.refuses("rswarm volume backup blog_folder.content", "blog/content");
-    blog.says("rswarm service scale -q blog_web=0", "");
-    blog.refuses("rswarm volume backup blog_folder.content", "blog/content");
-    blog.says("cd ..; rm -r blog; mv old blog; cd blog; V=1 rswarm up -q", "");
+    blog.refuses("mv content away; rswarm volume backup blog_folder.content", "blog/content");
+    blog.says("mv away content", "");
     blog.says("echo '{services: {web: {volumes: [cache:/cache]}}, volumes: {cache: {}}}' >new.yml", "");
     blog.says("V=2 rswarm up -q -f compose.yml -f new.yml; rswarm exec blog_web env", "VERSION=2");
     write("migrated");
@@ -208,6 +212,6 @@ fn a_stopped_project_returns_to_its_earlier_volume(cluster: &Cluster) {
     let keys = "image: 'localhost:5999/app:${V}', volumes: ['db${V}:/db']";
     let diary = Project::new(cluster, "diary", keys, "volumes: {db1: {}, db2: {}}");
     diary.says("V=1 rswarm up -q --backup spare; V=2 rswarm up -q; rswarm stack stop diary", "");
-    diary.says("rswarm stack rollback -q --with-data --accept-data /db diary", "");
+    diary.says("rswarm stack rollback -q --with-data diary", "");
     assert_eq!(diary.says("rswarm stack data -q diary | LC_ALL=C sort", ""), "db1\nweb:/site\n");
 }

@@ -54,7 +54,7 @@ fn a_small_node_keeps_its_database_cleans_its_disk_and_explains_the_night() {
     start(m1).unwrap();
     load(m1, "busybox").unwrap();
     node.0.run("init --advertise-addr eth0");
-    a_leak_with_a_volume_dies_before_the_database(&node);
+    a_leak_dies_before_a_larger_database_with_high_priority(&node);
     a_killed_child_is_reported(&node);
     containers_without_a_service_are_in_the_history(&node);
     a_crash_loop_keeps_its_cause(&node);
@@ -76,7 +76,7 @@ fn a_small_node_keeps_its_database_cleans_its_disk_and_explains_the_night() {
     refused(m1, "service logs --grep ( loop").says(2, &["invalid --grep"]);
 }
 
-fn a_leak_with_a_volume_dies_before_the_database(node: &Node) {
+fn a_leak_dies_before_a_larger_database_with_high_priority(node: &Node) {
     node.create("db", "--mount src=rows,dst=/rows", &holding(300, 0));
     node.shows("rswarm service logs db", "holds");
     let (task, parent) = (node.0.run("service ps -q db"), node.0.host("m1").cgroup_parent());
@@ -90,12 +90,15 @@ fn a_leak_with_a_volume_dies_before_the_database(node: &Node) {
         .for_each(|file| std::fs::write(file, "0").unwrap());
     std::fs::write(limit, (600 * MIB).to_string()).unwrap();
 
+    let score = "echo [$(rswarm exec db cat /proc/1/oom_score_adj /proc/self/oom_score_adj)]";
+    node.shows(score, "[0 0]");
+    node.0.run("service update -d --no-resolve-image --priority low db");
+    node.shows(score, "[950 950]");
+    node.0.run("service update -d --no-resolve-image --priority high db");
+    node.shows(&format!("{score} | sed s/-800/0/g"), "[0 0]");
     node.create("leak", "--restart-condition none --mount src=cache,dst=/cache", &holding(1, 2));
     node.shows("rswarm service ps --explain leak", "find out what has filled the node");
     node.shows("rswarm status --since 1h", "m1 is short of memory: db.1 uses most, and leak.1 keeps growing");
-    node.shows("rswarm exec db cat /proc/1/oom_score_adj", "100");
-    node.0.run("service update -d --no-resolve-image --priority high db");
-    node.shows("echo [$(rswarm exec db cat /proc/1/oom_score_adj)]", "[0]");
     assert_eq!(node.0.run("service ps -q db"), task);
     node.0.run("service rm db");
 }

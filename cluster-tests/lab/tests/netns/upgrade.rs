@@ -144,7 +144,7 @@ fn a_cluster_of_0_6_0_opens_completely_and_is_upgraded_host_by_host() {
     finds_the_first_project(&cluster);
     assert_eq!(cluster.run("ps --quiet --filter name=diary"), "", "a stopped project stays stopped");
     cluster.run("compose --project-directory /srv/diary start");
-    cluster.run("up --quiet --force-recreate --accept-data /uploads --project-directory /srv/attic");
+    cluster.run("up --quiet --project-directory /srv/attic");
     for project in ["wiki", "diary", "attic"] {
         has_pages(&cluster, project, "newer");
     }
@@ -276,10 +276,6 @@ fn open(release: &Release) -> Cluster {
     }
     if release.level >= 6 {
         release.mount_projects(lab.host("m1"));
-        // The unpacked folders have new inodes on another disk, so a node would hold their tasks and recommend this step.
-        for records in ["containers/.folders", "containers/.disks"] {
-            std::fs::remove_dir_all(lab.host("m1").data_dir().join(records)).unwrap();
-        }
     }
     let cluster = Cluster::on_disks(lab);
     for name in ["m1", "m2", "m3"] {

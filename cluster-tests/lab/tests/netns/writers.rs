@@ -6,7 +6,7 @@ use rswarm_lab::cluster::{BUSYBOX, Cluster, must, refused, rswarm};
 fn a_second_writer_is_named_or_refused() {
     let cluster = Cluster::new(1, 0);
     let m1 = cluster.manager();
-    cluster.create(&format!("--name db --mount src=rows,dst=/data {BUSYBOX} sleep 999"));
+    cluster.create(&format!("--name db --mount src=rows,dst=/data/db {BUSYBOX} sleep 999"));
     let warning = "several replicas write volume rows";
     assert!(rswarm(m1, "service scale --detach db=2").stderr.contains(warning));
     assert!(cluster.run("status").contains(warning));

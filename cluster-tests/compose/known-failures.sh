@@ -1,0 +1,9 @@
+# Each of these steps still differs from Docker.
+# variant: one node
+echo '{"services":{"web":{"image":"$REGISTRY/web:1","restart":"unless-stopped","environment":["NAME=$COMPOSE_PROJECT_NAME-web"],"volumes":[],"labels":["price=5$"]}},"volumes":{}}' > compose.yaml
+docker compose up -d
+echo '{"services":{"web":{"image":"$REGISTRY/web:1","restart":"unless-stopped","environment":["NAME=$COMPOSE_PROJECT_NAME-web"],"volumes":[]}},"volumes":{}}' > compose.yaml
+docker compose up -d
+docker compose top
+docker rm -f shop-web-1
+docker compose up -d
