@@ -264,6 +264,11 @@ impl File {
         format!("{store:?}-{image:?}-{is_upgraded}-{is_compose}-{has_localtime}-{has_second_volume}")
     }
 
+    /// Returns the image in a [`Self::data_mark`].
+    pub fn image_in(mark: &str) -> Option<&str> {
+        mark.split('-').nth(1)
+    }
+
     /// Returns the file as JSON, which is also YAML and fits on a line.
     pub fn text(&self) -> String {
         let mut services = json!({});

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::rows::Loss;
-use super::{Place, Store};
+use super::{File, Place, Store};
 
 /// The reason why a place may lose rows once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,9 @@ pub enum Permit {
     Replaced(Store),
     /// The user has typed another mount, image or name, and its warning has named the data that stays behind.
     Warned,
+    /// The user has typed another mount or `VOLUME` before the last change had ended. No warning can name the data of a
+    /// task whose start is not reported yet.
+    Overtaken,
     /// A finite `volume_wait` or `drain: leave` lets the task go to another node.
     Elsewhere,
     /// The user has pruned a volume that no deployed file mounts.
@@ -29,7 +32,7 @@ pub enum Permit {
 impl Permit {
     /// Returns whether the user has chosen the place's present data, which ends all findings about earlier data.
     pub fn is_choice(&self) -> bool {
-        matches!(self, Self::Accepted | Self::Replaced(_) | Self::Warned | Self::Pruned)
+        matches!(self, Self::Accepted | Self::Replaced(_) | Self::Warned | Self::Overtaken | Self::Pruned)
     }
 
     fn covers(&self, loss: &Loss) -> bool {
@@ -39,6 +42,8 @@ impl Permit {
                 loss.by.store == Some(*new) && loss.before.store.is_some_and(|old| old.is_named() && old != *new)
             }
             Self::Warned => loss.by.mark != loss.before.mark || loss.by.service != loss.before.service,
+            Self::Overtaken if loss.place == Place::Orders => loss.by.store != loss.before.store,
+            Self::Overtaken => File::image_in(&loss.by.mark) != File::image_in(&loss.before.mark),
             Self::Elsewhere => loss.by.host != loss.before.host,
             Self::Restored(saved) => saved.is_subset(&loss.found),
         }
@@ -75,7 +80,7 @@ impl Permits {
     }
 
     pub fn has_any(&self, place: Place) -> bool {
-        self.0.iter().any(|(other, _)| *other == place)
+        self.0.iter().any(|(other, permit)| *other == place && *permit != Permit::Overtaken)
     }
 
     /// Returns whether a restore has promised rows for a place.
@@ -127,6 +132,7 @@ mod tests {
             (Permit::Restored([1, 2].into()), Store::Named, false),
             (Permit::Elsewhere, Store::Named, false),
             (Permit::Warned, Store::Named, false),
+            (Permit::Overtaken, Store::Named, false),
         ] {
             assert_eq!(permit.covers(&loss(before, Store::Named)), is_covered, "{permit:?} after {before:?}");
         }

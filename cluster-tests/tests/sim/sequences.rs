@@ -128,7 +128,7 @@ fn a_list_of_clients_outlasts_deploys_whose_file_lacks_it() {
 }
 
 #[test]
-fn a_deploy_that_overtakes_a_start_does_not_leave_its_rows_behind() {
+fn a_deploy_that_overtakes_a_start_leaves_only_the_rows_of_the_replaced_mount() {
     check_seed(
         1685,
         "1+0 RollBackDatabase Use(WithMovedVolume) Use(WithVolume) Mount(Named)/declines Mount(ProjectFolder) \

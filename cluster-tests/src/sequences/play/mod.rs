@@ -321,7 +321,9 @@ impl Player<'_> {
         text.lines().for_each(|line| self.note(format!("#   {line}")));
         if answer.is_ok() {
             self.played.accepted += 1;
-            self.user.is_calm = false;
+            if !std::mem::take(&mut self.user.is_calm) && !typed.command.leaves_stack_alone() {
+                self.user.permits.grant(&[Place::Orders, Place::Pages], &Permit::Overtaken);
+            }
             if matches!(typed.command, Command::RollBack(_) | Command::RollBackStack | Command::RollBackWithData(_)) {
                 self.user.limited = None;
             }
