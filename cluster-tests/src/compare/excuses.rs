@@ -34,6 +34,7 @@ const INTENDED: &[Excuse] = &[
     Excuse { name: "Second database", effect: Refuses, applies: |it| it.is_up() && it.has_other_database() },
     Excuse { name: "Renamed project", effect: Refuses, applies: |it| it.is_up() && it.runs_under_old_name() },
     Excuse { name: "Missing disk", effect: Refuses, applies: |it| it.is_up() && it.lacks_disk() },
+    Excuse { name: "Taken port", effect: Refuses, applies: |it| it.is_up() && it.has_taken_port() },
     Excuse { name: "Missing folder", effect: Parts, applies: |it| it.is_unattended() && it.lacks_folder() },
     Excuse { name: "Copy of a project", effect: Parts, applies: |it| it.is_up() && it.has_data_in_first_copy() },
     Excuse {
@@ -51,6 +52,11 @@ const KNOWN_FAILURES: &[Excuse] = &[
         applies: |_| true,
     },
     Excuse { name: "up stores no tag", effect: Allows(&[Kind::Image]), applies: |_| true },
+    Excuse {
+        name: "another project gets a newer image, because up stores no tag",
+        effect: Parts,
+        applies: |it| it.is_up() && it.project() != "shop" && it.earlier.iter().any(|step| step.starts_with("push ")),
+    },
     Excuse { name: "volumes lack Compose's labels", effect: Allows(&[Kind::VolumeLabel]), applies: |_| true },
     Excuse { name: "top is refused", effect: Refuses, applies: |it| it.step.ends_with(" top") },
     Excuse {
@@ -89,7 +95,15 @@ pub(super) struct Situation<'a> {
     /// The compose file; `Null` if it is missing or no JSON.
     file: Value,
     mounts: Vec<Mount>,
+    ports: Vec<Port>,
     has_disk: bool,
+}
+
+/// A port that one of Docker's containers publishes.
+struct Port {
+    project: String,
+    service: String,
+    number: u64,
 }
 
 /// A mount of one of Docker's containers.
@@ -105,7 +119,7 @@ struct Mount {
 
 impl<'a> Situation<'a> {
     pub fn read(docker: &'a Engine<'a>, script: &'a Script, number: usize) -> Result<Self> {
-        let (folder, mut mounts) = (docker.folder()?, Vec::new());
+        let (folder, mut mounts, mut ports) = (docker.folder()?, Vec::new(), Vec::new());
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         for container in docker.list("/containers/json?all=1", "")? {
             let label = |key: &str| text(&container["Labels"][format!("com.docker.compose.{key}")]);
@@ -117,11 +131,14 @@ impl<'a> Situation<'a> {
                 source: text(mount.get("Name").unwrap_or(&mount["Source"])),
                 target: text(&mount["Destination"]),
             }));
+            let numbers =
+                container["Ports"].as_array().into_iter().flatten().filter_map(|it| it["PublicPort"].as_u64());
+            ports.extend(numbers.map(|number| Port { project: label("project"), service: label("service"), number }));
         }
         let file = std::fs::read(docker.outside(&folder).join("compose.yaml")).unwrap_or_default();
         let (file, has_disk) = (serde_json::from_slice(&file).unwrap_or_default(), docker.has_disk()?);
         let (earlier, step) = (&script.steps[..number], &script.steps[number]);
-        Ok(Self { docker, earlier, step, folder, file, mounts, has_disk })
+        Ok(Self { docker, earlier, step, folder, file, mounts, ports, has_disk })
     }
 
     fn is_up(&self) -> bool {
@@ -149,10 +166,20 @@ impl<'a> Situation<'a> {
                 Some(inner) => format!("{}{inner}", self.folder),
                 None => format!("{}_{written}", self.project()),
             };
-            let stays = |other: &Mount| {
-                other.project != self.project() || other.service != *name && !self.step.contains("--remove-orphans")
-            };
+            let stays = |other: &Mount| self.stays_beside(name, &other.project, &other.service);
             self.mounts.iter().any(|other| other.target == DATABASE_PATH && other.source == source && stays(other))
+        })
+    }
+
+    /// Returns whether the step leaves the container of a project's service in place, beside the service `own`.
+    fn stays_beside(&self, own: &str, project: &str, service: &str) -> bool {
+        project != self.project() || service != own && !self.step.contains("--remove-orphans")
+    }
+
+    fn has_taken_port(&self) -> bool {
+        self.file["services"].as_object().into_iter().flatten().any(|(name, service)| {
+            let mut others = self.ports.iter().filter(|port| self.stays_beside(name, &port.project, &port.service));
+            others.any(|port| service["ports"].to_string().contains(&format!("\"{}:", port.number)))
         })
     }
 

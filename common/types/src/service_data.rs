@@ -30,7 +30,7 @@ pub struct DataPath {
     pub kind: DataKind,
     /// The path and its data. A volume's labels and options are left out, because they may contain a password.
     pub mount: Mount,
-    /// The image has a `VOLUME` at this path.
+    /// The image has a `VOLUME` at this path, or an earlier image had one and its unnamed volume is still mounted.
     pub is_declared: bool,
 }
 

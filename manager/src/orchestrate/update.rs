@@ -10,7 +10,7 @@ use rswarm_store::{ImageWait, State};
 use rswarm_types::TimestampMs;
 use rswarm_types::command::Change;
 use rswarm_types::limits::DEPLOY_DEADLINE_MS;
-use rswarm_types::message::{BY_ROLLBACK, BY_UPDATE, WAITS_FOR_IMAGE, due_to_task};
+use rswarm_types::message::{BY_ROLLBACK, BY_UPDATE, TaskFailure, WAITS_FOR_IMAGE, due_to_task};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, SlotFailure, UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
@@ -178,6 +178,7 @@ impl<'a> Rollout<'a> {
             let Task { status: end, running_since, .. } = &**view.task;
             self.is_current(view)
                 && view.ended_by_itself()
+                && TaskFailure::of(&end.error) != TaskFailure::HostRestarted
                 && !self.is_finished_run(view)
                 && !self.moves_on(p, slot, view)
                 && end.applied > self.started

@@ -10,6 +10,8 @@ use rswarm_types::volume::Writers;
 use rswarm_types::volume::{BackupTarget, Purpose, VolumeGroup, VolumePolicy, VolumeSettings};
 use rswarm_types::{GroupId, NodeId};
 
+pub(crate) use rswarm_types::spec::is_instance_of;
+
 use crate::state::State;
 
 /// Template in the name of a policy that stands for any number.
@@ -145,11 +147,4 @@ fn patterns(name: &str) -> impl Iterator<Item = String> {
         let rest = name[start..].trim_start_matches(|c: char| c.is_ascii_digit());
         format!("{}{SLOT}{rest}", &name[..start])
     })
-}
-
-/// Returns whether a volume has this name, in which the slot template stands for any number.
-pub(crate) fn is_instance_of(source: &str, volume: &str) -> bool {
-    let Some((start, end)) = source.split_once(SLOT) else { return source == volume };
-    let number = volume.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
-    number.is_some_and(|number| number.parse::<u64>().is_ok())
 }

@@ -12,7 +12,7 @@ use rswarm_types::ServiceId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::sort::SortExt;
-use rswarm_types::spec::{COMPOSE_LABEL, Mount, OnUpdate, Placement, TaskSpec, VolumeOptions};
+use rswarm_types::spec::{COMPOSE_LABEL, Mount, OnUpdate, Placement, TaskSpec, VolumeOptions, is_instance_of};
 use rswarm_types::task_state::DesiredState;
 use tokio::time::{sleep, timeout};
 
@@ -132,7 +132,14 @@ fn service_slot(name: &str) -> Option<pb::ServiceSlot> {
 }
 
 fn is_same_spec(old: &[u8], new: &[u8]) -> io::Result<bool> {
-    Ok(version_of(read_spec(old)?) == version_of(read_spec(new)?))
+    let (old, mut new) = (version_of(read_spec(old)?), version_of(read_spec(new)?));
+    // The node names an unnamed volume for the first task. Later tasks get that name from managers, as a template.
+    for (had, has) in old.container.mounts.iter().zip(&mut new.container.mounts) {
+        if is_instance_of(&has.source, &had.source) {
+            has.source.clone_from(&had.source);
+        }
+    }
+    Ok(old == new)
 }
 
 fn read_spec(bytes: &[u8]) -> io::Result<TaskSpec> {
@@ -176,7 +183,7 @@ mod tests {
     fn keeps_layer(change: fn(&mut TaskSpec)) -> bool {
         let mut spec = TaskSpec::default();
         spec.container.mounts =
-            ["type=bind,src=/a,dst=/a", "src=b,dst=/b"].map(|text| parse_mount(text).unwrap()).into();
+            ["type=bind,src=/a,dst=/a", "src=db.1.b,dst=/b"].map(|text| parse_mount(text).unwrap()).into();
         let old = spec.to_pb().encode_to_vec();
         change(&mut spec);
         is_same_spec(&old, &spec.to_pb().encode_to_vec()).unwrap()
@@ -187,6 +194,7 @@ mod tests {
         assert!(keeps_layer(|spec| spec.placement.constraints.push("node.id==new".into())));
         assert!(keeps_layer(|spec| spec.container.mounts.reverse()));
         assert!(keeps_layer(|spec| spec.container.mounts[0].bind.create_source = true));
+        assert!(keeps_layer(|spec| spec.container.mounts[1].source = "db.{{.Task.Slot}}.b".into()));
         assert!(!keeps_layer(|spec| spec.container.mounts[1].source = "other".into()));
         assert!(!keeps_layer(|spec| spec.container.env.push("A=1".into())));
         assert!(!keeps_layer(|spec| spec.force_update += 1));

@@ -14,6 +14,14 @@ pub const FOREVER: Duration = Duration::from_nanos(u64::MAX);
 const FOREVER_WORD: &str = "forever";
 /// Template that stands for the slot number of a task.
 pub(super) const SLOT: &str = "{{.Task.Slot}}";
+
+/// Returns whether a volume has this name, in which the slot template stands for any number.
+#[must_use]
+pub fn is_instance_of(source: &str, volume: &str) -> bool {
+    let Some((start, end)) = source.split_once(SLOT) else { return source == volume };
+    let number = volume.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
+    number.is_some_and(|number| number.parse::<u64>().is_ok())
+}
 /// Paths that services often mount for writing, although they store nothing there.
 const WITHOUT_DATA: [&str; 7] = ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
 /// File systems on a server, with the same content on every node.

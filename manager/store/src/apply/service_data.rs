@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rswarm_types::level::RECORD_LEVEL;
+use rswarm_types::level::{DROPPED_VOLUME_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData, accepted_paths};
 use rswarm_types::spec::{Healthcheck, Mount, STACK_LABEL, ServiceMode, ServiceSpec};
@@ -215,7 +215,12 @@ impl Draft {
         }
         for new in present {
             match data.paths.iter_mut().find(|old| old.mount.is_at(&new.mount.target)) {
-                Some(old) if has_served => *old = new,
+                Some(old) if has_served => {
+                    // The task still has the volume of a dropped `VOLUME`. An unchanged `up` must not take it away.
+                    let is_kept = old.is_declared && old.kind == DataKind::Unnamed && old.mount == new.mount;
+                    let is_declared = new.is_declared || is_kept && self.state.level() >= DROPPED_VOLUME_LEVEL;
+                    *old = DataPath { is_declared, ..new };
+                }
                 Some(_) => {}
                 None => data.paths.push(new),
             }
