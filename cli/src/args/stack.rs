@@ -139,7 +139,7 @@ pub struct GitFlags {
 /// The consent to start on other data.
 #[derive(Args, Clone, Debug, Default, PartialEq)]
 pub struct DataConsent {
-    /// Start although this path in the container gets empty or other data; can be repeated
+    /// Answer a question or refusal about the data at this path in the container; can be repeated
     #[arg(long, value_name = "[SERVICE:]PATH", value_parser = container_path)]
     pub accept_data: Vec<String>,
 }

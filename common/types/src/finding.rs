@@ -157,18 +157,18 @@ codes! {
     ProjectSplit = "project-split":
         "a service of a Compose project runs at another site than its home, and can return";
     VolumeSplit = "volume-split", VolumeWriters = "volume-writers":
-        "services have a volume of one name on different nodes; several replicas write a volume without the \
-         setting `writers`";
+        "services have a volume of one name on different nodes; a database's replicas write a volume \
+         without the setting `writers`";
     VolumeOptions = "volume-options":
         "a volume exists with another `type`, `device` or server than its service asks for";
     DataReplaced = "data-replaced":
-        "a path of a stack's service has other data than before, and nobody has \
+        "a stack's database has other data than before, and nobody has \
          [accepted](../guides/data.md#when-a-path-would-get-other-data) that";
     TaskHeld = "task-held":
-        "a task waits, because it would get other data or be a second writer, or because its stack's backup, \
-         restore or home is missing";
+        "a task waits, because its data is elsewhere or has another database, or because its stack's \
+         backup, restore or home is missing";
     VolumeUnnamed = "volume-unnamed":
-        "a stack's service has an anonymous volume, whose data ends with each task";
+        "a stack's database has an anonymous volume, whose data ends with each task";
     VolumeCovered = "volume-covered":
         "an image's anonymous volume hides a folder of a named one";
     VolumeUnavailable = "volume-unavailable", VolumeError = "volume-error":

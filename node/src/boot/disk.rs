@@ -129,6 +129,5 @@ fn read_record() -> Result<BTreeMap<PathBuf, Disk>, AnyError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         read => read.and_then(|text| Ok(serde_json::from_slice(&text)?)),
     };
-    let advice = "check that the data folder's disk is mounted, and remove this file";
-    Ok(read.map_err(|error| format!("cannot read {RECORD}: {error}\n       {advice}"))?)
+    Ok(read.map_err(|error| format!("cannot read {RECORD}: {error}"))?)
 }

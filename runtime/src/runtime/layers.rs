@@ -313,7 +313,9 @@ impl Layer {
         let read = fs::read(self.folder.join(RECORD)).and_then(|text| Ok(serde_json::from_slice(&text)?));
         read.map_err(|error| {
             let folder = self.folder.display();
-            io::Error::other(format!("{folder}/{RECORD}: {error}; to start without these files, remove that folder"))
+            io::Error::other(format!(
+                "{folder}/{RECORD}: {error}; to start without the container's files, run down and up"
+            ))
         })
     }
 

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use rswarm_runtime::{HostPath, blocking};
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::message::HELD;
-use rswarm_types::shell::quoted;
 use rswarm_types::validate::volume_name;
 
 use crate::host::PrepareError;
@@ -43,10 +42,9 @@ pub(super) fn problem(path: &Path) -> Option<String> {
     let mark = real.ancestors().map(|folder| folder.join(MOVED)).find(|mark| mark.is_file())?;
     let volume = volume_in(&mark).map_or_else(|| "a volume".to_owned(), |name| format!("volume {name}"));
     Some(format!(
-        "{} is outdated, because its data has moved to {volume}; mount that volume, or to go on with the old data, \
-         run on that node: rm {}",
-        path.display(),
-        quoted(&mark.display().to_string())
+        "{} is outdated, because its data has moved to {volume}; mount that volume, or copy the files that you \
+         need to another folder",
+        path.display()
     ))
 }
 
@@ -71,7 +69,7 @@ mod tests {
         fs::write(at("data").join(MOVED), "").unwrap();
         for path in ["data", "data/inner", "data/new/folder", "link"] {
             let why = problem(&at(path)).unwrap();
-            assert!(why.contains("moved to a volume") && why.contains("/data/.rswarm-moved"), "{why}");
+            assert!(why.contains("moved to a volume"), "{why}");
         }
         assert_eq!([problem(project.path()), problem(&at("other"))], [None, None]);
         fs::remove_file(at("data").join(MOVED)).unwrap();
