@@ -90,7 +90,7 @@ fn check_stack(permit: &Permit, state: &State, stack: &str) -> Result<(), Status
     if let Some(refusal) = level::lacking(HISTORY_LEVEL, state.nodes().map(AsRef::as_ref)) {
         return Err(refuse(refusal));
     }
-    let exists = !state.deploys_of(stack).is_empty() || state.services().any(|service| is_of_stack(service, stack));
+    let exists = !state.deploys_of(stack).is_empty() || state.users_of_data(stack).next().is_some();
     match permit.sees(Some(stack)) && exists {
         true => Ok(()),
         false => Err(refuse(Refusal::not_found("stack", stack))),

@@ -82,8 +82,9 @@ pub(super) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
     if state.level() < VOLUMES_LEVEL || has_target {
         return Vec::new();
     }
-    let known: BTreeSet<&String> =
-        state.services().flat_map(|service| service.spec.named_volumes()).map(|mount| &mount.source).collect_tree();
+    let is_known = |name: &String| {
+        state.services_near(&[name]).iter().any(|own| own.spec.named_volumes().any(|mount| mount.source == *name))
+    };
     let has_backup = |name: &str| {
         let listed = change.volumes.iter().find(|policy| policy.name == name);
         listed.or(state.volume_policy(name).map(AsRef::as_ref)).is_some_and(|policy| policy.settings.backup.is_some())
@@ -94,7 +95,7 @@ pub(super) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
     for service in services {
         for mount in service.spec.named_volumes().filter(|mount| mount.is_plain_volume() && !mount.read_only) {
             let name = &mount.source;
-            if known.contains(&name) || has_backup(name) || change.without_backup.contains(name) {
+            if is_known(name) || has_backup(name) || change.without_backup.contains(name) {
                 continue;
             }
             let [first, last] = [1, service.spec.tasks_at_most().max(1)].map(|slot| {

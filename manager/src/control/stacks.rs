@@ -278,9 +278,8 @@ fn check_ports(state: &State, change: &StackChange) -> Result<(), Refusal> {
     let of_mesh = |port: &&PortConfig| port.mode == PublishMode::Ingress && port.published != 0;
     let place = |port: &PortConfig| (port.published, port.protocol, port.address);
     let mut owners = BTreeMap::new();
-    for service in state.services().filter(|own| !own.removing && !change.prune && !change.lists(&own.spec.name)) {
-        let is_left = service.spec.labels.get(STACK_LABEL) == Some(&change.name)
-            && !change.services.iter().any(|listed| listed.spec.name == service.spec.name);
+    for service in state.users_of_data(&change.name).filter(|own| !change.prune && !change.lists(&own.spec.name)) {
+        let is_left = !change.services.iter().any(|listed| listed.spec.name == service.spec.name);
         let ports = service.ports.iter().filter(|_| is_left).filter(of_mesh);
         owners.extend(ports.map(|port| (place(port), (service.spec.name.as_str(), true))));
     }

@@ -22,7 +22,7 @@ use super::home::{self, Bond};
 use super::memory::Memory;
 use super::proposal::{Born, Proposal};
 use super::scarce::{self, Turn};
-use super::sharing::{self, Sharing};
+use super::sharing;
 use super::volumes::Tie;
 use super::waitlist::Batch;
 
@@ -46,7 +46,6 @@ impl<'a> Candidate<'a> {
 /// The placements of one pass.
 #[derive(Default)]
 struct Round<'a> {
-    sharing: Option<Sharing<'a>>,
     /// The node that this pass has chosen for each service that shares new volumes; `None` = no node suits them all.
     together: BTreeMap<ServiceId, Option<NodeId>>,
     groups: BTreeMap<Batch, Group>,
@@ -232,7 +231,7 @@ impl<'a> Round<'a> {
             return None;
         }
         if !self.together.contains_key(&id) {
-            let circle = self.sharing.get_or_insert_with(|| Sharing::of(state)).circle(service);
+            let circle = sharing::circle(state, service);
             let others = || circle.values().filter(|other| other.id != id);
             let known = others().find_map(|other| match home::bond(state, p.now, other.id, first, p.now) {
                 Bond::Prefers(home) | Bond::Waits { home, .. } => Some(home),

@@ -8,37 +8,28 @@ use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Slot;
 
-/// The services that mount each volume in their first slot.
-pub(crate) struct Sharing<'a>(pub BTreeMap<String, Vec<&'a Service>>);
-
-impl<'a> Sharing<'a> {
-    pub fn of(state: &'a State) -> Self {
-        let mut users: BTreeMap<String, Vec<&Service>> = BTreeMap::new();
-        for service in state.services().filter(|service| !service.removing) {
-            names(service).into_iter().for_each(|name| users.entry(name).or_default().push(service));
-        }
-        Self(users)
-    }
-
-    /// Returns a service and all that share a volume with it, also through others.
-    pub fn circle(&self, service: &'a Service) -> BTreeMap<ServiceId, &'a Service> {
-        let (mut found, mut seen, mut open) = (BTreeMap::new(), BTreeSet::new(), vec![service]);
-        while let Some(next) = open.pop() {
-            found.insert(next.id, next);
-            let new = names(next).into_iter().filter(|name| seen.insert(name.clone()));
-            open.extend(new.flat_map(|name| self.0.get(&name)).flatten());
-        }
-        found
-    }
+/// Returns the services that mount a volume in their first slot.
+pub(crate) fn users<'a>(state: &'a State, volume: &str) -> Vec<&'a Service> {
+    let near = state.services_near(&[volume]).into_iter().map(|service| &**service);
+    near.filter(|service| volumes(service).any(|name| name == volume)).collect()
 }
 
-fn names(service: &Service) -> BTreeSet<String> {
-    let spec = &service.spec;
-    // A sidecar and its leader meet under a name that no volume can have.
-    let linked =
-        [&spec.name, &spec.task.container.host.leader].into_iter().filter(|name| spec.is_compose() && !name.is_empty());
-    let volumes = spec.located_volumes(service.id, Slot::Number(1)).into_iter().map(|(name, _)| name);
-    volumes.chain(linked.map(|name| format!("service {name}"))).collect()
+/// Returns a service and all that share a volume with it or are its sidecars, also through others.
+pub(crate) fn circle<'a>(state: &'a State, service: &'a Service) -> BTreeMap<ServiceId, &'a Service> {
+    let (mut found, mut seen, mut open) = (BTreeMap::new(), BTreeSet::new(), vec![service]);
+    while let Some(next) = open.pop() {
+        if found.insert(next.id, next).is_some() {
+            continue;
+        }
+        open.extend(volumes(next).filter(|name| seen.insert(name.clone())).flat_map(|name| users(state, &name)));
+        let leader = state.leader_of(&next.spec).filter(|_| next.spec.is_compose());
+        open.extend(state.sidecars_of(&next.spec).into_iter().chain(leader).map(|partner| &**partner));
+    }
+    found
+}
+
+fn volumes(service: &Service) -> impl Iterator<Item = String> {
+    service.spec.located_volumes(service.id, Slot::Number(1)).into_iter().map(|(name, _)| name)
 }
 
 /// Returns a spec that fits only on a node with room for one task of each of the other services too.

@@ -13,7 +13,7 @@ use rswarm_types::{NodeId, ServiceId};
 
 use super::{Finding, finding};
 use crate::orchestrate::home::is_sent_away;
-use crate::orchestrate::sharing::Sharing;
+use crate::orchestrate::sharing;
 use crate::volumes::drain;
 
 /// Maximum number of slots per service that a command's warnings cover.
@@ -21,7 +21,7 @@ const SLOTS_MAX: u64 = 100;
 
 /// Returns the lasting problems with the volumes of the selected services.
 pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> Vec<Finding> {
-    let (sharing, mut found) = (Sharing::of(state), Vec::new());
+    let mut found = Vec::new();
     let mut written: BTreeMap<String, BTreeSet<BTreeSet<NodeId>>> = BTreeMap::new();
     for service in services.iter().filter(|service| service.spec.named_volumes().next().is_some()) {
         for (problem, advice) in second_writers(state, service, service.spec.databases_of_replicas(service.id)) {
@@ -35,9 +35,9 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
         }
         let own = nodes(state, service);
         for (name, _) in service.spec.located_volumes(service.id, Slot::Number(1)) {
-            let others = sharing.0.get(&name).into_iter().flatten().filter(|other| writes(other, &name));
+            let others = || sharing::users(state, &name).into_iter().filter(|other| writes(other, &name));
             let places =
-                written.entry(name.clone()).or_insert_with(|| others.map(|other| nodes(state, other)).collect());
+                written.entry(name.clone()).or_insert_with(|| others().map(|other| nodes(state, other)).collect());
             let apart = places.iter().find(|theirs| !theirs.is_empty() && !own.is_subset(theirs));
             if let Some(theirs) = apart.filter(|_| !service.spec.is_stateful && state.group_of_volume(&name).is_none())
             {
@@ -84,7 +84,7 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
 
 /// Returns what a command that has changed these services must say about their data and their visitors.
 pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<Item = ServiceId>) -> Vec<String> {
-    let (sharing, mut all) = (std::cell::LazyCell::new(|| Sharing::of(after)), BTreeSet::new());
+    let mut all = BTreeSet::new();
     let recorded = std::cell::LazyCell::new(|| before.with_records());
     for service in services.filter_map(|id| after.service(id)) {
         all.extend(super::visitors::warnings(before, after, service));
@@ -138,12 +138,12 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
                 warn(format!("volume {name} is on node {node}, but {why}; it may start with an empty or older volume"));
             }
         }
-        let circle = sharing.circle(service);
+        let circle = sharing::circle(after, service);
         if circle.len() > 1
             && !after.nodes().any(|node| node.is_schedulable() && circle.values().all(|one| one.spec.allows(node)))
         {
             for (name, _) in spec.located_volumes(id, Slot::Number(1)) {
-                if sharing.0.get(&name).is_some_and(|users| users.len() > 1) && after.group_of_volume(&name).is_none() {
+                if sharing::users(after, &name).len() > 1 && after.group_of_volume(&name).is_none() {
                     warn(format!(
                         "no node suits all services with volume {name}, so each node starts with an empty one"
                     ));
@@ -282,11 +282,7 @@ fn list(state: &State, nodes: &BTreeSet<NodeId>) -> String {
 
 /// Like [`warnings`], for all services of a stack.
 pub(crate) fn of_stack(before: &State, after: &State, stack: &str) -> Vec<String> {
-    warnings(
-        before,
-        after,
-        after.services().filter(|service| service.spec.stack() == Some(stack)).map(|service| service.id),
-    )
+    warnings(before, after, after.services_labelled_with_stack(stack).map(|service| service.id))
 }
 
 /// Returns a note for each new database of a stack that would start empty on another node if its own one failed.

@@ -33,7 +33,7 @@ pub(crate) fn services<'a>(state: &'a State, volumes: &[String]) -> Vec<&'a Arc<
             false => spec.volume_mounts().any(|mount| volumes.contains(mount.volume_source())),
         }
     };
-    state.services().filter(|service| !service.removing && is_user(service)).collect()
+    state.services_near(volumes).into_iter().filter(|service| is_user(service)).collect()
 }
 
 /// Returns the volumes that would form a group with this one, and the node that has their data. There is no such node

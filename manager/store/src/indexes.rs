@@ -16,6 +16,7 @@ use rswarm_types::{
 };
 
 use crate::audit_log::Share;
+use crate::data_index::DataIndex;
 use crate::lookups::Lookups;
 use crate::tags::{Tags, host_subnets};
 
@@ -60,6 +61,7 @@ pub(crate) struct Indexes {
     pub ingress: Option<NetworkId>,
     /// The group of each managed volume.
     pub volumes: OrdMap<String, GroupId>,
+    pub data: DataIndex,
     pub lookups: Lookups,
     pub node_keys: OrdMap<[u8; 32], NodeId>,
     pub node_numbers: OrdMap<u16, NodeId>,
@@ -170,6 +172,7 @@ impl Indexes {
 
     pub fn replace_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
         self.lookups.replace_service(old, new);
+        self.data.replace_service(old, new);
         new.into_iter().flat_map(specs).for_each(|spec| self.use_files(spec));
         old.into_iter().flat_map(specs).for_each(|spec| self.leave_files(spec));
         self.tags.replace_service(old, new);

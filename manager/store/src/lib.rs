@@ -47,6 +47,7 @@ mod snapshot;
 
 mod canonical;
 mod changed;
+mod data_index;
 mod digest;
 mod indexes;
 mod rows;

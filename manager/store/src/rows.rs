@@ -148,11 +148,27 @@ impl State {
     }
 
     pub(crate) fn put_stack(&mut self, stack: rswarm_types::stack::StackRecord) {
+        let old = self.stacks.get(&stack.name).map(|row| Arc::clone(&row.record));
+        self.indexes.data.replace_stack(old.as_deref(), Some(&stack));
         self.stacks.insert(stack.name.clone(), Row::new(stack));
     }
 
+    pub(crate) fn drop_stack(&mut self, name: &String) {
+        let old = self.stacks.get(name).map(|row| Arc::clone(&row.record));
+        self.indexes.data.replace_stack(old.as_deref(), None);
+        self.stacks.remove(name);
+    }
+
     pub(crate) fn put_service_data(&mut self, data: rswarm_types::service_data::ServiceData) {
+        let old = self.service_data.get(&data.service).map(|row| Arc::clone(&row.record));
+        self.indexes.data.replace_record(old.as_deref(), Some(&data));
         self.service_data.insert(data.service.clone(), Row::new(data));
+    }
+
+    pub(crate) fn drop_service_data(&mut self, service: &String) {
+        let old = self.service_data.get(service).map(|row| Arc::clone(&row.record));
+        self.indexes.data.replace_record(old.as_deref(), None);
+        self.service_data.remove(service);
     }
 
     pub(crate) fn put_tag_record(&mut self, record: rswarm_types::tag::TagRecord) {

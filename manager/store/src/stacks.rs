@@ -1,9 +1,11 @@
 //! Reads the records of stacks and of the data of services. `docs/internals/design/stacks.md` explains them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{FolderState, StackRecord};
 use rswarm_types::task::Slot;
@@ -116,10 +118,13 @@ impl State {
     pub fn protector_of(&self, volume: &str) -> Option<&StackRecord> {
         let is_behind =
             |path: &DataPath| path.kind != DataKind::Foreign && is_instance_of(path.mount.volume_source(), volume);
-        self.stacks().filter(|stack| !stack.backup.is_empty()).find(|stack| {
-            !Self::is_without_backup(stack, volume)
-                && self.data_of_stack(&stack.name).iter().flat_map(|data| &data.paths).any(is_behind)
-        })
+        // As in `data_of_stack`, a service with only the stack's label does not count.
+        let is_member =
+            |data: &ServiceData| data.service.strip_prefix(&data.stack).is_some_and(|it| it.starts_with('_'));
+        let records =
+            self.records_near(volume).into_iter().filter(|data| is_member(data) && data.paths.iter().any(is_behind));
+        let protects = |stack: &&StackRecord| !stack.backup.is_empty() && !Self::is_without_backup(stack, volume);
+        records.filter_map(|data| self.stack(&data.stack)).filter(protects).min_by_key(|stack| &stack.name)
     }
 
     /// Returns whether a stack's files exclude a volume from backups.
@@ -132,7 +137,7 @@ impl State {
     pub fn belongs_elsewhere(&self, volume: &str, stack: &str) -> bool {
         let has_it =
             |data: &&ServiceData| data.paths.iter().any(|path| is_instance_of(path.mount.volume_source(), volume));
-        let mut writers: Vec<&ServiceData> = self.all_service_data().filter(has_it).collect();
+        let mut writers: Vec<&ServiceData> = self.records_near(volume).into_iter().filter(has_it).collect();
         if writers.iter().any(|data| self.service_named(&data.service).is_some()) {
             writers.retain(|data| self.service_named(&data.service).is_some());
         }
@@ -148,14 +153,14 @@ impl State {
     /// Returns the groups with a stack's data, ordered by id.
     pub fn groups_of_stack(&self, stack: &str) -> Vec<&Arc<VolumeGroup>> {
         let paths = self.data_of_stack(stack).into_iter().flat_map(|data| &data.paths);
-        let volumes: Vec<String> = paths.flat_map(|path| self.volumes_behind(path)).collect();
-        self.volume_groups().filter(|group| group.volumes.iter().any(|name| volumes.contains(name))).collect()
+        let groups = paths.flat_map(|path| self.volumes_behind(path)).filter_map(|name| self.group_of_volume(&name));
+        groups.map(|group| (group.id, group)).collect_tree::<BTreeMap<_, _>>().into_values().collect()
     }
 
     /// Returns the members of a group that are still folders of a project.
     pub fn folders_in_place(&self, group: &VolumeGroup) -> Vec<FolderInPlace> {
         let mut found = Vec::new();
-        for stack in self.stacks() {
+        for stack in self.stacks_near(&group.volumes) {
             for folder in stack.folders.iter().filter(|folder| folder.state == FolderState::InPlace) {
                 let volume = stack.volume_of(folder);
                 if group.volumes.contains(&volume) {
@@ -168,7 +173,8 @@ impl State {
 
     /// Returns the backups of a group that belong to save points. Retention keeps them.
     pub fn pinned_backups(&self, group: &VolumeGroup) -> Vec<String> {
-        let all = self.stacks().flat_map(|stack| &stack.save_points).flat_map(|point| &point.backups);
+        let stacks = self.stacks_near(&group.volumes).into_iter();
+        let all = stacks.flat_map(|stack| &stack.save_points).flat_map(|point| &point.backups);
         let own = all.filter(|saved| saved.volumes.iter().any(|name| group.volumes.contains(name)));
         own.map(|saved| saved.snapshot.clone()).collect()
     }

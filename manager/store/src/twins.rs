@@ -31,9 +31,8 @@ impl State {
         }
         let is_related =
             |other: &ServiceSpec| other.image_name() == service.spec.image_name() || other.is_database_server();
-        let others = self
-            .services()
-            .filter(|other| !other.removing && other.spec.tasks_at_most() > 0 && is_related(&other.spec));
+        let near = self.services_near(&Vec::from_iter(places(&service.spec)));
+        let others = near.into_iter().filter(|other| other.spec.tasks_at_most() > 0 && is_related(&other.spec));
         // Users stop a database in order to run a second server on its files, for example for a repair.
         let has_ended = |own: &Service| {
             let mut tasks = self.tasks_of_service(own.id).peekable();
@@ -143,6 +142,11 @@ fn place(mount: &Mount) -> String {
         None => return mount.data_name(),
     };
     Mount { source, ..mount.clone() }.data_name()
+}
+
+/// Returns the [`place`] of each mount that a service writes.
+pub(crate) fn places(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    written(spec).map(place)
 }
 
 fn written(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {

@@ -309,7 +309,7 @@ impl Draft {
         }
         if let [old] = former[..] {
             let old = old.clone();
-            self.state.service_data.remove(&old.service);
+            self.state.drop_service_data(&old.service);
             self.put_service_data(ServiceData { service: spec.name.clone(), ..old });
         }
     }
@@ -427,7 +427,7 @@ impl Draft {
         }
         self.touch_stack(&data.stack);
         if is_empty {
-            self.state.service_data.remove(&data.service);
+            self.state.drop_service_data(&data.service);
         } else {
             self.state.put_service_data(data);
         }

@@ -159,7 +159,7 @@ impl Draft {
         }
         let services: Vec<String> = self.state.data_of_stack(name).iter().map(|data| data.service.clone()).collect();
         for service in &services {
-            self.state.service_data.remove(service);
+            self.state.drop_service_data(service);
         }
         self.forget_tags(name);
         Ok(StackRecord { name: name.clone(), ..StackRecord::default() })
@@ -333,7 +333,7 @@ impl Draft {
                 stack.uses_home = members.iter().any(|own| own.spec.is_at_home())
                     || stack.folders.iter().any(|folder| folder.state != FolderState::Volume);
             } else if !self.has_remains(&stack) {
-                self.state.stacks.remove(&name);
+                self.state.drop_stack(&name);
                 continue;
             }
             self.follow_save_points(&mut stack);
