@@ -255,13 +255,14 @@ async fn rotate_gossip_keys(consensus: &Consensus, term: u64) {
 /// Performs periodic checks that do not depend on changes.
 async fn go_round(consensus: &Consensus, liveness: &Liveness, term: u64) {
     let mut timetable = schedule::Timetable::default();
+    let mut backups = crate::volumes::backups::Timetable::default();
     while reigns(consensus, term) {
         raise_level(consensus).await;
         change_root(consensus).await;
         end_deploys(consensus, liveness).await;
         let wall = consensus.environment().wall();
         let mut changes = timetable.due(&consensus.local().state, wall);
-        changes.extend(crate::volumes::backups::due(&consensus.local().state, wall));
+        changes.extend(backups.due(&consensus.local().state, wall));
         if !changes.is_empty() {
             commit(consensus, changes).await;
         }

@@ -1,6 +1,8 @@
 //! Decides when and where backups run.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use rswarm_store::State;
@@ -36,8 +38,42 @@ const GRACE: Duration = Duration::from_secs(3_600);
 /// does this on the same weekday.
 const MAINTAIN_EVERY: Duration = Duration::from_secs(7 * 24 * 3_600 - 3_600);
 
-/// Returns the steps that start due backups, and that end those which cannot finish.
-pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
+/// Spares an idle leader the search for due backups, whose result depends only on the state and the time.
+#[derive(Default)]
+pub struct Timetable {
+    /// The log index of the last search that found nothing, and the wall times for which that stays so.
+    quiet: Option<(u64, Range<TimestampMs>)>,
+}
+
+impl Timetable {
+    /// Returns the steps that start due backups, and that end those which cannot finish.
+    pub fn due(&mut self, state: &State, wall: TimestampMs) -> Vec<Change> {
+        if self.quiet.as_ref().is_some_and(|(index, times)| *index == state.index() && times.contains(&wall)) {
+            return Vec::new();
+        }
+        let clock = Clock { wall, next: Cell::new(TimestampMs(u64::MAX)) };
+        let changes = search(state, &clock);
+        self.quiet = changes.is_empty().then(|| (state.index(), wall..clock.next.get()));
+        changes
+    }
+}
+
+/// The wall time of one search, and the earliest later time that the search has asked about.
+struct Clock {
+    wall: TimestampMs,
+    next: Cell<TimestampMs>,
+}
+
+impl Clock {
+    fn has_reached(&self, at: TimestampMs) -> bool {
+        if at > self.wall {
+            self.next.set(self.next.get().min(at));
+        }
+        at <= self.wall
+    }
+}
+
+fn search(state: &State, clock: &Clock) -> Vec<Change> {
     let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
     for run in state.volume_groups().filter_map(|group| group.backup.running.as_ref()) {
         *busy.entry(run.node).or_default() += 1;
@@ -45,16 +81,12 @@ pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
     // The groups that have waited longest go first.
     let mut groups: Vec<_> = state.volume_groups().collect();
     groups.order_by_key(|group| group.backup.scheduled_from);
-    let is_set_up = |own: &&Service| {
-        let has_volumes = || own.spec.volume_mounts().next().is_some();
-        (MIGRATED_WITHIN..GRACE).contains(&wall.since(own.meta.created_at)) && !own.spec.is_one_off() && has_volumes()
-    };
-    let set_up: Vec<&Service> = state.services().map(|own| &**own).filter(is_set_up).collect();
+    let saving: Vec<&StackRecord> = state.stacks().filter(|stack| stack.open_save_point().is_some()).collect();
     let mut changes = Vec::new();
     for group in groups {
         let step = match &group.backup.running {
             Some(run) => obstacle(state, group, run).map(|reason| Step::FailBackup { reason }),
-            None => start(state, group, wall, &set_up, &mut busy),
+            None => start(state, group, clock, &saving, &mut busy),
         };
         let change = |step| Change::Volume(Box::new(VolumeChange::Step { group: group.id, after: group.entry, step }));
         changes.extend(step.map(change));
@@ -65,15 +97,15 @@ pub fn due(state: &State, wall: TimestampMs) -> Vec<Change> {
 fn start(
     state: &State,
     group: &VolumeGroup,
-    wall: TimestampMs,
-    set_up: &[&Service],
+    clock: &Clock,
+    saving: &[&StackRecord],
     busy: &mut BTreeMap<NodeId, usize>,
 ) -> Option<Step> {
     let settings = state.volume_settings(group).backup?;
     let is_idle = group.phase == Phase::Ready && group.is_marked && is_ready(state, group.owner?);
-    let is_due = next_run(&settings.schedule, &group.backup, group.owned_since).is_some_and(|at| at <= wall);
-    let is_outdated = || predates_its_image(state, group, wall) || predates_its_setup(state, group, set_up);
-    if !is_idle || !is_due && !is_wanted_by_stack(state, group, wall) && !is_outdated() {
+    let is_due = next_run(&settings.schedule, &group.backup, group.owned_since).is_some_and(|at| clock.has_reached(at));
+    let is_outdated = || predates_its_image(state, group, clock) || predates_its_setup(state, group, clock);
+    if !is_idle || !is_due && !is_wanted_by_stack(state, group, clock, saving) && !is_outdated() {
         return None;
     }
     if open_restore(state, group).is_some() {
@@ -82,7 +114,7 @@ fn start(
     let node = runner(state, group)?;
     let running = busy.entry(node).or_default();
     *running += 1;
-    let maintains = wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
+    let maintains = clock.wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
     (*running <= TRANSFERS_MAX).then_some(Step::StartBackup { node, maintains })
 }
 
@@ -95,8 +127,8 @@ pub(super) fn open_restore(state: &State, group: &VolumeGroup) -> Option<String>
 }
 
 /// Returns whether a stack needs a backup now: the first one of new data, or one for its save point. Failed attempts
-/// are retried as usual.
-fn is_wanted_by_stack(state: &State, group: &VolumeGroup, wall: TimestampMs) -> bool {
+/// are retried as usual. `saving` has the stacks with an open save point.
+fn is_wanted_by_stack(state: &State, group: &VolumeGroup, clock: &Clock, saving: &[&StackRecord]) -> bool {
     let tried = group.backup.last.as_ref().map(|last| last.entry).unwrap_or_default();
     let is_new = |settings: BackupSettings| {
         tried <= group.extended || !has_failed(&group.backup) && !group.backup.repositories.contains(&settings.target)
@@ -109,46 +141,50 @@ fn is_wanted_by_stack(state: &State, group: &VolumeGroup, wall: TimestampMs) -> 
     };
     // After `down -v`, a backup of the remaining volumes would be from another instant than that of the removed ones.
     let is_remainder = || group.shares_last_backup() && usage::services(state, &group.volumes).is_empty();
-    inherited.is_some_and(is_new) && !is_remainder() && !awaits_container(state, group, wall)
-        || state.stacks().any(is_awaited)
+    inherited.is_some_and(is_new) && !is_remainder() && !awaits_container(state, group, clock)
+        || saving.iter().copied().any(is_awaited)
 }
 
 /// Returns whether a container of a group is still starting. Its data is on record by then, but may be missing or half
 /// created, and no database recovers from that.
-fn awaits_container(state: &State, group: &VolumeGroup, wall: TimestampMs) -> bool {
+fn awaits_container(state: &State, group: &VolumeGroup, clock: &Clock) -> bool {
     let mut tasks = usage::services(state, &group.volumes).into_iter().flat_map(|own| state.tasks_of_service(own.id));
     tasks.any(|task| {
         // A service that never becomes healthy, or keeps crashing, must get its backup too.
-        let is_new = state.service(task.service).is_some_and(|own| wall.since(own.meta.created_at) < MIGRATED_WITHIN);
+        let is_new = state
+            .service(task.service)
+            .is_some_and(|own| !clock.has_reached(own.meta.created_at.after(MIGRATED_WITHIN)));
         let is_database = task.spec.task.container.mounts.iter().any(Mount::is_at_database_folder);
         match task.status.state {
             _ if !task.is_live() => false,
             TaskState::Starting => task.status.pid == 0 || is_new,
-            TaskState::Running => is_new && is_database && wall.since(task.status.at) < INITIALISED_WITHIN,
+            TaskState::Running => is_new && is_database && !clock.has_reached(task.status.at.after(INITIALISED_WITHIN)),
             _ => false,
         }
     })
 }
 
 /// Returns whether the last backup of a stack's data is from a service's first minutes, and these are over. Nothing tells
-/// when a program has finished its setup. `set_up` has the services whose first minutes have ended recently.
-fn predates_its_setup(state: &State, group: &VolumeGroup, set_up: &[&Service]) -> bool {
-    let began = group.backup.scheduled_from;
-    let was_new = |own: &Service| (own.meta.created_at..own.meta.created_at.after(MIGRATED_WITHIN)).contains(&began);
-    let is_set_up = |own: &Service| set_up.iter().any(|other| other.id == own.id);
-    // The search for a group's users visits all services, so it comes last.
+/// when a program has finished its setup.
+fn predates_its_setup(state: &State, group: &VolumeGroup, clock: &Clock) -> bool {
+    let is_just_set_up = |own: &Service| {
+        let first_minutes = own.meta.created_at..own.meta.created_at.after(MIGRATED_WITHIN);
+        !own.spec.is_one_off()
+            && first_minutes.contains(&group.backup.scheduled_from)
+            && clock.has_reached(first_minutes.end)
+            && clock.wall.since(first_minutes.start) < GRACE
+    };
     group.backup.last.is_some()
-        && set_up.iter().copied().any(was_new)
+        && usage::services(state, &group.volumes).into_iter().any(|own| is_just_set_up(own))
         && state.stack_backup(&group.volumes).is_some()
-        && usage::services(state, &group.volumes).into_iter().any(|own| was_new(own) && is_set_up(own))
 }
 
 /// Returns whether the last backup is a save point whose new images have had the time to migrate their data. Otherwise,
 /// a restore would give these images the old data until the next scheduled backup.
-fn predates_its_image(state: &State, group: &VolumeGroup, wall: TimestampMs) -> bool {
+fn predates_its_image(state: &State, group: &VolumeGroup, clock: &Clock) -> bool {
     let last = group.backup.last.as_ref();
     last.is_some_and(|last| {
-        wall.since(last.wall) >= MIGRATED_WITHIN && state.pinned_backups(group).contains(&last.snapshot)
+        state.pinned_backups(group).contains(&last.snapshot) && clock.has_reached(last.wall.after(MIGRATED_WITHIN))
     })
 }
 

@@ -98,6 +98,7 @@ impl Keeper {
         let mut clock = channels.clock.subscribe();
         loop {
             self.orders.clone_from(&orders.borrow_and_update());
+            let lacks_clock = clock.borrow_and_update().is_none();
             self.act();
             // Every branch is cancel-safe: channels, a join set, a timer and `next_offer`.
             tokio::select! {
@@ -111,7 +112,8 @@ impl Keeper {
                     }
                 }
                 Ok(()) = leases.changed() => {}
-                Ok(()) = clock.changed() => {}
+                // Jobs wait only for the first value of the managers' clock.
+                Ok(()) = clock.changed(), if lacks_clock => {}
                 () = channels.containers.notified(), if self.awaits_users => {}
                 offer = host.next_offer() => self.answer(offer),
                 () = sleep_until(self.wake_at) => {}
@@ -171,10 +173,10 @@ impl Keeper {
             if let Some(stuck) = &holding.stuck {
                 claimed.entry(*id).or_insert_with(|| stuck.volumes.clone());
             }
-            let Some(mark) = &holding.mark else { continue };
+            let Some(mark) = holding.mark.as_ref().filter(|_| !claimed.contains_key(id)) else { continue };
             let is_changing = self.groups.get(id).is_some_and(|state| !self.is_known(state));
             if is_changing || plan::is_unsettled(holding, orders.era, is_replaced(orders, holding)) {
-                claimed.entry(*id).or_insert_with(|| mark.volumes.clone());
+                claimed.insert(*id, mark.volumes.clone());
             }
         }
         if self.claimed.as_ref() != Some(&claimed) {

@@ -87,6 +87,6 @@ fn the_first_backup_waits_until_the_container_is_healthy() {
     for (state, due) in [(TaskState::Starting, 0), (TaskState::Running, 1)] {
         let statuses = vec![(task, TaskStatus { state, pid: 7, ..TaskStatus::default() })];
         lab.run(Body::Report { node: A, epoch, statuses }).unwrap();
-        assert_eq!(backups::due(&lab.state, TimestampMs(0)).len(), due, "{state:?}");
+        assert_eq!(backups::Timetable::default().due(&lab.state, TimestampMs(0)).len(), due, "{state:?}");
     }
 }

@@ -271,7 +271,10 @@ fn a_new_volume_gets_its_first_backup_although_its_stack_is_down() {
     add_files(&mut world);
     down(&mut world);
     assert_eq!(world.group().whole_backup(), None);
-    assert_eq!(crate::volumes::backups::due(&world.lab.state, world.group().backup.scheduled_from).len(), 1);
+    assert_eq!(
+        crate::volumes::backups::Timetable::default().due(&world.lab.state, world.group().backup.scheduled_from).len(),
+        1
+    );
 }
 
 #[test]
@@ -290,7 +293,9 @@ fn the_backup_from_before_a_split_counts_only_on_its_own_target() {
 #[test]
 fn data_that_awaits_its_restore_gets_no_backup() {
     let mut world = protected_shop();
-    let due = |world: &World| crate::volumes::backups::due(&world.lab.state, world.group().backup.scheduled_from).len();
+    let due = |world: &World| {
+        crate::volumes::backups::Timetable::default().due(&world.lab.state, world.group().backup.scheduled_from).len()
+    };
     assert_eq!(due(&world), 1);
     edit(&mut world.lab, StackVerb::AwaitRestores, &[ROWS]);
     assert_eq!(due(&world), 0);
@@ -377,7 +382,10 @@ fn a_removal_spares_the_rest_of_a_group_and_remembers_the_common_backups() {
         assert!(!state.has_data_in(unwanted), "a save point would take a new volume of that name for the old one");
         assert_eq!(removed::node_for(state, state.stack("shop").unwrap(), &from_other_node), Some(A));
         let rest = &state.volume_group(rest).unwrap().backup;
-        assert!(rest.running.is_none() && crate::volumes::backups::due(state, rest.scheduled_from).is_empty());
+        assert!(
+            rest.running.is_none()
+                && crate::volumes::backups::Timetable::default().due(state, rest.scheduled_from).is_empty()
+        );
     }
 }
 
