@@ -91,7 +91,8 @@ struct Networks {
 
 async fn networks(request: &ExamineRequest, overlay: &Overlay) -> Networks {
     let mut unseen = Vec::new();
-    let checkup = overlay.checkup().await.unwrap_or_else(|error| {
+    let checkup = if request.only_links { overlay.checkup_of_links().await } else { overlay.checkup().await };
+    let checkup = checkup.unwrap_or_else(|error| {
         unseen.push(format!("kernel state: {}", error.report()));
         Checkup::default()
     });

@@ -77,7 +77,8 @@ pub async fn warn_of_covered(client: &Client, specs: &[ServiceSpec]) {
     if names.is_empty() {
         return;
     }
-    match client.read(pb::Empty {}, async |mut c, r| c.list_troubles(r).await).await {
+    let request = pb::TroublesRequest { services: names.iter().map(|name| (*name).to_owned()).collect() };
+    match client.read(request, async |mut c, r| c.list_troubles(r).await).await {
         Ok(list) => {
             let covered = list.troubles.iter().filter(|finding| {
                 ["volume-covered", "volume-unnamed", "volume-unmanageable", "data-left-behind"]

@@ -343,8 +343,7 @@ async fn some_services(client: &Client, request: pb::ListServicesRequest) -> Res
 
 /// Returns the services of a stack.
 async fn services_of_stack(client: &Client, stack: &str) -> Result<Vec<ServiceView>> {
-    let labels = vec![format!("{STACK_LABEL}={stack}")];
-    let mut all = some_services(client, pb::ListServicesRequest { labels, ..Default::default() }).await?;
+    let mut all = some_services(client, lists::of_stack(stack)).await?;
     all.retain(|view| crate::render::stack::of(view) == Some(stack));
     Ok(all)
 }

@@ -10,7 +10,7 @@ use rswarm_types::stack::Starting;
 use tonic::Status;
 
 use super::docker_project::{self, Arrival};
-use super::{services, stack, stack_build, stack_home};
+use super::{services_of_stack, stack, stack_build, stack_home};
 use crate::args::stack::Wanted;
 use crate::builder::Building;
 use crate::client::{Client, NO_ANSWER};
@@ -134,8 +134,8 @@ impl Caller for CommandLine<'_> {
         stack::login(image)
     }
 
-    async fn services(&self, _: &Daemon) -> std::result::Result<Vec<ServiceView>, Reason<Error>> {
-        services(self.client).await.map_err(Reason::Caller)
+    async fn services(&self, _: &Daemon, stack: &str) -> std::result::Result<Vec<ServiceView>, Reason<Error>> {
+        services_of_stack(self.client, stack).await.map_err(Reason::Caller)
     }
 
     async fn locate(&mut self, home: Option<&mut Home>, present: &[ServiceView]) -> Result<()> {

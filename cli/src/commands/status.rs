@@ -46,7 +46,7 @@ async fn present(client: &Client) -> Result<()> {
         let tasks = list_tasks(client, of).await?;
         reasons.extend(status::reason(&tasks).map(|reason| (name.clone(), reason)));
     }
-    let found = match client.daemon().read(pb::Empty {}, |mut c, r| async move { c.list_troubles(r).await }).await {
+    let found = match client.daemon().read(pb::TroublesRequest::default(), |mut c, r| c.list_troubles(r)).await {
         Ok(list) => list,
         // Managers of earlier releases do not look for these problems.
         Err(status) if status.code() == Code::Unimplemented => pb::TroubleList::default(),

@@ -8592,6 +8592,8 @@ pub struct ExamineRequest {
     pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "6000")]
     pub site_peers: ::prost::alloc::vec::Vec<ExaminePeer>,
+    #[prost(bool, tag = "7000")]
+    pub only_links: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExaminePeer {
@@ -11651,6 +11653,12 @@ pub struct Finding {
 }
 /// volumes: a summary of the managed volumes; empty = there are none.
 /// alerts: where alerts go; empty = they are turned off, or the caller may not see the whole cluster.
+/// With names, the answer has only the lasting problems of these services. Managers before 0.7.0 ignore the names.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TroublesRequest {
+    #[prost(string, repeated, tag = "7000")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TroubleList {
     #[prost(message, repeated, tag = "1")]
@@ -13383,11 +13391,11 @@ pub mod control_api_client {
         /// Returns the problems of services that their numbers of tasks do not show, such as stalled updates and failed jobs.
         pub fn list_troubles(
             &mut self,
-            request: impl tonic::IntoRequest<super::Empty>,
+            request: impl tonic::IntoRequest<super::TroublesRequest>,
         ) -> Reply<'static, super::TroubleList> {
             fn call(
                 caller: &Caller<Channel>,
-                request: tonic::Request<super::Empty>,
+                request: tonic::Request<super::TroublesRequest>,
             ) -> Reply<'static, super::TroubleList> {
                 caller.unary("/rswarm.v1.ControlApi/ListTroubles", request)
             }
@@ -14133,7 +14141,7 @@ pub mod control_api_server {
         /// Returns the problems of services that their numbers of tasks do not show, such as stalled updates and failed jobs.
         fn list_troubles(
             &self,
-            request: tonic::Request<super::Empty>,
+            request: tonic::Request<super::TroublesRequest>,
         ) -> Reply<'_, super::TroubleList>;
         /// Moves tasks away from crowded nodes. With `is_dry_run`, only returns the moves.
         fn rebalance_services(
@@ -16197,6 +16205,7 @@ crate::grpc::coded!(TagsRequest);
 crate::grpc::coded!(Task);
 crate::grpc::coded!(TaskList);
 crate::grpc::coded!(TroubleList);
+crate::grpc::coded!(TroublesRequest);
 crate::grpc::coded!(UnlockKey);
 crate::grpc::coded!(UpMessage);
 crate::grpc::coded!(UpdateClusterRequest);
@@ -16256,6 +16265,7 @@ crate::encoded::encoded!(StackRollback);
 crate::encoded::encoded!(StackSourceRequest);
 crate::encoded::encoded!(TagRecord);
 crate::encoded::encoded!(TagsRequest);
+crate::encoded::encoded!(TroublesRequest);
 crate::encoded::encoded!(UpdateClusterRequest);
 crate::encoded::encoded!(UpdateNetworkRequest);
 crate::encoded::encoded!(UpdateNodeRequest);

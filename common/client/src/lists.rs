@@ -11,6 +11,7 @@ use rswarm_types::network::Network;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::PublishMode;
+use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, NodeId};
 use tonic::metadata::MetadataMap;
@@ -43,6 +44,11 @@ pub async fn nodes(
             return Ok(Response::new(all));
         }
     }
+}
+
+/// Returns the request for the services with a stack's label.
+pub fn of_stack(stack: &str) -> pb::ListServicesRequest {
+    pb::ListServicesRequest { labels: vec![format!("{STACK_LABEL}={stack}")], ..Default::default() }
 }
 
 /// Returns the services on all pages.

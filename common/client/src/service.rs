@@ -149,6 +149,14 @@ impl Daemon {
         self.read(pb::ListServicesRequest::default(), lists::services).await
     }
 
+    /// Returns the services with a stack's label. Older managers return all services.
+    ///
+    /// # Errors
+    /// If the managers do not answer.
+    pub async fn services_of_stack(&self, stack: &str) -> Result<Vec<ServiceView>, Status> {
+        self.read(lists::of_stack(stack), lists::services).await
+    }
+
     /// Returns the nodes that a request selects, without their images. Older managers return all nodes.
     ///
     /// # Errors

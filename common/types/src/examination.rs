@@ -23,6 +23,8 @@ pub struct ExamineRequest {
     pub managers: Vec<SocketAddr>,
     /// Nodes to ping at their data path addresses, to prove this node's site. Such a request checks nothing else.
     pub site_peers: Vec<ExaminePeer>,
+    /// The node does not read its containers' networks again, and asks for no names in them.
+    pub only_links: bool,
 }
 
 /// Other end of a path to measure.

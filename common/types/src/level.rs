@@ -44,6 +44,8 @@ pub const PREFLIGHT_LEVEL: u32 = 7;
 pub const GENERATED_LEVEL: u32 = 7;
 /// Feature level at which a service keeps an unnamed volume whose `VOLUME` a new image has dropped.
 pub const DROPPED_VOLUME_LEVEL: u32 = 7;
+/// Feature level of nodes that can check their links without their containers.
+pub const LINKS_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.

@@ -9,6 +9,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_domains::probe::{self, Probed};
 use rswarm_store::State;
 use rswarm_types::examination::{Examination, ExaminePeer, ExamineRequest};
+use rswarm_types::level::LINKS_LEVEL;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::sort::SortExt;
 use tokio::sync::mpsc;
@@ -41,6 +42,13 @@ const NAMES_AT_ONCE: usize = 64;
 
 pub(super) type DiagnoseStream = BoxStream<'static, Result<pb::DiagnoseProgress, Status>>;
 type Reports = mpsc::Sender<Result<pb::DiagnoseProgress, Status>>;
+
+/// The part of a node that an examination reads.
+#[derive(Clone, Copy, PartialEq)]
+enum Depth {
+    Links,
+    Everything,
+}
 
 /// Divides the nodes into groups. Each group takes nodes from the whole list, because neighbours in it have often
 /// joined together and share a rack.
@@ -81,6 +89,7 @@ fn requests(nodes: &[&Node], managers: &[SocketAddr], run: u128, encrypts_public
     let of_node = |(at, node): (usize, &&Node)| ExamineRequest {
         run,
         site_peers: Vec::new(),
+        only_links: false,
         node: node.id,
         peers: (1..nodes.len()).filter_map(|next| peer(node, nodes[(at + next) % nodes.len()])).collect(),
         managers: managers.to_vec(),
@@ -107,17 +116,34 @@ async fn probe_domains(snapshot: &Snapshot) -> Vec<Probed> {
 }
 
 impl ControlService {
-    pub(super) async fn troubles(&self, request: Request<pb::Empty>) -> Result<pb::TroubleList, Status> {
+    pub(super) async fn troubles(&self, request: Request<pb::TroublesRequest>) -> Result<pb::TroubleList, Status> {
         let permit = self.permit(&request, "ListTroubles")?;
         let (snapshot, service) = (self.read().await?, self.clone());
-        self.threads.run(snapshot.state.object_count(), move || service.troubles_for(&permit, &snapshot)).await
+        let names = request.into_inner().services;
+        if names.is_empty() {
+            return self
+                .threads
+                .run(snapshot.state.object_count(), move || service.troubles_for(&permit, &snapshot))
+                .await;
+        }
+        self.threads.run(names.len(), move || service.troubles_of(&permit, &snapshot.state, &names)).await
+    }
+
+    /// Returns the lasting problems of the named services that the caller sees.
+    fn troubles_of(&self, permit: &Permit, state: &State, names: &[String]) -> pb::TroubleList {
+        let named = names.iter().filter_map(|name| state.service_named(name)).filter(|own| permit.sees_service(own));
+        let mut troubles = troubles::of_services(state, self.core.consensus.now(), named.collect());
+        hide_quotes(permit, state, &mut troubles);
+        pb::TroubleList { troubles: troubles.iter().map(finding).collect(), ..Default::default() }
     }
 
     /// Returns the problems of the services and volumes that the caller sees.
     pub(super) fn troubles_for(&self, permit: &Permit, snapshot: &Snapshot) -> pb::TroubleList {
         let (state, now, wall) = (&snapshot.state, self.core.consensus.now(), self.core.consensus.wall());
-        let mut troubles = troubles::of_services(state, now, &|service| permit.sees_service(service));
-        for service in state.services().filter(|service| permit.sees_service(service) && !service.removing) {
+        let seen: Vec<_> =
+            state.services().filter(|service| permit.sees_service(service) && !service.removing).collect();
+        let mut troubles = troubles::of_services(state, now, seen.clone());
+        for service in seen {
             let tasks: Vec<_> = state.tasks_of_service(service.id).collect();
             troubles.extend(troubles::failing(service, &tasks, wall, &|node| state.node_name(node)));
             troubles.extend(troubles::unplaced_job(state, service));
@@ -205,7 +231,7 @@ impl ControlService {
     async fn examine_links(&self, snapshot: Snapshot, out: &Reports) -> Result<pb::Diagnosis, Status> {
         let (began, ready) = (Instant::now(), ready_nodes(&snapshot.state));
         let nodes = sample(&ready, self.core.consensus.environment().random());
-        let examined = self.examine_nodes(&snapshot.state, &nodes, Some(out)).await;
+        let examined = self.examine_nodes(&snapshot.state, &nodes, Depth::Links, Some(out)).await;
         let (latest, now, all) = (self.core.consensus.local(), self.core.consensus.wall(), ready.len());
         let judged = self.threads.run(all, move || {
             let scope = scope(&examined, all);
@@ -221,10 +247,16 @@ impl ControlService {
     /// Examines all ready nodes and the names of the domains. Tells `out` about each node that has answered.
     pub(super) async fn measure(&self, snapshot: Snapshot, out: Option<&Reports>) -> (Vec<Examined>, Vec<Probed>) {
         let ready = ready_nodes(&snapshot.state);
-        (self.examine_nodes(&snapshot.state, &ready, out).await, probe_domains(&snapshot).await)
+        (self.examine_nodes(&snapshot.state, &ready, Depth::Everything, out).await, probe_domains(&snapshot).await)
     }
 
-    async fn examine_nodes(&self, state: &State, nodes: &[&Node], out: Option<&Reports>) -> Vec<Examined> {
+    async fn examine_nodes(
+        &self,
+        state: &State,
+        nodes: &[&Node],
+        depth: Depth,
+        out: Option<&Reports>,
+    ) -> Vec<Examined> {
         let environment = self.core.consensus.environment();
         let managers: Vec<SocketAddr> = state
             .manager_nodes()
@@ -232,6 +264,7 @@ impl ControlService {
             .filter_map(|n| n.description.control_address)
             .collect();
         let (run, total) = (environment.random(), u32::try_from(nodes.len()).unwrap_or(u32::MAX));
+        let only_links = depth == Depth::Links && state.level() >= LINKS_LEVEL;
         let (groups, mut examined) = (groups(nodes), Vec::new());
         // Both ends of a path must listen at the same time, so a group always starts together.
         for wave in groups.chunks(GROUPS_AT_ONCE) {
@@ -239,7 +272,7 @@ impl ControlService {
             for request in wave.iter().flat_map(|group| requests(group, &managers, run, state.encrypts_public())) {
                 asked.push(async move {
                     let (node, asked) = (request.node, environment.wall());
-                    let examination = self.examine(request).await;
+                    let examination = self.examine(ExamineRequest { only_links, ..request }).await;
                     Examined { node, asked, answered: environment.wall(), examination }
                 });
             }

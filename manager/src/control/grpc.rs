@@ -85,7 +85,7 @@ forward! {
     list_tasks(pb::ListTasksRequest) -> pb::TaskList = tasks;
     get_task(pb::Ref) -> pb::Task = task;
     explain_tasks(pb::ListTasksRequest) -> pb::ExplanationList = explain;
-    list_troubles(pb::Empty) -> pb::TroubleList = troubles;
+    list_troubles(pb::TroublesRequest) -> pb::TroubleList = troubles;
     rebalance_services(pb::RebalanceRequest) -> pb::RebalancePlan = rebalance;
     watch_service(pb::Ref) -> ProgressStream = watch, name;
     logs(pb::LogsRequest) -> LogStream = log_stream, name;

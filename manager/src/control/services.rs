@@ -13,7 +13,7 @@ use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::node::Node;
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::{Availability, FileRef, ServiceMode, ServiceSpec};
+use rswarm_types::spec::{Availability, FileRef, STACK_LABEL, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, level, validate};
@@ -316,7 +316,10 @@ fn list(state: &State, wanted: pb::ListServicesRequest, permit: &Permit) -> Resu
     let pb::ListServicesRequest { id_prefixes, name_prefixes, labels, from, skips_counts } = wanted;
     let mut found: Vec<&Arc<Service>> = Vec::new();
     if id_prefixes.is_empty() || id_prefixes.iter().any(String::is_empty) {
-        found.extend(state.services());
+        match labels.iter().find_map(|text| text.strip_prefix(STACK_LABEL)?.strip_prefix('=')) {
+            Some(stack) if !stack.is_empty() => found.extend(state.services_labelled_with_stack(stack)),
+            _ => found.extend(state.services()),
+        }
     } else {
         let by_id = id_prefixes.iter().flat_map(|prefix| state.services_with_id_prefix(prefix));
         found.extend(by_id.map(|service| (service.id, service)).collect_tree::<BTreeMap<_, _>>().into_values());

@@ -26,7 +26,7 @@ use rswarm_types::spec::{FileRef, OnUpdate, RestartCondition, STACK_LABEL, Servi
 use rswarm_types::task::{FAILURES_MIN, Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::KeptCopy;
-use rswarm_types::{NodeId, TimestampMs, shell};
+use rswarm_types::{NodeId, ServiceId, TimestampMs, shell};
 
 use crate::deploy_watch::canaries;
 use crate::diagnose::{Check, Finding, shorten};
@@ -37,14 +37,16 @@ use crate::orchestrate::{depend, rebalance, restart};
 /// Returns the problems of all services. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
     let of_follows = state.follows().filter_map(|follow| crate::follow::of_stack(state, follow));
-    of_services(state, now, &|_| true).into_iter().chain(of_follows).collect()
+    of_services(state, now, state.services().collect()).into_iter().chain(of_follows).collect()
 }
 
 /// Returns the problems of the selected services, and of their stacks.
-pub(crate) fn of_services(state: &State, now: TimestampMs, selects: &dyn Fn(&Service) -> bool) -> Vec<Finding> {
-    let mut services: Vec<&Arc<Service>> =
-        state.services().filter(|own| !own.removing && !own.spec.is_one_off() && selects(own)).collect();
+pub(crate) fn of_services(state: &State, now: TimestampMs, mut services: Vec<&Arc<Service>>) -> Vec<Finding> {
+    let ids: BTreeSet<ServiceId> = services.iter().map(|service| service.id).collect_tree();
+    let selects = &|service: &Service| ids.contains(&service.id);
+    services.retain(|own| !own.removing && !own.spec.is_one_off());
     services.order_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    services.dedup_by_key(|service| service.id);
     let of_service = |service: &Arc<Service>| {
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
         let ended = ended.or_else(|| not_replaced(state, service)).filter(|_| !service.is_stopped());

@@ -62,6 +62,20 @@ impl Overlay {
         Ok(Checkup { kernel, ..checkup })
     }
 
+    /// Like [`Self::checkup`], but trusts the last readings of the containers' networks, and has no questions for DNS.
+    ///
+    /// # Errors
+    ///
+    /// If the kernel's state cannot be read.
+    pub async fn checkup_of_links(&self) -> Result<Checkup, OverlayError> {
+        let state = self.lock().await;
+        if state.shell.facts.is_none() {
+            return Ok(Checkup::default());
+        }
+        let (_, checkup) = blocking(state, |state| state.shell.checkup()).await?;
+        Ok(Checkup { questions: Vec::new(), ..checkup })
+    }
+
     /// Returns how this node uses the fast path.
     pub async fn fast_path(&self) -> FastPathState {
         self.inner.state.lock().await.shell.fast_path()

@@ -218,7 +218,7 @@ impl Simulated {
     }
 
     async fn troubles(&self) -> Result<Vec<pb::Finding>, Status> {
-        Ok(self.api()?.list_troubles(request(pb::Empty {}, false)).await?.into_inner().troubles)
+        Ok(self.api()?.list_troubles(request(pb::TroublesRequest::default(), false)).await?.into_inner().troubles)
     }
 
     async fn status(&self) -> Result<Vec<String>, Status> {

@@ -25,7 +25,7 @@ wire_enum!(KernelKind {
     Netd = 8
 });
 wire_struct!(LoadQuestion => pb::LoadQuestion { steps, is_long, is_of_host, is_of_all, services, has_tasks, is_of_splits, incidents_since, is_of_logs });
-wire_struct!(ExamineRequest => pb::ExamineRequest { run, node, peers, managers, site_peers });
+wire_struct!(ExamineRequest => pb::ExamineRequest { run, node, peers, managers, site_peers, only_links });
 wire_struct!(ExaminePeer => pb::ExaminePeer { node, address, ingress });
 wire_struct!(Examination => pb::Examination {
     reaches_site, at, took_ms, managers, paths, kernel, unseen, has_foreign_drop, gossip, certificate, network, fast_path;

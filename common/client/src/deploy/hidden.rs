@@ -29,7 +29,7 @@ impl Hidden {
     pub(crate) async fn of_rollback(daemon: &Daemon, stack: &str, restores: u64) -> Result<Self, Status> {
         let kept = [daemon.kept_source(stack, 0).await?, daemon.kept_source(stack, restores).await?];
         let options = Options { stack: stack.to_owned(), ..Options::default() };
-        let home = match meaning(daemon, &options, &daemon.services().await?).await? {
+        let home = match meaning(daemon, &options, &daemon.services_of_stack(stack).await?).await? {
             Meaning::Compose => Some(daemon.stack_home(stack, false).await?),
             Meaning::Swarm => None,
         };

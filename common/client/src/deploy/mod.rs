@@ -90,7 +90,7 @@ impl<E> From<Status> for Reason<E> {
     }
 }
 
-/// Decides a stack's meaning. A stack that is down has it from its record. `present` are the cluster's services.
+/// Decides a stack's meaning. A stack that is down has it from its record. `present` are its services.
 ///
 /// # Errors
 /// If the managers do not answer.
@@ -282,7 +282,7 @@ impl<C: Caller> Preparation<'_, C> {
 
     /// Converts the files with the meaning that the stack has.
     async fn read(&mut self) -> Result<Converted, Reason<C::Error>> {
-        let present = match self.caller.services(self.daemon).await {
+        let present = match self.caller.services(self.daemon, &self.options.stack).await {
             Ok(present) => present,
             Err(reason) => {
                 // Without an answer, errors in the files come first.

@@ -140,12 +140,12 @@ pub trait Caller {
         Ok(String::new())
     }
 
-    /// Returns the cluster's services. This is the first call, so a caller may want to explain its failure.
+    /// Returns the stack's services. This is the first call, so a caller may want to explain its failure.
     ///
     /// # Errors
     /// If the managers do not answer.
-    async fn services(&self, daemon: &Daemon) -> Result<Vec<ServiceView>, Reason<Self::Error>> {
-        Ok(daemon.services().await?)
+    async fn services(&self, daemon: &Daemon, stack: &str) -> Result<Vec<ServiceView>, Reason<Self::Error>> {
+        Ok(daemon.services_of_stack(stack).await?)
     }
 
     /// Corrects the home, for example if the caller runs there. Stacks with Swarm's meaning have none.
