@@ -75,6 +75,11 @@ impl LogFile {
         }
     }
 
+    /// Returns the time of the first record in nanoseconds since 1970, if the file has one.
+    pub fn start_ns(&self) -> Option<u64> {
+        mark(&self.file)?.parse().ok()
+    }
+
     /// Returns to the beginning of the file.
     pub fn rewind(&mut self) -> io::Result<()> {
         (self.at, self.packed) = (0, None);

@@ -271,9 +271,10 @@ impl Source {
                     bytes += length;
                 }
             }
+            let has_first_wanted_line = file.start_ns().is_some_and(|start| start < self.wanted.since_ns);
             first = Some(file);
             // The first line of a file may have begun in the previous file, so it does not count.
-            if self.wanted.tail.is_some_and(|tail| lines > tail) {
+            if has_first_wanted_line || self.wanted.tail.is_some_and(|tail| lines > tail) {
                 break;
             }
         }
@@ -357,5 +358,18 @@ mod tests {
         assert_eq!(last(tail(1_000)).await.len(), 25);
         assert_eq!(last(LogSource { since_ns: 22, known: 2, ..LogSource::default() }).await, [22, 23]);
         assert_eq!(last(LogSource { since_ns: 22, ..tail(10) }).await, [22, 22, 22, 23]);
+    }
+
+    #[test]
+    fn files_that_end_before_the_wanted_time_stay_unread() {
+        let logs = tempfile::tempdir().unwrap();
+        let record = |at: u64| format!("{at:019} oF 1\nx\n");
+        std::fs::write(logs.path().join("0"), record(20) + &record(30)).unwrap();
+        std::fs::write(logs.path().join("1"), record(10) + &record(20)).unwrap();
+        // Reading a folder fails.
+        std::fs::create_dir(logs.path().join("2")).unwrap();
+        let read = |since_ns| read_log(LogSource { since_ns, ..LogSource::default() }, logs.path().to_owned());
+        assert!(matches!(&read(20)[..], [LogNews::Lines(lines)] if lines.len() == 3));
+        assert!(matches!(&read(10)[..], [LogNews::Unreadable(..)]));
     }
 }
