@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 use rswarm_api::orders::RowId;
+use rswarm_types::ServiceId;
 
 /// Identifies a session in the [`super::Catalog`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,8 +15,8 @@ pub struct ReaderId(pub(super) u64);
 #[derive(Default)]
 pub struct Journal {
     pub version: u64,
-    /// Readers that were up to date with a sheet until it changed.
-    pub outdated: Vec<ReaderId>,
+    /// Readers that were up to date with a sheet until it changed, each with that sheet's source.
+    pub outdated: Vec<(ReaderId, Option<ServiceId>)>,
     /// Number of rows that were removed since the last sweep.
     pub removals: usize,
 }
@@ -29,6 +30,8 @@ struct Entry {
 /// A set of encoded rows that can tell its changes since an earlier version.
 #[derive(Default)]
 pub struct Sheet {
+    /// The service whose endpoints these rows are; `None` for the peers.
+    pub source: Option<ServiceId>,
     /// Rows by the version of their last change.
     entries: BTreeMap<u64, Entry>,
     versions: BTreeMap<RowId, u64>,
@@ -64,7 +67,7 @@ impl Sheet {
         journal.removals += usize::from(row.is_none());
         self.entries.insert(self.version, Entry { id, bytes: row.map(Vec::into_boxed_slice) });
         self.whole = None;
-        journal.outdated.extend(std::mem::take(&mut self.waiting));
+        journal.outdated.extend(std::mem::take(&mut self.waiting).into_iter().map(|reader| (reader, self.source)));
     }
 
     /// Returns all rows.
@@ -141,7 +144,7 @@ mod tests {
         for (id, row) in [(B, Some(vec![2])), (A, None), (B, Some(vec![3])), (B, Some(vec![3]))] {
             sheet.set(id, row, &mut journal);
         }
-        assert_eq!((journal.version, journal.outdated), (4, vec![ReaderId(7)]));
+        assert_eq!((journal.version, journal.outdated), (4, vec![(ReaderId(7), None)]));
         let mut changes = |swept| {
             let mut out = Vec::new();
             sheet.sweep(swept);

@@ -135,6 +135,7 @@ impl Views {
             return Some(view);
         }
         let mut view = View { source: id, near, shard, ..View::default() };
+        view.sheet.source = Some(id);
         view.follow_service(state, source, journal);
         source.tasks.keys().for_each(|task| view.follow_task(state, source, *task, journal));
         let at = self.unused.pop().unwrap_or(self.views.len());

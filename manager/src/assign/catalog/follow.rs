@@ -52,7 +52,10 @@ impl Catalog {
         }
         self.follow_views((old, new), changed, before);
         self.follow_own((old, new), changed, before);
-        for id in take(&mut self.journal.outdated) {
+        for (id, source) in take(&mut self.journal.outdated) {
+            if let Some(reader) = self.readers.get_mut(&id) {
+                reader.changed.extend(source);
+            }
             self.mark(id, Urgency::Paced, before);
         }
         for id in changed.nodes.iter().flat_map(|node| self.of_node(*node)).collect::<Vec<_>>() {

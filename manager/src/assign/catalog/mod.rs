@@ -40,7 +40,11 @@ struct Reader {
     /// The worker has all changes of its sheets up to this version.
     version: u64,
     /// The view of each source that was sent.
-    views: BTreeMap<ServiceId, ViewId>,
+    views: BTreeMap<ServiceId, SentView>,
+    /// The sum of the digests in `views`.
+    endpoints: u128,
+    /// Sources whose views have changed since they were sent.
+    changed: BTreeSet<ServiceId>,
     /// Sources of which the node may need another view.
     unsure: BTreeSet<ServiceId>,
     /// Set while changes wait to be sent: the last log index for which the sent orders were right.
@@ -51,7 +55,29 @@ struct Reader {
     has_stopping_tasks: bool,
 }
 
+/// A view, with its digest at the time of the last message.
+struct SentView {
+    id: ViewId,
+    digest: u128,
+}
+
 impl Reader {
+    /// Returns the views for the next message, and notes their digests.
+    fn take_due_views(&mut self, views: &mut Views) -> Vec<ViewId> {
+        if self.sent.is_none() {
+            self.changed.extend(self.views.keys());
+        }
+        let mut due = Vec::new();
+        for source in take(&mut self.changed) {
+            let Some(view) = self.views.get_mut(&source) else { continue };
+            let digest = views.sheet(view.id).digest;
+            self.endpoints = self.endpoints.wrapping_sub(view.digest).wrapping_add(digest);
+            view.digest = digest;
+            due.push(view.id);
+        }
+        due
+    }
+
     /// A worker that has applied all that was sent is also up to date with later entries that changed nothing for it.
     fn applied(&self, position: u64) -> u64 {
         let is_confirmed = self.sent.as_ref().is_some_and(|sent| self.confirmed >= sent.log_id.index);
@@ -108,7 +134,7 @@ impl Catalog {
     /// Removes a session, and the views that only it needed.
     pub fn close(&mut self, id: ReaderId) {
         let Some(reader) = self.readers.remove(&id) else { return };
-        reader.views.values().for_each(|view| self.views.leave(*view, id));
+        reader.views.values().for_each(|view| self.views.leave(view.id, id));
         for network in &reader.own.rows.networks {
             self.by_network.remove(&(network.id, id));
         }
@@ -148,36 +174,36 @@ impl Catalog {
         let near = if reader.unsure.is_empty() { Vec::new() } else { rows::near(&reader.own.rows.networks) };
         for source in take(&mut reader.unsure) {
             let new = self.views.find(state, source, (&near, node.number), &mut self.journal);
-            if new == reader.views.get(&source).copied() {
+            if new == reader.views.get(&source).map(|view| view.id) {
                 continue;
             }
             if let Some(old) = reader.views.remove(&source) {
                 if !is_first {
-                    self.views.sheet(old).write_removal(since, &mut changes);
+                    self.views.sheet(old.id).write_removal(since, &mut changes);
                 }
-                self.views.leave(old, id);
+                self.views.leave(old.id, id);
+                reader.endpoints = reader.endpoints.wrapping_sub(old.digest);
             }
             if let Some(new) = new {
                 self.views.enter(new);
-                reader.views.insert(source, new);
+                reader.views.insert(source, SentView { id: new, digest: 0 });
+                reader.changed.insert(source);
                 entered.insert(new);
             }
         }
 
-        let endpoints = reader.views.values().fold(0u128, |sum, view| sum.wrapping_add(self.views.sheet(*view).digest));
+        let (due, endpoints) = (reader.take_due_views(&mut self.views), reader.endpoints);
         let (known, mut kept) = (take(&mut reader.known), Digests::default());
         let keeps_endpoints = is_first && known.endpoints == endpoints;
         if keeps_endpoints {
             kept.endpoints = endpoints;
         }
-        for view in reader.views.values() {
+        for view in &due {
             let sheet = self.views.sheet(*view);
             if is_first || entered.contains(view) {
                 shared.extend((!keeps_endpoints).then(|| sheet.whole()));
-            } else if sheet.version > since {
-                sheet.write_changes(since, &mut changes);
             } else {
-                continue;
+                sheet.write_changes(since, &mut changes);
             }
             sheet.waiting.insert(id);
         }
