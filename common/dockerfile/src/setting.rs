@@ -225,7 +225,7 @@ impl Health {
         let mut health = Self::default();
         for ((name, _), time) in HEALTH_TIMES.iter().zip(&mut health.times) {
             let Some(value) = flags.text(name)? else { continue };
-            let parsed = rswarm_types::parse::parse_duration(&value).ok();
+            let parsed = rswarm_types::parse::parse_go_duration(&value).ok();
             let parsed = parsed.filter(|time| time.is_zero() || *time >= Duration::from_millis(1));
             *time = parsed.ok_or_else(|| format!("--{name} cannot be \"{value}\": use a duration of at least 1ms"))?;
         }

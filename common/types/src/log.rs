@@ -6,7 +6,7 @@ use gtmpl_ng::{Context, Value};
 use regex::Regex;
 
 use crate::TimestampMs;
-use crate::parse::{parse_bytes, parse_duration, parse_go_bool};
+use crate::parse::{parse_bytes, parse_go_bool, parse_go_duration};
 use crate::sort::SortExt;
 use crate::spec::LogDriver;
 use crate::template;
@@ -198,7 +198,7 @@ fn refusal(driver: &str, key: &str, value: &str) -> Option<String> {
         | "fluentd-async-reconnect-interval"
         | "fluentd-read-timeout"
         | "fluentd-write-timeout" => {
-            unless(value.parse::<u64>().is_ok() || parse_duration(value).is_ok(), "a duration such as 1s")
+            unless(value.parse::<u64>().is_ok() || parse_go_duration(value).is_ok(), "a duration such as 1s")
         }
         "mode" => one_of(&MODES),
         "syslog-facility" => {

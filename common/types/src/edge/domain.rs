@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::rule::{self, Rule};
 use super::table::Scheme;
-use crate::parse::{ParseError, parse_duration};
+use crate::parse::{ParseError, parse_go_duration};
 
 /// Key of the label with a service's domains. Further labels add a suffix: `rswarm.domain.2`, `rswarm.domain.api`.
 pub const LABEL: &str = "rswarm.domain";
@@ -102,7 +102,7 @@ impl Domain {
             ("redirect_to", _) => self.redirect_to = check_name(value)?,
             ("affinity", "cookie" | "none") => self.is_sticky = value == "cookie",
             ("affinity", _) => return Err(wrong("cookie or none")),
-            ("drain", _) => self.drain = parse_duration(value).map_err(|_| wrong("a duration such as 10m"))?,
+            ("drain", _) => self.drain = parse_go_duration(value).map_err(|_| wrong("a duration such as 10m"))?,
             ("rule", "") => return Err("rule needs a name".into()),
             ("rule", _) => self.rules.push(value.into()),
             _ if LATER_KEYS.contains(&key) => return Err(format!("{key} is not supported")),

@@ -8,7 +8,7 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use crate::limits::DOMAIN_TEXT_BYTES_MAX;
 use crate::parse::csv::split_csv;
-use crate::parse::{ParseError, parse_bytes, parse_duration, parse_go_bool};
+use crate::parse::{ParseError, parse_bytes, parse_go_bool, parse_go_duration};
 
 /// Keys of the options.
 pub const KEYS: [&str; 9] = [
@@ -161,7 +161,7 @@ pub fn parse_clients(text: &str) -> Result<IpNet, String> {
 /// Parses `COUNT` (per second) or `COUNT/PERIOD`, e.g. `100/m` or `5/10s`.
 fn parse_rate(text: &str) -> Result<(u32, Duration), String> {
     let (count, period) = text.split_once('/').unwrap_or((text, "s"));
-    let period = parse_duration(period).or_else(|_| parse_duration(&format!("1{period}")));
+    let period = parse_go_duration(period).or_else(|_| parse_go_duration(&format!("1{period}")));
     match (count.parse(), period) {
         (Ok(count @ 1..), Ok(period)) if !period.is_zero() => Ok((count, period)),
         _ => Err(format!("rate is \"{text}\"; use requests per second, or COUNT/PERIOD such as 100/1m")),

@@ -1,15 +1,17 @@
-//! Durations in Go's format, which all Docker flags and compose keys use.
+//! Durations in Go's format, which all Docker flags and compose keys use, and with days.
 
 use std::time::Duration;
 
 use super::ParseError;
 
-const ALLOWED: &str = "a sequence of numbers with units ns, us, ms, s, m or h, e.g. 1m30s or 500ms";
+const ALLOWED: &str = "a sequence of numbers with units ns, us, ms, s, m, h or d, e.g. 1m30s or 500ms";
+const ALLOWED_IN_GO: &str = "a sequence of numbers with units ns, us, ms, s, m or h, e.g. 1m30s or 500ms";
 
 /// Maximum duration: 2^63 - 1 nanoseconds (about 292 years), as in Go.
 const MAX_NANOS: u128 = i64::MAX as u128;
 
-const UNITS: [(&str, u128); 8] = [
+/// Go lacks the last one.
+const UNITS: [(&str, u128); 9] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -18,14 +20,27 @@ const UNITS: [(&str, u128); 8] = [
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
+    ("d", 86_400_000_000_000),
 ];
 
-/// Parses a duration such as `1m30s`, `1.5h`, `250ms` or `0`.
+/// Parses a duration such as `1m30s`, `1.5h`, `250ms`, `14d` or `0`.
 ///
 /// # Errors
 /// Returns an error if a unit is missing or unknown, or if the duration is negative or too long.
 pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
-    let error = |problem: String| ParseError::new(text, problem, ALLOWED);
+    parse_with(text, &UNITS, ALLOWED)
+}
+
+/// Like [`parse_duration`], without days. For texts that Docker or an older node reads too, such as labels.
+///
+/// # Errors
+/// See [`parse_duration`].
+pub fn parse_go_duration(text: &str) -> Result<Duration, ParseError> {
+    parse_with(text, &UNITS[..UNITS.len() - 1], ALLOWED_IN_GO)
+}
+
+fn parse_with(text: &str, units: &[(&str, u128)], allowed: &str) -> Result<Duration, ParseError> {
+    let error = |problem: String| ParseError::new(text, problem, allowed);
     let body = text.strip_prefix('+').unwrap_or(text);
     if body.starts_with('-') {
         return Err(error("a duration cannot be negative".into()));
@@ -50,7 +65,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
         if unit.is_empty() {
             return Err(error(format!("\"{number}\" has no unit")));
         }
-        let Some((_, scale)) = UNITS.iter().find(|(name, _)| *name == unit) else {
+        let Some((_, scale)) = units.iter().find(|(name, _)| *name == unit) else {
             return Err(error(format!("\"{unit}\" is not a unit")));
         };
         let nanos = scaled(whole, fraction, *scale).filter(|n| *n <= MAX_NANOS);
@@ -148,7 +163,7 @@ mod tests {
             ("", "no duration"),
             ("5", "\"5\" has no unit"),
             ("s", "\"s\" does not start with a number"),
-            ("5d", "\"d\" is not a unit"),
+            ("5w", "\"w\" is not a unit"),
             ("-5s", "a duration cannot be negative"),
             ("1..5s", "\"1..5s\" does not start with a number"),
             ("9999999h", "too long: at most 292 years"),
@@ -172,5 +187,11 @@ mod tests {
         fn no_text_makes_the_reader_panic(text in ".{0,40}") {
             let _ = parse_duration(&text);
         }
+    }
+
+    #[test]
+    fn users_can_write_days_but_labels_cannot_have_them() {
+        assert_eq!(parse_duration("1.5d12h"), parse_duration("48h"));
+        assert!(parse_go_duration("1d").is_err());
     }
 }

@@ -27,7 +27,7 @@ pub mod words;
 
 pub use autoscale::parse_autoscale;
 pub use canary::parse_canary;
-pub use duration::{format_duration, parse_duration};
+pub use duration::{format_duration, parse_duration, parse_go_duration};
 pub use env::{EnvFileError, parse_env, parse_env_file};
 pub use file::parse_file;
 pub use generic::parse_generic;

@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use reqwest::{Method, StatusCode, Url};
 use rswarm_types::edge::domain::check_name;
-use rswarm_types::parse::parse_duration;
+use rswarm_types::parse::parse_go_duration;
 use serde_json::json;
 
 use crate::acme::connection::Http;
@@ -49,7 +49,7 @@ impl Provider {
         }
         let get = |key: &str| pairs.iter().find(|(other, _)| *other == key).map(|(_, value)| *value);
         let need = |key: &str| get(key).ok_or(format!("{key} is missing; set hook, or server, zone, key-name and key"));
-        let wait = get("wait").map_or(Some(WAIT), |text| parse_duration(text).ok()).filter(|wait| *wait <= WAIT_MAX);
+        let wait = get("wait").map_or(Some(WAIT), |text| parse_go_duration(text).ok()).filter(|wait| *wait <= WAIT_MAX);
         let wait = wait.ok_or("wait must be a duration of at most 1h")?;
         if let Some(hook) = get("hook") {
             if let Some((key, _)) = pairs.iter().find(|(key, _)| !["hook", "wait"].contains(key)) {

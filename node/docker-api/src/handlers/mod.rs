@@ -21,7 +21,7 @@ pub mod volumes;
 mod websocket;
 
 use rswarm_client::now_ns;
-use rswarm_types::parse::parse_duration;
+use rswarm_types::parse::parse_go_duration;
 
 use crate::answer::ApiError;
 use crate::filters::Filters;
@@ -30,8 +30,9 @@ use crate::time::moment;
 /// Returns the `until` filter of a prune in milliseconds since 1970. Only older objects are removed.
 pub fn until(filters: &Filters) -> Result<Option<u64>, ApiError> {
     let Some(text) = filters.values("until").last() else { return Ok(None) };
-    let ago =
-        parse_duration(text).ok().map(|ago| now_ns().saturating_sub(u64::try_from(ago.as_nanos()).unwrap_or(u64::MAX)));
+    let ago = parse_go_duration(text)
+        .ok()
+        .map(|ago| now_ns().saturating_sub(u64::try_from(ago.as_nanos()).unwrap_or(u64::MAX)));
     let at = ago.or_else(|| moment(text)).ok_or_else(|| ApiError::invalid(format!("invalid filter 'until={text}'")))?;
     Ok(Some(at / 1_000_000))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rswarm_types::edge::rule::{check_header, check_url, parse_clients, pattern};
 use rswarm_types::edge::table::{AuthOptions, BasicAuth, Compression, ForwardAuth, Middleware, Rewrite};
-use rswarm_types::parse::{parse_duration, parse_go_bool};
+use rswarm_types::parse::{parse_go_bool, parse_go_duration};
 use rswarm_types::service::Service;
 
 use super::options::Options;
@@ -202,6 +202,6 @@ fn paths(options: &mut Options<'_>, key: &str) -> Result<Vec<String>, String> {
 
 /// Parses a duration. As in Traefik, a plain number means seconds.
 fn period(text: &str) -> Result<Duration, String> {
-    let read = text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text).ok());
+    let read = text.parse().map(Duration::from_secs).ok().or_else(|| parse_go_duration(text).ok());
     read.filter(|period| !period.is_zero()).ok_or_else(|| format!("period is \"{text}\"; use a duration such as 1m"))
 }
