@@ -218,7 +218,8 @@ impl<'a> Settling<'a> {
     fn follows_schedule(&self, spec: &ServiceSpec, stack: &Stack) -> bool {
         let all: Vec<&ServiceSpec> = stack.services.iter().collect();
         let is_running = |spec: &ServiceSpec| self.candidates(spec, &[]).running.is_some();
-        self.lookup == Lookup::Unfollowed
+        let always_pulls = stack.pulls.get(&spec.task.container.image) == Some(&Pull::Always);
+        (self.lookup == Lookup::Unfollowed || self.lookup == Lookup::Policy && always_pulls)
             && !self.refreshed.contains(&spec.task.container.image)
             && !spec.labels.contains_key(BUILT_LABEL)
             && is_running(spec)
@@ -233,7 +234,8 @@ impl<'a> Settling<'a> {
             Lookup::Always | Lookup::Never => false,
             Lookup::Unfollowed => self.follows_schedule(spec, stack),
             Lookup::Changed => true,
-            Lookup::Policy => self.is_unattended && stack.pulls.get(image) != Some(&Pull::Always),
+            Lookup::Policy if stack.pulls.get(image) == Some(&Pull::Always) => self.follows_schedule(spec, stack),
+            Lookup::Policy => self.is_unattended,
         }
     }
 
@@ -450,5 +452,16 @@ mod tests {
             .settle_all(&mut stack, (&Images::new(), &BTreeMap::new()), &[], &mut Vec::new())
             .unwrap();
         assert_eq!(stack.services, [old]);
+    }
+
+    #[test]
+    fn a_service_with_auto_update_keeps_its_image_although_it_always_pulls() {
+        let present = views([service("nginx:1@sha256:1", "nginx:1")]);
+        let mut stack = Stack { services: vec![service("nginx:1", "nginx:1")], ..Stack::default() };
+        stack.pulls.insert("nginx:1".into(), Pull::Always);
+        let keeps = |stack: &Stack| settling(&present, Lookup::Policy).keeps_running(&stack.services[0], stack);
+        assert!(!keeps(&stack));
+        stack.services[0].labels.insert(rswarm_types::follow::AUTO_UPDATE_LABEL.into(), "@daily".into());
+        assert!(keeps(&stack));
     }
 }

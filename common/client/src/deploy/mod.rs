@@ -249,8 +249,13 @@ impl<C: Caller> Preparation<'_, C> {
             daemon.check_levels(&[COMMANDS_LEVEL]).await?;
         }
         let built = self.caller.build(&mut stack, &present).await.map_err(Reason::Caller)?;
-        let (is_unattended, refreshed) = (options.is_unattended, &options.refreshed[..]);
-        let settling = Settling { present: &present, lookup: self.lookup(meaning), is_unattended, refreshed };
+        // A typed `--pull always` also overrides `auto_update`, which `pull_policy: always` does not.
+        let (is_unattended, mut refreshed) = (options.is_unattended, options.refreshed.clone());
+        if options.pull == Some(Pull::Always) && self.lookup(meaning) == Lookup::Policy && !is_unattended {
+            refreshed.extend(stack.pulls.keys().cloned());
+        }
+        let settling =
+            Settling { present: &present, lookup: self.lookup(meaning), is_unattended, refreshed: &refreshed };
         let looked_up = daemon.settle_images(&mut stack, &settling, built, C::login, &mut self.notes).await?;
 
         if let Some(own) = &new_folder {
