@@ -20,6 +20,8 @@ mod credential_helper;
 mod docker_context;
 mod enter;
 mod errors;
+#[cfg(test)]
+mod every_field;
 mod files;
 mod filter;
 mod host;

@@ -40,7 +40,7 @@ pub async fn print(client: &Client, plan: pb::StackPlan) -> Result<bool> {
     let mut names: Vec<(String, String)> =
         networks.values().map(|network| (network.id.to_string(), network.spec.name.clone())).collect();
     let entries = plan::entries(&plan, &names.iter().cloned().collect_tree::<NetworkNames>())?;
-    let mut text = String::new();
+    let (of_stack, mut text) = (plan::of_stack(&plan)?, String::new());
     for outcome in plan.outcomes.iter().filter_map(|outcome| outcome.outcome.as_ref()) {
         match outcome {
             Outcome::NetworkCreated(named) => {
@@ -76,7 +76,8 @@ pub async fn print(client: &Client, plan: pb::StackPlan) -> Result<bool> {
     }
     services.order_by(|a, b| a.0.cmp(&b.0));
     for (name, before, after) in &services {
-        text.push_str(&service_lines(name, before.as_ref(), after.as_ref()));
+        let entry = entries.iter().find(|entry| entry.kind == "service" && entry.name == *name);
+        text.push_str(&service_lines(name, before.as_ref(), after.as_ref(), entry.map_or(&[], |own| &own.differences)));
     }
     for volume in plan.volumes {
         let before = Option::<VolumeSettings>::from_pb(volume.before)?;
@@ -85,6 +86,7 @@ pub async fn print(client: &Client, plan: pb::StackPlan) -> Result<bool> {
             text.push_str(&format!("{}\n", visible(&changed)));
         }
     }
+    text.push_str(&words(of_stack.as_slice()));
     if text.is_empty() {
         line("Nothing would change")?;
         return Ok(false);

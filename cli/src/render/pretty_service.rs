@@ -9,7 +9,7 @@ use rswarm_types::spec::{
     ContainerSpec, FileRef, Healthcheck, MountKind, Schedule, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
     format_wait,
 };
-use rswarm_types::{Bytes, NanoCpus};
+use rswarm_types::{Bytes, NanoCpus, settings};
 
 use super::image_name;
 use crate::docker_json::Networks;
@@ -61,21 +61,44 @@ pub fn text(view: &ServiceView, networks: &Networks, now: TimestampMs) -> String
     }
     container(&mut page, &spec.task.container);
     resources(&mut page, &spec.task);
-    let names: Vec<&str> = spec
-        .task
-        .networks
-        .iter()
-        .map(|attachment| {
-            let known = attachment.target.parse().ok().and_then(|id| networks.get(&id));
-            known.map_or(attachment.target.as_str(), |network| network.spec.name.as_str())
-        })
-        .collect();
+    let network_name = |target: &str| {
+        let known = target.parse().ok().and_then(|id| networks.get(&id));
+        known.map_or(target, |network| &network.spec.name).to_owned()
+    };
+    let names: Vec<String> = spec.task.networks.iter().map(|attachment| network_name(&attachment.target)).collect();
     page.some("Networks:", names.join(" "));
     endpoint(&mut page, view);
     if let Some(check) = &spec.task.container.healthcheck {
         health(&mut page, check);
     }
+    other_settings(&mut page, spec, &network_name);
     page.0
+}
+
+/// Adds the settings that have no line in Docker's layout, unless they have their default.
+fn other_settings(page: &mut Page, spec: &ServiceSpec, network_name: &dyn Fn(&str) -> String) {
+    let list = |spec: &ServiceSpec| settings::of_service(spec, network_name, |name| !has_line(name));
+    let others = list(&ServiceSpec::default()).differences(list(spec));
+    if !others.is_empty() {
+        page.line("Other Settings:", "");
+    }
+    others.iter().for_each(|one| page.line(&format!(" {}: ", one.field), one.after.join(", ")));
+}
+
+/// Returns whether the fixed layout shows a setting. The platforms follow from the image.
+#[rustfmt::skip]
+fn has_line(setting: &str) -> bool {
+    ["Update ", "Rollback ", "Health "].iter().any(|section| setting.starts_with(section)) || matches!(
+        setting,
+        "Image" | "Image digest" | "Platforms" | "Entrypoint" | "Command" | "Variables" | "Secrets" | "Configs"
+        | "Mounts" | "Hostname" | "Working directory" | "User" | "Stop signal" | "Stop grace period" | "Init"
+        | "Added capabilities" | "Dropped capabilities" | "Devices" | "Mode" | "Replicas" | "Autoscaling"
+        | "Concurrent tasks" | "Priority" | "Stateful" | "Parallel start" | "Schedule" | "Overlapping runs"
+        | "Depends on" | "Reserved CPUs" | "Reserved memory" | "CPU limit" | "Memory limit" | "Process limit"
+        | "Generic resources" | "Constraints" | "Spread over" | "Replicas per node" | "Volume wait" | "Networks"
+        | "Ports" | "Ports in host mode" | "Allowed clients" | "Sites of ports" | "Endpoint mode" | "Affinity"
+        | "Preferred tasks" | "Domains" | "Labels" | "Stack" | "Canaries"
+    )
 }
 
 /// Adds the service's mode, its schedule and its dependencies.

@@ -11,25 +11,30 @@ use crate::visible::visible;
 /// Lists that are shown as a whole, because their items mean nothing on their own.
 const WHOLE: [&str; 3] = ["Args", "Command", "Test"];
 
+/// Settings for which `service inspect` has no key. Scripts get them in words.
+const WITHOUT_KEY: [&str; 5] = ["Canaries", "One-off job of", "Restarts with", "Name in the file", "Container name"];
+
 /// Describes a plan in the words of the dashboard.
 pub fn words(entries: &[Entry]) -> String {
     let mut lines = Vec::new();
     for entry in entries {
         let effect = if entry.effect.is_empty() { String::new() } else { format!(": {}", entry.effect) };
         lines.push(format!("{} {} {}{effect}", sign(entry.fate), entry.kind, entry.name));
-        for Difference { field, before, after } in &entry.differences {
-            match (&before[..], &after[..]) {
-                ([old], [new]) => lines.push(format!("    {field}: {old} -> {new}")),
-                ([], _) => lines.extend(after.iter().map(|new| format!("    {field}: {new}"))),
-                _ => {
-                    lines.extend(before.iter().map(|old| format!("    {field}: - {old}")));
-                    lines.extend(after.iter().map(|new| format!("    {field}: + {new}")));
-                }
-            }
-        }
+        lines.extend(entry.differences.iter().flat_map(lines_of).map(|line| format!("    {line}")));
         lines.extend(entry.warnings.iter().map(|warning| format!("    warning: {warning}")));
     }
     lines.iter().map(|line| format!("{}\n", visible(line))).collect()
+}
+
+fn lines_of(Difference { field, before, after }: &Difference) -> Vec<String> {
+    match (&before[..], &after[..]) {
+        ([old], [new]) => vec![format!("{field}: {old} -> {new}")],
+        ([], _) => after.iter().map(|new| format!("{field}: {new}")).collect(),
+        _ => {
+            let gone = before.iter().map(|old| format!("{field}: - {old}"));
+            gone.chain(after.iter().map(|new| format!("{field}: + {new}"))).collect()
+        }
+    }
 }
 
 /// Describes only what a plan does with tasks.
@@ -57,7 +62,7 @@ pub fn new_names(value: Value, names: &[(String, String)]) -> Value {
 
 /// Describes a new (`+`), removed (`-`) or changed (`~`) service, with the keys that differ. Returns an empty text if
 /// nothing differs.
-pub fn service_lines(name: &str, before: Option<&Value>, after: Option<&Value>) -> String {
+pub fn service_lines(name: &str, before: Option<&Value>, after: Option<&Value>, differences: &[Difference]) -> String {
     let mut lines = Vec::new();
     let sign = match (before, after) {
         (None, _) => '+',
@@ -65,6 +70,11 @@ pub fn service_lines(name: &str, before: Option<&Value>, after: Option<&Value>) 
         _ => '~',
     };
     compare("", before.unwrap_or(&Value::Null), after.unwrap_or(&Value::Null), &mut lines);
+    // A key can lack a part of its setting, and the exit code must not miss that change.
+    let has_keys = !lines.is_empty();
+    let unnamed =
+        differences.iter().filter(|one| !has_keys || before.is_some() && WITHOUT_KEY.contains(&one.field.as_str()));
+    lines.extend(unnamed.flat_map(lines_of));
     if lines.is_empty() {
         return String::new();
     }
@@ -157,19 +167,20 @@ mod tests {
             "Name": "web", "Mode": {"Replicated": {"Replicas": 3}}, "Labels": {},
             "TaskTemplate": {"ContainerSpec": {"Image": "nginx:1", "Env": ["A=2", "B=1"], "Args": ["a", "b c"], "User": "www"}, "Networks": [{"Target": "id1"}]},
         });
-        assert_eq!(service_lines("web", Some(&before), Some(&before)), "");
+        assert_eq!(service_lines("web", Some(&before), Some(&before), &[]), "");
         assert_eq!(
-            service_lines("web", Some(&before), Some(&after)),
+            service_lines("web", Some(&before), Some(&after), &[]),
             "~ service web\n    Mode.Replicated.Replicas: 2 -> 3\n    TaskTemplate.ContainerSpec.Args: [\"a\"] -> [\"a\",\"b c\"]\n    \
              TaskTemplate.ContainerSpec.Env: - A=1\n    TaskTemplate.ContainerSpec.Env: + A=2\n    \
              TaskTemplate.ContainerSpec.User: www\n"
         );
-        assert_eq!(service_lines("web", Some(&before), None), "- service web\n");
+        assert_eq!(service_lines("web", Some(&before), None, &[]), "- service web\n");
         assert!(
-            service_lines("web", None, Some(&after)).starts_with("+ service web\n    Mode.Replicated.Replicas: 3\n")
+            service_lines("web", None, Some(&after), &[])
+                .starts_with("+ service web\n    Mode.Replicated.Replicas: 3\n")
         );
         let forged = json!({ "Labels": { "a": "x\u{1b}[1A\u{9b}K" } });
-        assert_eq!(service_lines("web", None, Some(&forged)), "+ service web\n    Labels.a: x\\x1b[1A\\u009bK\n");
+        assert_eq!(service_lines("web", None, Some(&forged), &[]), "+ service web\n    Labels.a: x\\x1b[1A\\u009bK\n");
         let named = new_names(before, &[("id1".into(), "front".into())]);
         assert_eq!(named["TaskTemplate"]["Networks"][0]["Target"], "front");
     }

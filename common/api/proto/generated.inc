@@ -11692,6 +11692,25 @@ pub struct StackPlan {
     pub basis: ::prost::alloc::string::String,
     #[prost(uint64, tag = "1740")]
     pub restores: u64,
+    #[prost(message, optional, tag = "7000")]
+    pub stack: ::core::option::Option<PlannedStack>,
+}
+/// The changed settings of a stack's record. Absent if there are none.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlannedStack {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<SettingChange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettingChange {
+    #[prost(string, tag = "1")]
+    pub field: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub before: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub after: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// before: absent if the service is new.
 /// after: absent if the service will be removed.

@@ -4,11 +4,12 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::access::audit::FieldChange;
 use rswarm_types::command::Fate;
 use rswarm_types::history::{Deploy, DeployState, FATE_FIELD, IMAGE_FIELD, Origin, StackRollback};
+use rswarm_types::settings::is_internal_label;
 use tonic::Status;
 
 use crate::daemon::{Daemon, reference, unreadable};
 use crate::deploy::Hidden;
-use crate::diff::{Difference, is_internal_label};
+use crate::diff::Difference;
 use crate::human::service_image;
 use crate::plan::{Entry, sign};
 use crate::shell;

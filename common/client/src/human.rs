@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use rswarm_types::TimestampMs;
+pub use rswarm_types::parse::{image_name, service_image};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PortConfig, PublishMode};
 
@@ -105,20 +106,6 @@ pub fn capital(word: &str) -> String {
 /// Formats a number of tasks: `1 task`, `6 tasks`.
 pub fn tasks(count: u64) -> String {
     format!("{count} {}", if count == 1 { "task" } else { "tasks" })
-}
-
-/// Returns an image name in Docker's short form, without `docker.io/`, `library/` and the digest.
-pub fn image_name(image: &str) -> String {
-    let name = image.split('@').next().unwrap_or(image);
-    let name = name.strip_prefix("docker.io/").unwrap_or(name);
-    name.strip_prefix("library/").unwrap_or(name).to_owned()
-}
-
-/// Returns the image name of a service. As in Docker, it always has a tag, and the default is `latest`.
-pub fn service_image(image: &str) -> String {
-    let name = image_name(image);
-    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    if has_tag || name.is_empty() { name } else { format!("{name}:latest") }
 }
 
 /// Formats published ports: `*:8080->80/tcp, 127.0.0.1:8080->80/tcp`. Adjacent ports are combined into a range.

@@ -16,7 +16,7 @@ use crate::human::{capital, tasks};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub fate: Fate,
-    /// `service`, `network`, `secret`, `config` or `settings of volume`.
+    /// `service`, `network`, `secret`, `config`, `settings of volume` or `settings of stack`.
     pub kind: &'static str,
     pub name: String,
     /// Effect on a service's tasks: `Replaces 6 tasks, one at a time`. Empty for other objects, and if the
@@ -42,7 +42,7 @@ pub fn sign(fate: Fate) -> char {
     }
 }
 
-/// Returns the changes of a deploy: networks, secrets and configs, then services by name, then volumes.
+/// Returns the changes of a deploy: networks, secrets and configs, then services by name, then volumes and the stack.
 ///
 /// # Errors
 /// If this version does not understand the plan.
@@ -80,7 +80,18 @@ pub fn entries(plan: &pb::StackPlan, networks: &NetworkNames) -> Result<Vec<Entr
         let entry = Entry::new(fate(before.is_some(), after.is_some()), "settings of volume", &volume.name);
         all.push(Entry { differences: diff::of_volume(before.as_ref(), after.as_ref()), ..entry });
     }
+    all.extend(of_stack(plan)?);
     Ok(all)
+}
+
+/// Returns the change of the stack's own settings.
+///
+/// # Errors
+/// If this version does not understand the plan.
+pub fn of_stack(plan: &pb::StackPlan) -> Result<Option<Entry>, WireError> {
+    let Some(stack) = &plan.stack else { return Ok(None) };
+    let differences = Wire::from_pb(stack.changes.clone())?;
+    Ok(Some(Entry { differences, ..Entry::new(Fate::Updated, "settings of stack", &stack.name) }))
 }
 
 /// Returns the change of one service.

@@ -46,6 +46,8 @@ pub const GENERATED_LEVEL: u32 = 7;
 pub const DROPPED_VOLUME_LEVEL: u32 = 7;
 /// Feature level of nodes that can check their links without their containers.
 pub const LINKS_LEVEL: u32 = 7;
+/// Feature level at which the audit log and the history of a stack name all changed settings.
+pub const SETTINGS_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.

@@ -60,6 +60,7 @@ pub mod message;
 pub mod parse;
 pub mod refusal;
 pub mod session;
+pub mod settings;
 pub mod shell;
 pub mod signal;
 pub mod standalone;

@@ -11,8 +11,8 @@ use rswarm_types::command::{Answer, Body, StackChange};
 use rswarm_types::limits::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX};
 use rswarm_types::source::SOURCE_BYTES_MAX;
 use rswarm_types::spec::{NetworkSpec, PortConfig, PublishMode, STACK_LABEL, SubnetSpec};
-use rswarm_types::stack::Starting;
-use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, shell, validate};
+use rswarm_types::stack::{StackRecord, Starting};
+use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, settings, shell, validate};
 use tonic::{Request, Status};
 
 use super::authorize::Permit;
@@ -131,7 +131,8 @@ impl ControlService {
         let services =
             crate::preview::with_effects(services.collect(), before, &after, self.core.consensus.now()).await?;
         let volumes = stack_volumes::planned(before, &after);
-        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services, warnings, volumes, basis, restores: 0 })
+        let stack = planned_record(before, &after, name);
+        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services, warnings, volumes, stack, basis, restores: 0 })
     }
 
     pub(super) async fn drop_stack(&self, request: Request<pb::Ref>) -> Result<pb::StackAnswer, Status> {
@@ -210,6 +211,13 @@ fn passable_obstacles(before: &State, after: &State, stack: &str) -> Vec<String>
     all
 }
 
+/// Returns the settings of a stack that differ between two states.
+fn planned_record(before: &State, after: &State, name: &str) -> Option<pb::PlannedStack> {
+    let list = |state: &State| settings::of_stack(state.stack(name).unwrap_or(&StackRecord::default()), settings::ALL);
+    let changes = list(before).differences(list(after));
+    (!changes.is_empty()).then(|| pb::PlannedStack { name: name.to_owned(), changes: changes.to_pb() })
+}
+
 /// Returns the subnets that the stack's networks request.
 fn subnets(change: &StackChange) -> Vec<SubnetSpec> {
     change.networks.iter().flat_map(|network| network.spec.ipam.subnets.clone()).collect()
@@ -245,18 +253,14 @@ fn unchanged_networks(state: &State, change: &StackChange) -> Vec<String> {
     change.networks.iter().filter_map(|network| told(&network.spec)).collect()
 }
 
-/// Returns the settings that differ, with their names in compose files.
-fn differences(is: &NetworkSpec, wanted: &NetworkSpec) -> Vec<&'static str> {
-    let lacks_subnet = wanted.ipam.subnets.iter().any(|subnet| !is.ipam.subnets.contains(subnet));
-    let all = [
-        ("driver", is.driver != wanted.driver),
-        ("driver_opts", is.driver_opts != wanted.driver_opts),
-        ("internal", is.internal != wanted.internal),
-        ("attachable", is.attachable != wanted.attachable),
-        ("enable_ipv6", is.ipv6 != wanted.ipv6),
-        ("subnet", lacks_subnet),
-    ];
-    all.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name).collect()
+/// Returns the settings that differ, with their names in compose files. A file need not name all subnets.
+fn differences(is: &NetworkSpec, wanted: &NetworkSpec) -> Vec<String> {
+    let mut is = is.clone();
+    if wanted.ipam.subnets.iter().all(|subnet| is.ipam.subnets.contains(subnet)) {
+        is.ipam.clone_from(&wanted.ipam);
+    }
+    let [is, wanted] = [&is, wanted].map(|spec| settings::of_network(spec, settings::ALL));
+    is.differences(wanted).into_iter().map(|one| one.field).collect()
 }
 
 /// Reads a request, and checks everything that does not depend on the state.
@@ -438,13 +442,14 @@ mod tests {
         };
         assert_eq!(told(spec.clone()), [""; 0]);
         assert_eq!(told(NetworkSpec { name: "shop_new".into(), internal: true, ..spec.clone() }), [""; 0]);
-        let mut other = NetworkSpec { internal: true, ..spec };
+        let labels = [("team".into(), "a".into())].into();
+        let mut other = NetworkSpec { internal: true, labels, ..spec };
         other.driver_opts.insert("encrypted".into(), String::new());
         let said = told(other);
         assert!(
             said.len() == 1
                 && said[0].contains("shop_back keeps")
-                && said[0].contains("changes: driver_opts, internal\n"),
+                && said[0].contains("changes: driver_opts, internal, labels\n"),
             "{said:?}"
         );
     }

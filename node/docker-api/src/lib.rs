@@ -32,3 +32,4 @@ pub mod trust;
 pub use request::VERSION_MAX;
 pub use rswarm_client::view;
 pub use server::{Engine, serve};
+pub use specs::service_spec;

@@ -6,6 +6,7 @@ use rswarm_types::command::*;
 use rswarm_types::level::version_of;
 use rswarm_types::node::Symptom;
 use rswarm_types::refusal::Refusal;
+use rswarm_types::settings::Difference;
 use rswarm_types::units::TimestampMs;
 use rswarm_types::validate::Violation;
 use rswarm_types::volume::{HeldVolume, VolumeLocation};
@@ -25,6 +26,7 @@ wire_struct!(StackChange => pb::StackChange {
 wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of, cause; slot
 });
+wire_struct!(Difference => pb::SettingChange { field, before, after });
 wire_struct!(Violation => pb::Violation { field, message });
 wire_struct!(Symptom => pb::Symptom { service, task, port });
 wire_struct!(HeldVolume => pb::HeldVolume { name, stack, storage, containers, covered });

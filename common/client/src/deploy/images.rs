@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_stack::{Build, IMAGE_LABEL, Pull, Stack};
 use rswarm_types::parse::{ImageName, with_tag};
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{BUILT_LABEL, ServiceSpec};
 use rswarm_types::stack::ACCEPTED_FOLDER_LABEL;
 use rswarm_types::tag::{TagRecord, TagSource};
 use tonic::{Code, Status};
@@ -13,9 +13,6 @@ use crate::choose::{Candidates, choose, has_version_of};
 use crate::daemon::{Daemon, reference};
 use crate::resolve::{Held, Resolution};
 use crate::view::ServiceView;
-
-/// Label of a service whose image `stack deploy` has built.
-pub const BUILT_LABEL: &str = "rswarm.stack.built";
 
 /// Exact versions of images, by their names in the files.
 pub type Images = BTreeMap<String, Resolution>;

@@ -32,8 +32,9 @@ use crate::view::ServiceView;
 pub use checkout::lfs_refusal;
 pub use hidden::Hidden;
 use images::Settling;
-pub use images::{BUILT_LABEL, Images, Lookup, deployed};
+pub use images::{Images, Lookup, deployed};
 pub use project::{Caller, Folder, Options, Project};
+pub use rswarm_types::spec::BUILT_LABEL;
 pub use rswarm_types::stack::Meaning;
 pub use selection::{Selection, listed, with_dependencies};
 

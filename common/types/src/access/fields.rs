@@ -1,6 +1,7 @@
 //! The settings of objects in words, from which the audit log takes the changed fields.
 //!
-//! The texts become part of the replicated state, so a change in them needs a new feature level.
+//! The texts become part of the replicated state, so a change in them needs a new feature level. The fields of
+//! services are those of level 6; `changes.rs` adds all later settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Display};
@@ -11,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::payload::Payload;
 use crate::sort::CollectExt;
 use crate::spec::{Mount, MountKind, NodeSpec, ServiceMode, ServiceSpec, UpdateConfig};
-use crate::volume::{BackupTarget, VolumeSettings};
+use crate::volume::VolumeSettings;
 
 /// The settings of one object by name. The default stands for an object that does not exist.
 #[derive(Debug, Default)]
@@ -43,16 +44,16 @@ impl Fields {
 
     /// Returns the settings of two versions of a service, for [`Self::changes`]. Leaves out the parts that are the same
     /// in both. `network_name` returns the name for the id of a network.
-    pub fn of_services(old: &ServiceSpec, new: &ServiceSpec, network_name: &dyn Fn(&str) -> String) -> [Self; 2] {
-        #[rustfmt::skip]
-        let ServiceSpec {
-            name: _, labels: _, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
-            is_stateful, starts_in_parallel, priority, as_given: _, shows_uname: _, compose: _, one_off: _,
-        } = old;
+    pub(super) fn of_services(
+        old: &ServiceSpec,
+        new: &ServiceSpec,
+        network_name: &dyn Fn(&str) -> String,
+    ) -> [Self; 2] {
+        let ServiceSpec { task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule, .. } = old;
         let has_same_settings = (mode, autoscale, update) == (&new.mode, &new.autoscale, &new.update)
             && (rollback, canary, endpoint) == (&new.rollback, &new.canary, &new.endpoint)
-            && (depends_on, schedule, is_stateful) == (&new.depends_on, &new.schedule, &new.is_stateful)
-            && (*starts_in_parallel, *priority) == (new.starts_in_parallel, new.priority);
+            && (depends_on, schedule, &old.is_stateful) == (&new.depends_on, &new.schedule, &new.is_stateful)
+            && (old.starts_in_parallel, old.priority) == (new.starts_in_parallel, new.priority);
         let has_same_task = *task == new.task;
         [(old, new), (new, old)].map(|(spec, other)| {
             let mut fields = if has_same_settings { Self::default() } else { Self::of_settings(spec) };
@@ -142,17 +143,6 @@ impl Fields {
         backup.iter().for_each(|backup| fields.hide("Backup settings", backup));
         standby.iter().for_each(|standby| fields.hide("Standby settings", standby));
         failover.iter().for_each(|failover| fields.hide("Failover settings", failover));
-        fields
-    }
-
-    pub fn of_backup_target(target: &BackupTarget) -> Self {
-        let mut fields = Self::default();
-        fields.show("URL", &target.url);
-        fields.show("Node", &joined(target.node));
-        fields.show("Secret with credentials", &target.credentials);
-        fields.show("Image", &target.image);
-        fields.switch("Paused", target.is_paused);
-        fields.hide("Recovery key", &target.recovery_key.bytes);
         fields
     }
 

@@ -2,6 +2,7 @@
 
 pub mod allowance;
 pub mod audit;
+pub mod changes;
 pub mod confine;
 pub mod fields;
 pub mod hide;

@@ -43,6 +43,20 @@ pub fn with_tag(reference: &str) -> String {
     }
 }
 
+/// Returns an image name in Docker's short form, without `docker.io/`, `library/` and the digest.
+pub fn image_name(image: &str) -> String {
+    let name = image.split('@').next().unwrap_or(image);
+    let name = name.strip_prefix("docker.io/").unwrap_or(name);
+    name.strip_prefix("library/").unwrap_or(name).to_owned()
+}
+
+/// Returns the image name of a service. As in Docker, it always has a tag, and the default is `latest`.
+pub fn service_image(image: &str) -> String {
+    let name = image_name(image);
+    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
+    if has_tag || name.is_empty() { name } else { format!("{name}:latest") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -32,7 +32,7 @@ pub use env::{EnvFileError, parse_env, parse_env_file};
 pub use file::parse_file;
 pub use generic::parse_generic;
 pub use host::parse_host;
-pub use image::{ImageName, with_tag};
+pub use image::{ImageName, image_name, service_image, with_tag};
 pub use label::parse_label;
 pub use mount::{ShortVolume, parse_compose_volume, parse_mount, parse_tmpfs, parse_volume};
 pub use nearest::nearest;

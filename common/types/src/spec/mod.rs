@@ -45,3 +45,6 @@ pub use service::{
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// Service label that contains the image as written in the stack's file.
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
+
+/// Label of a service whose image `stack deploy` has built.
+pub const BUILT_LABEL: &str = "rswarm.stack.built";

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use rswarm_types::access::audit::{AuditEntry, Author, FieldChange, Note};
 use rswarm_types::access::fields::{Fields, joined};
-use rswarm_types::access::{AccessChange, Grant, Holder, SubjectKind, Token};
+use rswarm_types::access::{AccessChange, Grant, Holder, SubjectKind, Token, changes};
 use rswarm_types::command::{Answer, Body, Change, Command, Fate, StackOutcome};
 use rswarm_types::edge::certificate::EdgeChange;
 use rswarm_types::follow::{FollowChange, FollowVerb};
@@ -235,8 +235,7 @@ impl<'a> Compared<'a> {
         let old_spec = old.map_or(&nothing, |old| &*old.spec);
         let mut changes = Vec::new();
         if *old_spec != *new.spec {
-            let [before, after] = Fields::of_services(old_spec, &new.spec, &network_name);
-            changes = before.changes(&after, object);
+            changes = changes::of_service([old_spec, &new.spec], object, &network_name, self.after.level());
             if changes.is_empty() {
                 changes.push(part(object, field("Other settings", "", "")));
             }
@@ -296,6 +295,9 @@ impl<'a> Compared<'a> {
         let volumes: BTreeSet<&str> =
             policies.filter(|policy| policy.stack == name).map(|policy| policy.name.as_str()).collect_tree();
         changes.extend(volumes.into_iter().flat_map(|volume| self.policy_changes(volume, volume)));
+        if let Some(new) = self.after.stack(name) {
+            changes.extend(changes::of_stack(self.before.stack(name), new, self.after.level()));
+        }
         changes.extend(fields);
         changed(action, name, Some(name), changes)
     }
@@ -349,9 +351,10 @@ impl<'a> Compared<'a> {
             }
             VolumeChange::SetTarget(target) => {
                 let name = &target.name;
-                let changes =
-                    self.changes("", &|state| state.backup_target(name).map(|it| Fields::of_backup_target(it)));
-                changed("backup-target.set", name, None, changes)
+                let old = self.before.backup_target(name).map(AsRef::as_ref);
+                let fields =
+                    self.after.backup_target(name).map(|new| changes::of_backup_target(old, new, self.after.level()));
+                changed("backup-target.set", name, None, fields.unwrap_or_default())
             }
             VolumeChange::RemoveTarget { name } => changed("backup-target.remove", name, None, Vec::new()),
             VolumeChange::ClusterBackup { target, .. } => changed("cluster.backup", target, None, Vec::new()),

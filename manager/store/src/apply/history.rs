@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_types::access::audit::{AuditEntry, FieldChange};
-use rswarm_types::access::fields::Fields;
+use rswarm_types::access::changes::of_service;
 use rswarm_types::command::{Answer, NetworkSpecWithId};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, FATE_FIELD, IMAGE_FIELD, Origin};
 use rswarm_types::level::HISTORY_LEVEL;
@@ -275,7 +275,11 @@ impl Draft {
 
     fn append(&mut self, entry: Deploy) {
         let previous = self.latest_entry(&entry.stack).unwrap_or_default();
-        self.state.put_deploy(Deploy { number: previous.number + 1, changes: changes(&previous, &entry), ..entry });
+        self.state.put_deploy(Deploy {
+            number: previous.number + 1,
+            changes: changes(&previous, &entry, self.state.level()),
+            ..entry
+        });
     }
 
     /// Removes the oldest entries. The last two stay, and so do those to which a failed upgrade would return.
@@ -302,7 +306,7 @@ fn bytes(deploy: &Deploy) -> usize {
 }
 
 /// Returns the differences between two entries, in the words and within the limits of the audit log.
-fn changes(old: &Deploy, new: &Deploy) -> Vec<FieldChange> {
+fn changes(old: &Deploy, new: &Deploy, level: u32) -> Vec<FieldChange> {
     let network_name = |target: &str| {
         let network = new.networks.iter().chain(&old.networks).find(|network| network.id.to_string() == target);
         network.map_or_else(|| target.to_owned(), |network| network.spec.name.clone())
@@ -324,8 +328,7 @@ fn changes(old: &Deploy, new: &Deploy) -> Vec<FieldChange> {
             continue;
         };
         changes.push(change(spec, FATE_FIELD, "updated"));
-        let [before, after] = Fields::of_services(former, spec, &network_name);
-        let own = before.changes(&after, &spec.name);
+        let own = of_service([former, spec], &spec.name, &network_name, level);
         settings.extend(own.is_empty().then(|| change(spec, "Other settings", "")));
         for one in own {
             if one.field == IMAGE_FIELD { &mut changes } else { &mut settings }.push(one);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rswarm_types::edge::domain::{self, Domain};
 use rswarm_types::edge::rule;
 use rswarm_types::history::{Deploy, DeployedService};
-use rswarm_types::spec::{FileRef, OnUpdate, Placement, ServiceSpec};
+use rswarm_types::spec::{ContainerSpec, FileRef, OnUpdate, Placement, ServiceSpec, TaskSpec};
 
 /// Gives `target` the settings that differ between `old` and `new`, except those that need new tasks.
 pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
@@ -103,8 +103,17 @@ fn copy_task(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
         })* };
     }
     macro_rules! of_container {
-        ($($field:ident)*) => { fields!($(task.container.$field),*) };
+        ($($field:ident)*) => {
+            let ContainerSpec { $($field: _,)* env: _ } = new.task.container;
+            fields!($(task.container.$field),*);
+        };
     }
+    // A new field must not compile until it is copied here, or in `copy_settings`.
+    #[rustfmt::skip]
+    let TaskSpec {
+        container: _, resources: _, generic_resources: _, restart: _, networks: _, log_driver: _, placement: _,
+        force_update: _,
+    } = new.task;
     of_container!(image labels command args hostname dir user groups privileges tty open_stdin read_only stop_signal stop_grace
         healthcheck mounts hosts dns init sysctls cap_add cap_drop ulimits oom_score_adj files devices host);
     fields!(endpoint, task.resources, task.generic_resources, task.restart, task.networks, task.log_driver);

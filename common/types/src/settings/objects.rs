@@ -1,0 +1,54 @@
+//! The settings of stacks, networks and backup targets.
+
+use super::service::own_labels;
+use super::{Selection, Settings, pairs};
+use crate::spec::NetworkSpec;
+use crate::stack::StackRecord;
+use crate::volume::BackupTarget;
+
+/// Lists the parts of a stack's record that users choose. The other fields record what has happened.
+pub fn of_stack(stack: &StackRecord, selects: Selection) -> Settings {
+    #[rustfmt::skip]
+    let StackRecord {
+        backup, without_backup, port_sites,
+        name: _, meaning: _, origin: _, services: _, home: _, uses_home: _, folders: _, save_points: _, restoring: _,
+        stays_together: _, left_ports: _, last_backups: _, copied_volumes: _, removed: _,
+    } = stack;
+    let mut all = Settings::new(selects);
+    all.one("Backup target", backup);
+    all.list("Volumes without backup", without_backup);
+    all.list("Sites of ports", port_sites);
+    all
+}
+
+/// Lists the settings that a compose file can give to a network, under their keys there.
+pub fn of_network(spec: &NetworkSpec, selects: Selection) -> Settings {
+    #[rustfmt::skip]
+    let NetworkSpec {
+        labels, driver, driver_opts, ipam, ipv6, internal, attachable,
+        name: _, ingress: _, config_only: _, config_from: _, is_clusterwide: _,
+    } = spec;
+    let mut all = Settings::new(selects);
+    all.one("driver", driver);
+    all.list("driver_opts", pairs(driver_opts));
+    all.flag("internal", *internal);
+    all.flag("attachable", *attachable);
+    all.flag("enable_ipv6", *ipv6);
+    all.list("subnet", ipam.subnets.iter().map(|subnet| format!("{subnet:?}")));
+    all.list("labels", own_labels(labels));
+    all
+}
+
+/// Lists the settings of a target, without its secret key.
+pub fn of_backup_target(target: &BackupTarget, selects: Selection) -> Settings {
+    let BackupTarget { url, node, credentials, image, is_paused, is_default, name: _, recovery_key: _, cluster: _ } =
+        target;
+    let mut all = Settings::new(selects);
+    all.one("URL", url);
+    all.list("Node", node);
+    all.one("Secret with credentials", credentials);
+    all.one("Image", image);
+    all.when("Paused", *is_paused, &"on");
+    all.when("Default", *is_default, &"on");
+    all
+}
