@@ -1,6 +1,7 @@
 //! Checks each command that changes services, from any client. The check applies the command to a copy of the
 //! state, and refuses the obstacles that this adds. Old obstacles block no command, because it may be their remedy.
 
+pub(crate) mod concern;
 pub(crate) mod project;
 #[cfg(test)]
 mod tests;

@@ -35,6 +35,7 @@ mod port_access;
 mod port_capacity;
 mod preflight;
 mod rebalance;
+mod review;
 mod services;
 mod sign_in;
 mod sites;

@@ -4,6 +4,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_store::State;
 use tonic::{Request, Status};
 
+use super::review::{Review, Subject};
 use super::services::update_body;
 use super::{ControlService, refuse};
 use crate::preview;
@@ -28,7 +29,7 @@ impl ControlService {
             let service = permit.shown(state.service(id)?).to_pb();
             Some(pb::Service { registry_auth: String::new(), ..service })
         };
-        let left_databases = crate::troubles::left::left_databases(&before, &after, id);
+        let left_databases = Review::of(&before, &after, Subject::Service(id)).questions(id);
         let planned =
             pb::PlannedService { before: shown(&before), after: shown(&after), effects: None, left_databases };
         let mut planned = preview::with_effects(vec![planned], &before, &after, self.core.consensus.now()).await?;

@@ -127,10 +127,6 @@ pub(super) fn kept(state: &State, change: &StackChange) -> Vec<String> {
     present.filter_map(warning).collect()
 }
 
-pub(super) fn of_stack(before: &State, after: &State, stack: &str) -> Vec<String> {
-    after.users_of_data(stack).flat_map(|service| warnings(before, after, service)).collect()
-}
-
 /// Warns if a change leaves public names on a public address outside the sites of their service.
 fn names_beyond_sites(before: &State, after: &State, service: &Service) -> Option<String> {
     let known = before.service(service.id).map(|old| guards::names_beyond_sites(&old.spec)).unwrap_or_default();

@@ -20,10 +20,10 @@ use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, level, validate};
 use tonic::{Request, Status};
 
 use super::authorize::Permit;
-use super::deployers::lock_warnings;
 use super::edge::domain_violations;
 use super::named::with_nearest;
 use super::page::page;
+use super::review::{Review, Subject};
 use super::{ControlService, refuse, unexpected};
 use crate::jobs::schedule;
 
@@ -134,12 +134,6 @@ pub(super) fn update_body(permit: &Permit, state: &State, message: pb::UpdateSer
         revision: message.revision,
         accept_data: message.accept_data,
     })
-}
-
-/// Returns the warning for a change that does not take effect yet.
-pub(super) fn stays_stopped(service: &Service) -> Option<String> {
-    let (spec, stack) = (&service.spec, service.spec.stack().filter(|_| service.is_stopped())?);
-    Some(format!("service {} stays stopped; to start it: rswarm stack start {stack} {}", spec.name, spec.key()))
 }
 
 /// Returns the service with its task counts, and without its registry password.
@@ -271,15 +265,7 @@ impl ControlService {
 
     async fn service_answer(&self, before: &State, answer: Answer) -> Result<pb::ServiceAnswer, Status> {
         let Answer::Service { id, version } = answer else { return Err(unexpected(&answer)) };
-        let after = self.state_at(version).await;
-        let stack = after.service(id).and_then(|service| rules::stack_of_service(service));
-        let mut warnings = lock_warnings(before, &after, stack);
-        warnings.extend(after.service(id).and_then(|service| stays_stopped(service)));
-        let is_member = after.service(id).is_some_and(|service| !service.spec.is_one_off());
-        let follow = stack.and_then(|stack| after.follow(stack)).filter(|follow| follow.pause.is_empty() && is_member);
-        warnings.extend(follow.map(|follow| format!("the next commit to {} undoes changes by hand", follow.spec.url)));
-        warnings.extend(crate::troubles::data::warnings(before, &after, [id].into_iter()));
-        warnings.extend(after.service(id).iter().flat_map(|own| super::port_access::warnings(before, &after, own)));
+        let warnings = Review::of(before, &self.state_at(version).await, Subject::Service(id)).warnings();
         Ok(pb::ServiceAnswer { id: id.to_pb(), version, warnings })
     }
 

@@ -15,7 +15,7 @@ use rswarm_types::volume::Origin;
 use tonic::{Request, Status};
 
 use super::authorize::Permit;
-use super::deployers::lock_warnings;
+use super::review::{Review, Subject};
 use super::stacks::stack_answer;
 use super::visible::has_prefix;
 use super::{ControlService, port_capacity, refuse};
@@ -35,15 +35,15 @@ impl ControlService {
         let rollback = StackRollback::from_pb(request.into_inner()).map_err(status::from_wire)?;
         let before = self.read().await?.state;
         let restores = check_rollback(&permit, &before, &rollback)?;
-        let name = rollback.name.clone();
-        let plan = self.plan_of(&permit, &before, &name, Body::RollBackStack(rollback), Vec::new()).await?;
+        let body = Body::RollBackStack(rollback.clone());
+        let plan = self.plan_of(&permit, &before, &rollback.name, body, Subject::Rollback(&rollback)).await?;
         Ok(pb::StackPlan { restores, ..plan })
     }
 
     pub(super) async fn restore_stack(&self, request: Request<pb::StackRollback>) -> Result<pb::StackAnswer, Status> {
         let ask = self.ask("RollBackStack", &request)?;
         let rollback = StackRollback::from_pb(request.into_inner()).map_err(status::from_wire)?;
-        let (permit, name, to) = (ask.permit.clone(), rollback.name.clone(), rollback.to);
+        let (permit, asked) = (ask.permit.clone(), rollback.clone());
         let before = self.core.consensus.local().state;
         let answer = self.change_services(ask, move |state| {
             check_rollback(&permit, state, &rollback)?;
@@ -52,33 +52,11 @@ impl ControlService {
         let (version, answer, mut warnings) = answer.await?;
         let after = self.state_at(version).await;
         // The rollback's own entry is the last one with its index.
-        let restores = after.deploys_of(&name).into_iter().rfind(|deploy| deploy.index == version);
-        let restores = restores.map_or(to, |deploy| deploy.restores);
-        warnings.extend(lock_warnings(&before, &after, Some(&name)));
-        warnings.extend(crate::troubles::data::of_stack(&before, &after, &name));
-        warnings.extend(super::port_access::of_stack(&before, &after, &name));
-        warnings.extend(crate::follow::undone_variables(&after, &name));
-        warnings.extend(skipped_deploy(&before, &name).filter(|_| to == 0));
+        let restores = after.deploys_of(&asked.name).into_iter().rfind(|deploy| deploy.index == version);
+        let restores = restores.map_or(asked.to, |deploy| deploy.restores);
+        warnings.extend(Review::of(&before, &after, Subject::Rollback(&asked)).warnings());
         Ok(pb::StackAnswer { warnings, version, restores, ..stack_answer(answer)? })
     }
-}
-
-/// Returns a warning if a rollback without `--to` goes back two versions, because an image has changed since the last
-/// deploy.
-fn skipped_deploy(state: &State, stack: &str) -> Option<String> {
-    let latest = state.deploys_of(stack).pop()?;
-    let has_later_image = |spec: &&Arc<ServiceSpec>| {
-        let Some(image) = state.service_named(&spec.name).map(|own| &own.spec.task.container.image) else {
-            return false;
-        };
-        let target = state.rollback_target(stack, 0).ok().and_then(|target| target.spec(&spec.name));
-        *image != spec.task.container.image && target.is_none_or(|old| old.task.container.image != *image)
-    };
-    let (service, number) = (&latest.specs().find(has_later_image)?.name, latest.number);
-    Some(format!(
-        "service {service} got another image after deploy {number}, and this rollback undoes both; \
-         to return to that deploy: rswarm stack rollback --to {number} {stack}"
-    ))
 }
 
 fn is_of_stack(service: &Service, stack: &str) -> bool {
@@ -163,6 +141,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::control::review::skipped_deploy;
     use crate::control::visible::tests::web_of;
     use crate::orchestrate::harness::Lab;
 

@@ -1,7 +1,6 @@
 //! What a deployment means for the stack's volumes. Pure.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
@@ -11,7 +10,7 @@ use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::stack::NO_BACKUP;
 use rswarm_types::task::Slot;
-use rswarm_types::volume::{BackupSettings, Writers};
+use rswarm_types::volume::Writers;
 use rswarm_types::{Refusal, TimestampMs};
 
 use crate::volumes::{requests, usage};
@@ -107,64 +106,6 @@ pub(super) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
     names.into_iter().collect()
 }
 
-/// Returns a warning for each volume whose backups, standby copies or automatic failover the deployment turns off.
-pub(super) fn turned_off(state: &State, change: &StackChange) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for old in state.volume_policies() {
-        let listed = change.volumes.iter().find(|policy| policy.name == old.name);
-        if listed.is_none() && !state.is_replaced_by(old, change) {
-            continue;
-        }
-        let (before, after) = (&old.settings, listed.map(|policy| policy.settings.clone()).unwrap_or_default());
-        let all = [
-            ("backups", before.backup.is_some() && after.backup.is_none()),
-            ("standby copies", before.standby.is_some() && after.standby.is_none()),
-            ("automatic failover", before.failover.is_some() && after.failover.is_none()),
-            ("the limit of one writer", before.writers == Some(Writers::One) && after.writers.is_none()),
-        ];
-        let lost: Vec<&str> = all.into_iter().filter(|(_, is_lost)| *is_lost).map(|(what, _)| what).collect();
-        if !lost.is_empty() {
-            warnings.push(format!(
-                "this deploy turns off {} for volume {}, because the file has no such setting under x-rswarm",
-                lost.join(" and "),
-                old.name
-            ));
-        }
-    }
-    warnings
-}
-
-/// Returns a warning for each part of a stack's data that has backups only before a deployment. [`turned_off`] reports
-/// the volumes that lose their own settings.
-pub(super) fn ended_backups(before: &State, after: &State, stack: &str) -> Vec<String> {
-    let has_target = |state: &State| state.stack(stack).is_some_and(|own| !own.backup.is_empty());
-    if has_target(before) && !has_target(after) {
-        return vec![format!("this deploy ends the backups of stack {stack}")];
-    }
-    let paths = before.data_of_stack(stack).into_iter().flat_map(|data| &data.paths);
-    let names: BTreeSet<String> = paths.flat_map(|path| before.volumes_behind(path)).collect_tree();
-    let told = |name: &String| {
-        let old = backup_of(before, name)?;
-        let Some(new) = backup_of(after, name) else {
-            let had_own = before.volume_policy(name).is_some_and(|policy| policy.settings.backup.is_some());
-            return (!had_own).then(|| format!("this deploy ends the backups of volume {name}"));
-        };
-        let is_kept = |path: &String| new.paths.iter().any(|outer| Path::new(path).starts_with(outer));
-        let keeps_all = new.paths.is_empty() || !old.paths.is_empty() && old.paths.iter().all(is_kept);
-        (!keeps_all).then(|| format!("this deploy limits the backups of volume {name} to {}", new.paths.join(", ")))
-    };
-    names.iter().filter_map(told).collect()
-}
-
-/// Returns the settings with which a volume is backed up, whether they come from itself, its group or its stack.
-fn backup_of(state: &State, volume: &str) -> Option<BackupSettings> {
-    if let Some(group) = state.group_of_volume(volume) {
-        return state.volume_settings(group).backup;
-    }
-    let own = state.volume_policy(volume).and_then(|policy| policy.settings.backup.clone());
-    own.or_else(|| state.stack_backup(&[volume.to_owned()]))
-}
-
 /// Returns the settings of volumes that differ between two states.
 pub(super) fn planned(before: &State, after: &State) -> Vec<pb::PlannedVolume> {
     let names: BTreeSet<&String> =
@@ -185,7 +126,6 @@ mod tests {
     use rswarm_types::ServiceId;
     use rswarm_types::command::StackService;
     use rswarm_types::service::RegistryAuth;
-    use rswarm_types::volume::{StandbySettings, VolumeChange, VolumePolicy, VolumeSettings};
 
     use super::*;
     use crate::orchestrate::harness::{Lab, database};
@@ -209,26 +149,5 @@ mod tests {
             let change = StackChange { services: vec![service], ..StackChange::default() };
             assert_eq!(unprotected(&Lab::new(1).state, &change), [expected]);
         }
-    }
-
-    #[test]
-    fn a_deploy_warns_when_it_turns_off_the_standbys_of_its_own_volume() {
-        let mut lab = Lab::new(1);
-        let settings = VolumeSettings { standby: Some(StandbySettings::new(1)), ..VolumeSettings::default() };
-        let policy = VolumePolicy { name: "shop_data".into(), stack: "shop".into(), settings };
-        lab.run(Body::Volume(Box::new(VolumeChange::SetPolicy(Box::new(policy.clone()))))).unwrap();
-        let warnings = |name: &str, volumes: Vec<VolumePolicy>| {
-            turned_off(&lab.state, &StackChange { name: name.into(), volumes, ..StackChange::default() }).concat()
-        };
-        assert!(warnings("shop", Vec::new()).contains("turns off standby copies for volume shop_data"));
-        assert_eq!(warnings("shop", vec![policy]), "");
-        assert_eq!(warnings("blog", Vec::new()), "");
-
-        let mut spec = database(1);
-        spec.task.container.mounts[0].source = "shop_data".into();
-        lab.create(50, spec);
-        lab.settle();
-        let without_mount = StackChange { name: "shop".into(), ..StackChange::default() };
-        assert_eq!(turned_off(&lab.state, &without_mount).concat(), "", "a rollback would find its volume unprotected");
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use rswarm_scheduler::{Cluster, Decision, Outcome};
-use rswarm_store::{Obstacle, ObstacleKind, State, Twin};
+use rswarm_store::{Obstacle, State, Twin};
 use rswarm_types::message::{HELD, WAITS_FOR_BACKUP};
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::sort::CollectExt;
@@ -17,6 +17,7 @@ use rswarm_types::volume::Origin;
 use rswarm_types::{NodeId, ServiceId, TaskId};
 
 use super::proposal::Proposal;
+use crate::admit::concern::{Asker, Code, Reaction};
 
 /// A task for which the scheduler has chosen a node.
 struct Start<'a> {
@@ -30,14 +31,7 @@ struct Start<'a> {
 /// Returns whether an obstacle refuses a command, or holds a task. The others are the user's own choice, as in Docker, and
 /// stop only a change that nobody watches.
 pub(crate) fn stops(obstacle: &Obstacle) -> bool {
-    match obstacle.kind {
-        ObstacleKind::SecondDatabase | ObstacleKind::Elsewhere | ObstacleKind::Overlap => true,
-        ObstacleKind::Replaced
-        | ObstacleKind::Covered
-        | ObstacleKind::Predecessor
-        | ObstacleKind::MovedVolume
-        | ObstacleKind::SecondWriter => false,
-    }
+    Code::of(obstacle.kind).reaction(Asker::Person) == Reaction::Refuse
 }
 
 /// Takes back the placements that must not start.

@@ -94,9 +94,7 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         let old = before.service(service.id);
         let known = old.map(|old| shared_folders(&old.spec)).unwrap_or_default();
         all.extend(shared_folders(&service.spec).into_iter().filter(|warning| !known.contains(warning)));
-        let has_data = service.spec.stack().is_some()
-            || [Some(service), old].iter().flatten().any(|own| !own.spec.task.container.mounts.is_empty());
-        if has_data && old.is_none_or(|old| old.spec.task != service.spec.task) {
+        if may_leave_data(before, service) {
             all.extend(super::left::warnings(&recorded, after, service));
         }
         if service.spec.named_volumes().next().is_none() || old.is_some_and(|old| old.spec == service.spec) {
@@ -152,6 +150,13 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         }
     }
     all.into_iter().collect()
+}
+
+/// Returns whether a service gets new tasks, and has a stack or mounts.
+pub(crate) fn may_leave_data(before: &State, service: &Service) -> bool {
+    let old = before.service(service.id).map(|old| &old.spec.task);
+    let has_mounts = old.into_iter().chain([&service.spec.task]).any(|task| !task.container.mounts.is_empty());
+    (has_mounts || service.spec.stack().is_some()) && old != Some(&service.spec.task)
 }
 
 /// Returns a warning for each database's folder that several replicas of a Compose project write.

@@ -1,6 +1,5 @@
 //! Describes the data that a change leaves behind: for its warnings, and for the question before it.
 
-use rswarm_api::pb;
 use rswarm_store::{ObstacleKind, Replacement, State, UNKNOWN_PATH};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, Risk};
@@ -11,8 +10,8 @@ use rswarm_types::task::Slot;
 #[derive(PartialEq)]
 pub(crate) struct LeftData {
     pub path: String,
-    text: String,
-    is_database: bool,
+    pub text: String,
+    pub is_database: bool,
 }
 
 /// Returns the data that a service leaves through this change, and not through an earlier one. `before` needs records.
@@ -81,13 +80,6 @@ pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<
         all.extend(possible_renames(before, after, service));
     }
     all
-}
-
-/// Returns the data of databases about which a client asks at a terminal.
-pub(crate) fn left_databases(before: &State, after: &State, service: rswarm_types::ServiceId) -> Vec<pb::LeftData> {
-    let Some(service) = after.service(service).filter(|service| !service.removing) else { return Vec::new() };
-    let all = left_data(&before.with_records(), after, service).into_iter();
-    all.filter(|left| left.is_database).map(|left| pb::LeftData { path: left.path, text: left.text }).collect()
 }
 
 /// Returns the paths whose data ends with a service's present tasks, although nobody has agreed to that.

@@ -1,0 +1,83 @@
+//! The kinds of consequences that a change can have, and the table that says what rswarm does about each.
+
+use rswarm_store::ObstacleKind;
+
+/// The author of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Asker {
+    /// A user or a script, with any client.
+    Person,
+    /// The leader, with a commit that no user has agreed to. Nobody reads its warnings in time.
+    Commit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reaction {
+    Ignore,
+    Note,
+    Warn,
+    /// A client at a terminal asks before the change.
+    Ask,
+    Refuse,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Code {
+    /// Two databases would write one folder.
+    SecondDatabase,
+    /// rswarm has put the data on another node, or cannot hand an unnamed volume on.
+    DataOutOfReach,
+    /// A path gets other data or a second writer. People get [`Self::Data`] for the cases that are certain.
+    OtherData,
+    /// A database leaves its data behind. The same change also has [`Self::Data`].
+    LeftDatabase,
+    /// Data stays behind, splits or gets several writers, or visitors get errors.
+    Data,
+    /// Backups, standby copies, failover or the limit of one writer end.
+    EndedProtection,
+    /// The new content of a secret or config reaches another stack.
+    SharedPayload,
+    /// The project was renamed, or writes the folder of another one.
+    Project,
+    /// A port opens further, or its list has no effect.
+    Ports,
+    /// Deployers lose the stack, or their stack limits a new service.
+    Roles,
+    /// A part of the change has no effect.
+    NoEffect,
+    /// The next commit will undo the change, or a rollback undoes more than one.
+    Undone,
+    /// A new database would start empty after the failure of its node.
+    MovableDatabase,
+}
+
+impl Code {
+    pub fn reaction(self, asker: Asker) -> Reaction {
+        use Reaction::{Ask, Ignore, Note, Refuse, Warn};
+        let (for_person, for_commit) = match self {
+            Self::SecondDatabase | Self::DataOutOfReach => (Refuse, Refuse),
+            Self::LeftDatabase => (Ask, Ignore),
+            Self::Data | Self::EndedProtection | Self::SharedPayload => (Warn, Refuse),
+            Self::OtherData => (Ignore, Refuse),
+            Self::Project | Self::Ports | Self::Roles | Self::NoEffect | Self::Undone => (Warn, Warn),
+            Self::MovableDatabase => (Note, Note),
+        };
+        match asker {
+            Asker::Person => for_person,
+            Asker::Commit => for_commit,
+        }
+    }
+
+    /// Returns the code of an obstacle in a guarded stack.
+    pub fn of(kind: ObstacleKind) -> Self {
+        match kind {
+            ObstacleKind::SecondDatabase => Self::SecondDatabase,
+            ObstacleKind::Elsewhere | ObstacleKind::Overlap => Self::DataOutOfReach,
+            ObstacleKind::Replaced
+            | ObstacleKind::Covered
+            | ObstacleKind::Predecessor
+            | ObstacleKind::MovedVolume
+            | ObstacleKind::SecondWriter => Self::OtherData,
+        }
+    }
+}
