@@ -61,7 +61,6 @@ mod node_add;
 mod node_upgrade;
 mod payload;
 mod placement;
-mod port_site;
 mod prune;
 mod resolve;
 mod root;

@@ -33,6 +33,7 @@ use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{Config, Deploy, Files, Ls, Ps, Rm, Services, Stack};
 use crate::builder::{Building, Style};
 use crate::client::{Client, reference};
+use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result, shortened, with_list_of};
 use crate::filter::Filters;
 use crate::output::{line, note, out};
@@ -200,10 +201,7 @@ pub async fn deploy(client: &Client, args: &Deploy, files: &[ComposeFile]) -> Re
         can_ask: !args.dry_run && can_ask(),
         ..stack_prepare::options(&args.wanted)
     };
-    let mut prepared = stack_prepare::folder(client, &args.wanted, files, &options, building).await?;
-    if options.can_ask {
-        super::port_site::ask(client, &mut prepared.change).await?;
-    }
+    let prepared = stack_prepare::folder(client, &args.wanted, files, &options, building).await?;
     let folders = &args.wanted.project.to_volume;
     if args.dry_run {
         folders.iter().for_each(|path| note(&format!("{} would become a volume\n", path.display())));
@@ -225,8 +223,13 @@ pub fn specs_of(change: &pb::StackChange) -> Result<Vec<ServiceSpec>> {
 
 /// Asks the questions of a deploy, turns these folders into volumes, sends it, and waits for its services.
 pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait: &WaitFlags) -> Result<()> {
-    ask(&prepared.questions)?;
     let mut change = prepared.change;
+    if let Some(ports) = prepared.public_ports
+        && !is_confirmed(&ports.question, "x-rswarm: {port_site: ...}")?
+    {
+        ports.decline(&mut change);
+    }
+    ask(&prepared.questions)?;
     let plan = async { Ok(client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?.services) };
     let answers = confirm_left_data(plan, &change.accept_data).await?;
     change.accept_data.extend(answers);

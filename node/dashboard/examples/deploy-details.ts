@@ -7,6 +7,7 @@ export default [
     "is_refused": false,
     "marks": [],
     "newer": "",
+    "ports_question": "",
     "remarks": [],
   },
   {
@@ -14,6 +15,7 @@ export default [
     "is_refused": false,
     "marks": [{"file":"compose.yml","line":3,"tone":"accent"}],
     "newer": "",
+    "ports_question": "",
     "remarks": [{"place":{"column":5,"file":"compose.yml","line":3},"text":"unused","tone":"warning"}],
   },
 ] satisfies Details[];

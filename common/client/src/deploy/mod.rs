@@ -7,6 +7,7 @@ mod hidden;
 mod images;
 mod origin;
 mod project;
+mod public_ports;
 mod selection;
 
 use std::cell::RefCell;
@@ -34,6 +35,7 @@ pub use hidden::Hidden;
 use images::Settling;
 pub use images::{Images, Lookup, deployed};
 pub use project::{Caller, Folder, Options, Project};
+pub use public_ports::PublicPorts;
 pub use rswarm_types::spec::BUILT_LABEL;
 pub use rswarm_types::stack::Meaning;
 pub use selection::{Selection, listed, with_dependencies};
@@ -44,6 +46,7 @@ pub struct Prepared {
     pub notes: Vec<String>,
     /// The user must agree to each of these before the deploy.
     pub questions: Vec<Question>,
+    pub public_ports: Option<PublicPorts>,
     /// The settings whose values a plan must not show.
     pub hidden: Hidden,
     pub has_builds: bool,
@@ -282,8 +285,9 @@ impl<C: Caller> Preparation<'_, C> {
         } else {
             self.notes.extend(questions.drain(..).map(|question| format!("warning: {question}")));
         }
+        let public_ports = if options.can_ask { PublicPorts::find(daemon, &stack).await? } else { None };
         let notes = std::mem::take(&mut self.notes);
-        Ok(Prepared { change, notes, questions, hidden, has_builds: !stack.builds.is_empty() })
+        Ok(Prepared { change, notes, questions, public_ports, hidden, has_builds: !stack.builds.is_empty() })
     }
 
     /// Converts the files with the meaning that the stack has.

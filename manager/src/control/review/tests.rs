@@ -1,4 +1,3 @@
-
 use std::time::Duration;
 
 use rswarm_types::command::{Body, NetworkSpecWithId, StackService};

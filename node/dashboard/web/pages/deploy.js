@@ -25,6 +25,7 @@ function fresh() {
     isCompose: false,
     accepted: "",
     prunes: false,
+    opensPorts: false,
     request: "",
     opened: "",
     rollsBack: false,
@@ -106,7 +107,13 @@ function request() {
   return {
     action: "stack.deploy",
     object: state.stack,
-    values: { ...values(), ...flags, is_compose: state.isCompose, accept_data: accepted },
+    values: {
+      ...values(),
+      ...flags,
+      is_compose: state.isCompose,
+      accept_data: accepted,
+      opens_ports: state.opensPorts,
+    },
   };
 }
 
@@ -183,13 +190,6 @@ function head(view) {
     { id: "stack-names" },
     view.stacks.map((stack) => h("option", { key: stack }, stack)),
   );
-  const check = (/** @type {"isCompose" | "prunes" | "rollsBack"} */ flag, /** @type {string} */ label) => {
-    const onchange = () => {
-      state[flag] = !state[flag];
-      changed(false);
-    };
-    return h("label", { class: "check" }, h("input", { type: "checkbox", checked: state[flag], onchange }), label);
-  };
   const promise = "Nothing changes until you confirm the plan. Then all changes apply together, or none does.";
   return h(
     "div",
@@ -215,6 +215,18 @@ function head(view) {
       check("rollsBack", "Roll back if a service fails"),
     ),
   );
+}
+
+/**
+ * @param {"isCompose" | "prunes" | "rollsBack" | "opensPorts"} flag
+ * @param {string} label
+ */
+function check(flag, label) {
+  const onchange = () => {
+    state[flag] = !state[flag];
+    changed(false);
+  };
+  return h("label", { class: "check" }, h("input", { type: "checkbox", checked: state[flag], onchange }), label);
 }
 
 function plan() {
@@ -284,7 +296,9 @@ function content({ details, refusal, is_incomplete }) {
     title: "Nothing would change",
     text: "The stack matches these files.",
   });
-  return [remarks, details?.entries?.length ? details.entries.map(change) : same];
+  const question = details?.ports_question;
+  const ports = question && h("div", { class: "card-body" }, check("opensPorts", question));
+  return [remarks, ports, details?.entries?.length ? details.entries.map(change) : same];
 }
 
 /** The field for the values of `--accept-data`. */
