@@ -14,6 +14,9 @@ pub enum Error {
     /// An error without a specific exit code.
     #[error("{0}")]
     Failed(String),
+    /// Like [`Self::Failed`], but a registry was busy or unreachable, so the same build may succeed later.
+    #[error("{0}")]
+    Passing(String),
     /// The command line is invalid, or the spec that it describes.
     #[error("{0}")]
     Usage(String),
@@ -60,7 +63,7 @@ impl Error {
     pub fn code(&self) -> u8 {
         match self {
             Self::OutputClosed => 0,
-            Self::Failed(_) => 1,
+            Self::Failed(_) | Self::Passing(_) => 1,
             Self::Usage(_) => 2,
             Self::NotFound(_) => 3,
             Self::Conflict(_) | Self::Stale(_) => 4,
@@ -74,6 +77,15 @@ impl Error {
                 let first = codes.next().unwrap_or(1);
                 if codes.all(|code| code == first) { first } else { 1 }
             }
+        }
+    }
+
+    /// Returns whether the same command may succeed later, without a change by the user.
+    pub fn is_passing(&self) -> bool {
+        match self {
+            Self::Passing(_) | Self::NoManager(_) | Self::OutcomeUnknown(_) => true,
+            Self::Several(errors) => errors.iter().all(Self::is_passing),
+            _ => false,
         }
     }
 

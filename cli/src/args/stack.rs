@@ -15,6 +15,9 @@ use crate::listing::ListArgs;
 pub enum Stack {
     #[command(visible_alias = "up")]
     Deploy(Box<Deploy>),
+    /// Deploy a commit for the leader, whose socket is the standard input
+    #[command(hide = true, after_help = "Example:\n  rswarm stack deploy-commit")]
+    DeployCommit,
     Diff(Box<Diff>),
     Config(Config),
     Source(Source),
@@ -39,19 +42,6 @@ pub enum Stack {
     Allow(Box<super::access::Allow>),
 }
 
-/// The part of a project that one of Compose's commands deploys.
-#[derive(Clone, Debug, Default)]
-pub struct Scope {
-    pub selection: Option<rswarm_client::deploy::Selection>,
-    /// New and changed services do not start.
-    pub is_only_created: bool,
-    /// Only the images that no node has are built.
-    pub builds_only_missing: bool,
-    /// The command waits only until the containers have started.
-    pub is_start_enough: bool,
-    pub takeover: Option<rswarm_types::stack::TakeoverFacts>,
-}
-
 /// Flags for reading compose files.
 #[derive(Args, Clone, Debug)]
 pub struct Files {
@@ -70,16 +60,13 @@ pub struct Files {
     /// Give the files the meaning that they have for docker compose; the stack remembers this
     #[arg(long)]
     pub compose: bool,
-    /// The files come from a repository, so they get no variable of this process.
-    #[arg(skip)]
-    pub is_checkout: bool,
 }
 
 /// Deploy a new stack or update an existing stack
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm stack deploy --compose-file compose.yml --prune shop\n  \
                   rswarm stack deploy --git https://git.example.org/ops.git#main:shop --every 1m shop",
-mut_arg("compose_file", |flag| flag.required(false).required_unless_present_any(["git", "checkout"])))]
+mut_arg("compose_file", |flag| flag.required(false).required_unless_present("git")))]
 pub struct Deploy {
     #[command(flatten)]
     pub wanted: Wanted,
@@ -113,27 +100,6 @@ pub struct GitFlags {
     /// Set a variable that the repository lacks, for this and later commits; NAME alone takes it from the environment
     #[arg(long, value_name = "NAME=VALUE", requires = "git", value_parser = variable)]
     pub set: Vec<(String, String)>,
-    /// For the leader: the root of a checkout, and then the project's folder in it
-    #[arg(long, hide = true, value_name = "FOLDER", conflicts_with = "git")]
-    pub checkout: Vec<PathBuf>,
-    /// For the leader: find the files of a compose project as up does
-    #[arg(long, hide = true, requires = "checkout")]
-    pub files_of_up: bool,
-    /// Deploy a commit for the leader, without a user who reads the warnings
-    #[arg(long, hide = true, requires = "checkout")]
-    pub unattended: bool,
-    /// Refuse a commit that empties a variable
-    #[arg(long, hide = true, requires = "checkout")]
-    pub without_consent: bool,
-    /// Give the first commit the variables of the last deploy
-    #[arg(long, hide = true, requires = "checkout")]
-    pub inherit_variables: bool,
-    /// Deploy the commit for a user who waits in stack deploy --git
-    #[arg(long, hide = true, requires = "checkout")]
-    pub set_up: bool,
-    /// Refuse a commit that overrides this variable
-    #[arg(long, hide = true, requires = "checkout", value_name = "NAME")]
-    pub new_variable: Vec<String>,
 }
 
 /// The consent to start on other data.
@@ -344,11 +310,6 @@ pub struct Wanted {
     /// Back up all data of the stack to this target, now and later; "none" ends that
     #[arg(long, value_name = "TARGET", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub backup: Option<String>,
-    /// See [`rswarm_client::deploy::Options::has_folder_name`].
-    #[arg(skip)]
-    pub has_folder_name: bool,
-    #[arg(skip)]
-    pub scope: Scope,
     /// Send registry authentication details to the nodes
     #[arg(long)]
     pub with_registry_auth: bool,

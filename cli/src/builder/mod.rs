@@ -82,8 +82,7 @@ pub async fn run(client: &Client, job: Job, label: &str, progress: &RefCell<Prog
                 let message = if label.is_empty() { failure.message } else { format!("{label}: {}", failure.message) };
                 return Err(match () {
                     () if failure.is_invalid => Error::Usage(message),
-                    // The leader retries a commit after this error's exit code, and the registry may recover.
-                    () if failure.is_passing && offer.is_checkout => Error::NoManager(message),
+                    () if failure.is_passing => Error::Passing(message),
                     () => Error::Failed(message),
                 });
             }

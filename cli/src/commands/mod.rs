@@ -4,7 +4,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_client::lists;
 use rswarm_types::level;
 use rswarm_types::network::Network;
-use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
 
 use crate::args::backup::Backup;
@@ -70,12 +70,17 @@ mod service_logs;
 mod sign_in;
 mod stack;
 mod stack_build;
+mod stack_commit;
 mod stack_data;
+mod stack_deploy;
 mod stack_diff;
+mod stack_files;
 mod stack_git;
 mod stack_history;
 mod stack_home;
+mod stack_list;
 mod stack_prepare;
+mod stack_remove;
 mod stack_restore;
 mod stack_source;
 mod status;
@@ -117,6 +122,7 @@ pub async fn run(cli: Cli, daemon: &crate::Daemon) -> Result<()> {
         Command::Manual(args) => complete::write_manual(&args.folder),
         Command::Node(Lazy(Node::Add(args))) => Box::pin(node_add::run(&host, &args)).await,
         Command::Stack(Lazy(Stack::Config(args))) => stack::config(&args),
+        Command::Stack(Lazy(Stack::DeployCommit)) => Box::pin(stack_commit::serve(&host)).await,
         Command::Backup(Lazy(Backup::Inspect(args))) => backup::inspect(&args),
         Command::Import(args) => match image_from::settings_file(&args) {
             Some(file) => crate::local_daemon::import_settings(daemon, &host, &file, &args),

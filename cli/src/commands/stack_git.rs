@@ -1,4 +1,4 @@
-//! The commands `stack deploy --git`, `stack sync` and `stack unfollow`, and the leader's deploy of a checkout.
+//! The commands `stack deploy --git`, `stack sync` and `stack unfollow`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -197,37 +197,4 @@ fn unchanged_variables(stack: &str, why: &str) -> Error {
     let advice =
         "to try again with the new variables, add the advised flags to this command, or --yes for a plain sync";
     Error::Failed(format!("{start}\n{why}\n       {advice}"))
-}
-
-/// Makes a checkout this process's whole file system, so that no path or link in it leads to the host.
-pub async fn enter(client: &Client, root: &Path, folder: &Path) -> Result<()> {
-    // The leader stores all messages, and users read them after the wait.
-    crate::patience::hush();
-    // Connect to the daemon now, because `chroot` hides its socket.
-    client.read(pb::Empty {}, async |mut c, r| c.get_caller(r).await).await?;
-    rswarm_files::change_root(root).map_err(|error| Error::Failed(format!("cannot confine the deploy: {error}")))?;
-    std::env::set_current_dir(folder)
-        .map_err(|error| Error::Failed(format!("cannot open the folder {}: {error}", folder.display())))
-}
-
-/// Chooses the compose files of a checkout for which the user has named none.
-pub async fn find_files(client: &Client, args: &Deploy) -> Result<Vec<PathBuf>> {
-    let mut of_up = Vec::new();
-    let meaning = meaning(client.daemon(), &stack_prepare::options(&args.wanted), &services(client).await?).await;
-    if meaning.map_err(|status| client.explain(status))? == Meaning::Compose {
-        of_up = up::files_in(Path::new(""), &args.wanted.files)?;
-    }
-    if args.git.files_of_up && !of_up.is_empty() {
-        return Ok(of_up);
-    }
-    let names = [&up::FILES[..], &["stack.yml", "stack.yaml"]].concat();
-    let file = up::first(Path::new(""), &names)
-        .ok_or_else(|| Error::NotFound(format!("the folder has no {}; name a file with -c", names.join(", "))))?;
-    for other in of_up.iter().filter(|other| **other != file) {
-        note(&format!(
-            "warning: {} is ignored, although rswarm up reads it; to choose the files, repeat stack deploy --git with -c for each\n",
-            other.display()
-        ));
-    }
-    Ok(vec![file])
 }

@@ -9,7 +9,7 @@ use rswarm_stack::Home;
 use rswarm_types::spec::folder_volume;
 use rswarm_types::stack::ProjectOrigin;
 
-use crate::args::stack::Wanted;
+use super::stack_deploy::Deployment;
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::host::Host;
@@ -51,24 +51,24 @@ async fn check_standalone(client: &Client, stack: &String) -> Result<()> {
     }
 }
 
-/// Changes the stack's home to what it will be after `--here` and `--to-volume`. Returns the folders to copy.
+/// Changes the stack's home to what it will be after `--here`.
 pub async fn locate(
     client: &Client,
-    args: &Wanted,
-    project: &Path,
+    deployment: &Deployment,
     home: Option<&mut Home>,
     present: &[ServiceView],
 ) -> Result<()> {
-    let (stack, flags) = (&args.stack, &args.project);
+    let (options, stack, project) = (&deployment.options, &deployment.options.stack, deployment.path());
     let Some(home) = home else {
         let wrong = || Error::Usage("--force-recreate, --here, --pull and --to-volume need --compose".into());
-        return (*flags == Default::default()).then_some(()).ok_or_else(wrong);
+        let has_flags = options.force_recreate || options.replaces_home || options.pull.is_some();
+        return (!has_flags && deployment.to_volume.is_empty()).then_some(()).ok_or_else(wrong);
     };
     check_standalone(client, stack).await?;
     let local = local_node(client).await?;
-    home.is_here = !args.files.is_checkout && local.as_ref().is_some_and(|info| info.node == home.node.to_pb());
+    home.is_here = !deployment.folder.is_checkout && local.as_ref().is_some_and(|info| info.node == home.node.to_pb());
     match local {
-        _ if !flags.here => {}
+        _ if !options.replaces_home => {}
         None if !local_daemon::IS_INCLUDED => {
             return Err(local_daemon::refusal("--here", "run the command on the node"));
         }

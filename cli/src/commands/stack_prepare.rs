@@ -3,15 +3,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rswarm_client::deploy::{self, Caller, Images, Lookup, Meaning, Options, Prepared, Project, Reason, Refused};
+use rswarm_client::deploy::{self, Caller, Images, Meaning, Options, Prepared, Project, Reason, Refused};
 use rswarm_client::{Daemon, project_files};
-use rswarm_stack::{ComposeFile, Found, Home, Pull, Stack};
-use rswarm_types::stack::Starting;
+use rswarm_stack::{Found, Home, Stack};
 use tonic::Status;
 
 use super::docker_project::{self, Arrival};
+use super::stack_deploy::{Builds, Deployment};
 use super::{services_of_stack, stack, stack_build, stack_home};
-use crate::args::stack::Wanted;
 use crate::builder::Building;
 use crate::client::{Client, NO_ANSWER};
 use crate::errors::{Error, Result, shortened};
@@ -19,76 +18,25 @@ use crate::output::note;
 use crate::patience::waits_for;
 use crate::view::ServiceView;
 
-/// Returns the options that these flags stand for.
-pub fn options(args: &Wanted) -> Options {
-    Options {
-        stack: args.stack.clone(),
-        compose: args.files.compose,
-        prune: args.prune,
-        lookup: args.resolve_image.as_deref().map(|when| match when {
-            "always" => Lookup::Always,
-            "changed" => Lookup::Changed,
-            _ => Lookup::Never,
-        }),
-        pull: match args.project.pull.as_deref() {
-            Some("always") => Some(Pull::Always),
-            Some("never") => Some(Pull::Never),
-            _ => None,
-        },
-        force_recreate: args.project.force_recreate,
-        replaces_home: args.project.here,
-        sends_logins: args.with_registry_auth,
-        accept_data: args.consent.accept_data.clone(),
-        backup: args.backup.clone(),
-        has_folder_name: args.has_folder_name,
-        starting: match (args.scope.is_only_created, args.files.is_checkout) {
-            (true, _) => Starting::None,
-            // A commit changes only what it names.
-            (false, true) => Starting::Keep,
-            (false, false) => Starting::All,
-        },
-        selection: args.scope.selection.clone(),
-        takeover: args.scope.takeover.clone(),
-        ..Options::default()
-    }
-}
-
 /// Prepares the deploy of compose files, and prints its notes.
-pub async fn folder(
-    client: &Client,
-    args: &Wanted,
-    files: &[ComposeFile],
-    options: &Options,
-    building: Building,
-) -> Result<Prepared> {
-    let path = files.first().map_or(Path::new("/"), |file| &file.dir);
-    let mut caller = CommandLine {
-        client,
-        options,
-        folder: Some(LocalFolder { path, args, building }),
-        meaning: Meaning::Swarm,
-        written: Vec::new(),
-    };
-    caller.prepare(&Project::Folder(stack::folder(&args.files, files))).await
+pub async fn folder(client: &Client, deployment: &Deployment) -> Result<Prepared> {
+    let (options, local) = (&deployment.options, Some(deployment));
+    let mut caller = CommandLine { client, options, local, meaning: Meaning::Swarm, written: Vec::new() };
+    caller.prepare(&Project::Folder(deployment.folder.clone())).await
 }
 
 /// Prepares the deploy of a stored source, and prints its notes.
 pub async fn stored(client: &Client, project: &Project, options: &Options) -> Result<Prepared> {
-    CommandLine { client, options, folder: None, meaning: Meaning::Swarm, written: Vec::new() }.prepare(project).await
+    CommandLine { client, options, local: None, meaning: Meaning::Swarm, written: Vec::new() }.prepare(project).await
 }
 
 struct CommandLine<'a> {
     client: &'a Client,
     options: &'a Options,
-    folder: Option<LocalFolder<'a>>,
+    /// `None` for a stored source.
+    local: Option<&'a Deployment>,
     meaning: Meaning,
     written: Vec<String>,
-}
-
-struct LocalFolder<'a> {
-    path: &'a Path,
-    args: &'a Wanted,
-    building: Building,
 }
 
 impl CommandLine<'_> {
@@ -139,10 +87,10 @@ impl Caller for CommandLine<'_> {
     }
 
     async fn locate(&mut self, home: Option<&mut Home>, present: &[ServiceView]) -> Result<()> {
-        if let Some(folder) = &self.folder {
+        if let Some(local) = self.local {
             self.meaning = if home.is_some() { Meaning::Compose } else { Meaning::Swarm };
             self.written = home.iter().flat_map(|home| home.written.iter().cloned()).collect();
-            stack_home::locate(self.client, folder.args, folder.path, home, present).await?;
+            stack_home::locate(self.client, local, home, present).await?;
         }
         Ok(())
     }
@@ -150,10 +98,10 @@ impl Caller for CommandLine<'_> {
     async fn check(&self, stack: &Stack, present: &[ServiceView], notes: &mut Vec<String>) -> Result<()> {
         print(notes);
         // The deploy of a checkout sees nothing of its host.
-        let Some(folder) = self.folder.as_ref().filter(|folder| !folder.args.files.is_checkout) else { return Ok(()) };
+        let Some(local) = self.local.filter(|local| !local.folder.is_checkout) else { return Ok(()) };
         let arrival = Arrival {
             stack: &stack.name,
-            folder: Some(folder.path),
+            folder: Some(local.path()),
             services: &stack.services,
             present,
             accepted: &self.options.accept_data,
@@ -161,7 +109,7 @@ impl Caller for CommandLine<'_> {
         };
         let objections = docker_project::objections(self.client, &arrival).await?;
         // Users want to see the plan before they stop the project under Docker.
-        if folder.building.is_trial || self.meaning == Meaning::Swarm {
+        if local.is_dry_run || self.meaning == Meaning::Swarm {
             docker_project::warn(&objections);
             return Ok(());
         }
@@ -169,13 +117,15 @@ impl Caller for CommandLine<'_> {
     }
 
     async fn build(&self, stack: &mut Stack, present: &[ServiceView]) -> Result<Option<Images>> {
-        let built = match &self.folder {
-            Some(folder) if !folder.args.no_build => {
+        let built = match self.local {
+            Some(local) if local.builds != Builds::None => {
                 let mut builds = stack.builds.clone();
-                if folder.args.scope.builds_only_missing {
+                if local.builds == Builds::Missing {
                     builds = stack_build::missing(self.client, builds).await?;
                 }
-                Some(stack_build::images(self.client, (stack, &builds), present, folder.building).await?)
+                let building =
+                    Building { style: local.style, is_trial: local.is_dry_run, is_checkout: local.folder.is_checkout };
+                Some(stack_build::images(self.client, (stack, &builds), present, building).await?)
             }
             _ => None,
         };

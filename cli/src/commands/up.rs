@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use rswarm_client::deploy::Folder;
 use rswarm_client::lists::nodes_of;
 use rswarm_stack::ComposeFile;
 use rswarm_types::edge::domain::{self, Tls};
 use rswarm_types::spec::{PortConfig, PublishMode};
+use rswarm_types::stack::Starting;
 
+use super::stack_deploy::{Builds, Deployment};
 use super::{compose, services_of_stack, some_nodes, stack};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::Files;
@@ -30,10 +33,15 @@ pub async fn up(client: &Client, args: Up) -> Result<()> {
     let wait = WaitFlags { detach: args.no_wait, quiet: args.quiet, timeout: args.wait_timeout, only_ready: None };
     let flags = &args.deploy;
     let is_whole = flags.services.is_empty() && flags.scale.is_empty() && !flags.no_recreate;
-    let mut wanted = project.wanted(flags, args.progress)?;
-    wanted.scope.selection.take_if(|_| is_whole);
-    (wanted.scope.is_only_created, wanted.scope.builds_only_missing) = (args.no_start, false);
-    compose::deploy(client, &project, flags, (wanted, wait), args.dry_run).await?;
+    let mut deployment = project.deployment(flags, &args.progress, wait)?;
+    deployment.options.selection.take_if(|_| is_whole);
+    if args.no_start {
+        deployment.options.starting = Starting::None;
+    }
+    if deployment.builds == Builds::Missing {
+        deployment.builds = Builds::All;
+    }
+    compose::deploy(client, &project, flags, Deployment { is_dry_run: args.dry_run, ..deployment }).await?;
     if args.dry_run || args.no_wait { Ok(()) } else { addresses(client, &project.name).await }
 }
 
@@ -57,14 +65,14 @@ pub fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
     if let Some(list) = std::env::var("COMPOSE_ENV_FILES").ok().filter(|list| env_file.is_empty() && !list.is_empty()) {
         env_file = list.split(',').map(PathBuf::from).collect();
     }
-    let mut flags =
-        Files { compose_file: args.file.clone(), env_file, profile, strict: false, compose: true, is_checkout: false };
+    let mut flags = Files { compose_file: args.file.clone(), env_file, profile, strict: false, compose: true };
     let (here, given) = (absolute(Path::new("."))?, args.project_directory.as_deref().map(absolute).transpose()?);
     if flags.compose_file.is_empty() {
         let start = given.as_ref().unwrap_or(&here);
         let project = start.ancestors().find(|dir| FILES.iter().any(|name| dir.join(name).exists()));
-        let dir = if variable(&flags, start, "COMPOSE_FILE")?.is_some() { start } else { project.unwrap_or(start) };
-        let paths = files_in(dir, &flags)?;
+        let variables = stack::folder(&flags, &[]);
+        let dir = if variable(&variables, start, "COMPOSE_FILE").is_some() { start } else { project.unwrap_or(start) };
+        let paths = files_in(dir, &variables);
         if paths.is_empty() {
             return Err(Error::NotFound(format!(
                 "no {} in {} or above it; name a file with -f",
@@ -90,18 +98,18 @@ pub fn open(args: &Project) -> Result<(String, Files, Vec<ComposeFile>)> {
     }
 }
 
-fn variable(flags: &Files, dir: &Path, name: &str) -> Result<Option<String>> {
-    stack::with_files("", flags, &[], None, |input| Ok(rswarm_stack::variable(input, dir, name)))
+fn variable(project: &Folder, dir: &Path, name: &str) -> Option<String> {
+    rswarm_stack::variable(&project.input("", None, &stack::read), dir, name)
 }
 
 /// Returns the files that Compose reads in a folder: those of `COMPOSE_FILE`, or else the usual file and its override.
-pub fn files_in(dir: &Path, flags: &Files) -> Result<Vec<PathBuf>> {
-    if let Some(list) = variable(flags, dir, "COMPOSE_FILE")? {
-        let separator = variable(flags, dir, "COMPOSE_PATH_SEPARATOR")?;
-        return Ok(list.split(separator.as_deref().unwrap_or(":")).map(|name| dir.join(name)).collect());
+pub fn files_in(dir: &Path, project: &Folder) -> Vec<PathBuf> {
+    if let Some(list) = variable(project, dir, "COMPOSE_FILE") {
+        let separator = variable(project, dir, "COMPOSE_PATH_SEPARATOR");
+        return list.split(separator.as_deref().unwrap_or(":")).map(|name| dir.join(name)).collect();
     }
-    let Some(main) = first(dir, &FILES) else { return Ok(Vec::new()) };
-    Ok([main].into_iter().chain(first(dir, &OVERRIDES)).collect())
+    let Some(main) = first(dir, &FILES) else { return Vec::new() };
+    [main].into_iter().chain(first(dir, &OVERRIDES)).collect()
 }
 
 pub fn first(dir: &Path, names: &[&str]) -> Option<PathBuf> {

@@ -11678,6 +11678,37 @@ pub struct NotifyTest {
 }
 /// basis: identifies the state of the stack; see `StackChange.basis`.
 /// restores: for a rollback, the number of the deploy.
+/// Between the leader and the confined process that deploys a commit. Both run the same program.
+/// root: the checkout. folder: the project's folder in it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitOrder {
+    #[prost(message, optional, tag = "1")]
+    pub follow: ::core::option::Option<Follow>,
+    #[prost(bool, tag = "2")]
+    pub has_consent: bool,
+    #[prost(string, tag = "3")]
+    pub root: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub folder: ::prost::alloc::string::String,
+}
+/// retry: an error for which the commit is not to blame. The process prints the reasons for a refusal.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitOutcome {
+    #[prost(oneof = "commit_outcome::Outcome", tags = "1, 2, 3")]
+    pub outcome: ::core::option::Option<commit_outcome::Outcome>,
+}
+/// Nested message and enum types in `CommitOutcome`.
+pub mod commit_outcome {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Deployed(super::Empty),
+        #[prost(string, tag = "2")]
+        Retry(::prost::alloc::string::String),
+        #[prost(message, tag = "3")]
+        Refused(super::Empty),
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackPlan {
     #[prost(message, repeated, tag = "1")]

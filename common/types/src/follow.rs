@@ -20,8 +20,6 @@ pub const EVERY_DEFAULT: Duration = Duration::from_secs(60);
 pub const EVERY_MIN: Duration = Duration::from_secs(1);
 /// Maximum time for the builds and the deploy of one commit.
 pub const DEPLOY_TIME_MAX: Duration = Duration::from_secs(3_600);
-/// Start of the variables in which the leader passes the values of `--set` to a deploy. Other users can read arguments.
-pub const SET_PREFIX: &str = "RSWARM_SET_";
 /// Service labels with the schedule for asking the registry, its time zone, and `update` or `notify`.
 pub const AUTO_UPDATE_LABEL: &str = "rswarm.auto-update";
 pub const AUTO_UPDATE_ZONE_LABEL: &str = "rswarm.auto-update.time-zone";

@@ -1,27 +1,25 @@
-//! Polls one repository, and deploys a new commit with `rswarm stack deploy`.
+//! Polls one repository, and deploys a new commit.
 
-use std::path::Path;
 use std::time::Duration;
 
+use rswarm_api::{Wire as _, pb};
 use rswarm_build::CheckoutError;
 use rswarm_client::token;
 use rswarm_manager::consensus::Consensus;
 use rswarm_stack::source::FOLDER;
 use rswarm_types::access::audit::printable;
 use rswarm_types::command::Body;
-use rswarm_types::follow::{Attempt, Follow, FollowReport, SET_PREFIX, SetWith, short_commit};
+use rswarm_types::follow::{Attempt, Follow, FollowReport, short_commit};
 use rswarm_types::level::COMMITS_LEVEL;
 use rswarm_types::{TokenId, backoff};
 use tokio::time::{Instant, timeout};
 
-use super::Ended;
+use super::confined::{self, Outcome};
 use crate::daemon::Daemon;
 
 /// Maximum times to learn the newest commit, and to fetch it.
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(300);
-/// Exit codes of a deploy that reached no leader or registry, or got no answer. The commit is not to blame.
-const PASSING: [i32; 2] = [5, 6];
 /// The pause between attempts of one commit doubles from the first value to the second. That suits an image which CI
 /// is still building. After [`QUICK_ATTEMPTS`], the third value applies.
 const PAUSES: [Duration; 3] = [Duration::from_secs(5), Duration::from_secs(60), Duration::from_secs(600)];
@@ -129,50 +127,21 @@ async fn deploy(
             return Ok(());
         }
     };
-    let variables = follow.variables.iter().map(|(name, value)| (format!("{SET_PREFIX}{name}"), value.clone()));
-    let variables = variables.chain([("RSWARM_TOKEN".to_owned(), secret)]).collect();
-    let has_consent = consensus.peek(|now| now.state.has_commit_consent(follow));
-    let arguments = arguments(follow, [repository.root(), &folder], has_consent);
-    let Ended { code, said, printed } = super::command_line(daemon, &arguments, variables).await?;
-    match said.replace(&format!("{FOLDER}/"), "") {
-        said if code == 0 && follow.is_dry_run() => {
-            report.plan = format!("Commit {shown}:\n{printed}\n{said}").trim_end().to_owned();
+    let order = pb::CommitOrder {
+        follow: Some(follow.to_pb()),
+        has_consent: consensus.peek(|now| now.state.has_commit_consent(follow)),
+        root: repository.root().display().to_string(),
+        folder: folder.display().to_string(),
+    };
+    match confined::deploy(daemon, &order, &secret).await {
+        Outcome::Deployed { notes, printed } if follow.is_dry_run() => {
+            format!("Commit {shown}:\n{printed}\n{notes}").trim_end().clone_into(&mut report.plan);
         }
-        said if code == 0 => report.notes = said,
-        said if PASSING.contains(&code) => {
-            let why = said.rsplit("error: ").next().unwrap_or_default();
-            return Err(format!("commit {shown} will be tried again: {why}"));
-        }
-        said if said.is_empty() => report.refusal = format!("the deploy ended with code {code}"),
-        said => report.refusal = said,
+        Outcome::Deployed { notes, .. } => report.notes = notes,
+        Outcome::Retry(why) => return Err(format!("commit {shown} will be tried again: {why}")),
+        Outcome::Refused(why) => report.refusal = why,
     }
     Ok(())
-}
-
-/// Returns the command that deploys a checkout: its root, and the project's folder in it.
-fn arguments(follow: &Follow, checkout: [&Path; 2], has_consent: bool) -> Vec<String> {
-    let spec = &follow.spec;
-    let mut arguments = ["stack", "deploy", "--detach", "--quiet", "--rollback-on-failure"].map(str::to_owned).to_vec();
-    arguments.extend(checkout.map(|path| format!("--checkout={}", path.display())));
-    for (flag, values) in [("compose-file", &spec.files), ("env-file", &spec.env_files), ("profile", &spec.profiles)] {
-        arguments.extend(values.iter().map(|value| format!("--{flag}={value}")));
-    }
-    arguments.extend(spec.flags.iter().map(|option| option.flag().to_owned()));
-    arguments.extend((!follow.is_asked()).then(|| "--unattended".to_owned()));
-    arguments.extend((!has_consent).then(|| "--without-consent".to_owned()));
-    arguments.extend(follow.inherits_variables.then(|| "--inherit-variables".to_owned()));
-    arguments.extend((follow.set_with() == SetWith::SetUp).then(|| "--set-up".to_owned()));
-    arguments.extend(follow.is_dry_run().then(|| "--dry-run".to_owned()));
-    if let Some(once) = &follow.once {
-        // After an interrupted attempt, the branch may have a commit that the user has not seen.
-        if follow.attempt.is_none() {
-            arguments.extend(once.accept_data.iter().map(|path| format!("--accept-data={path}")));
-        }
-        arguments.extend(once.variables.keys().map(|name| format!("--new-variable={name}")));
-        arguments.extend((!once.backup.is_empty()).then(|| format!("--backup={}", once.backup)));
-    }
-    arguments.extend(["--".into(), follow.stack.clone()]);
-    arguments
 }
 
 fn text(error: impl ToString) -> String {

@@ -18,7 +18,7 @@ use rswarm_types::spec::{Platform, Schedule, ServiceSpec};
 use rswarm_types::{ServiceId, TimestampMs, backoff};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Ended;
+use super::backup::back_up;
 use crate::daemon::Daemon;
 use crate::errors::chain;
 
@@ -181,10 +181,8 @@ impl Checker<'_> {
         }
         let volumes: BTreeSet<String> = changed.iter().flat_map(|own| backed_up_volumes(&state, own)).collect();
         for volume in volumes {
-            let arguments = ["volume", "backup", "--quiet", "--", &volume].map(str::to_owned);
-            if let Ended { code: 1.., said, .. } = super::command_line(self.daemon, &arguments, Vec::new()).await? {
-                return Err(format!("the backup of volume {volume} failed: {said}"));
-            }
+            let saved = back_up(self.daemon, self.consensus, &volume).await;
+            saved.map_err(|why| format!("the backup of volume {volume} failed: {why}"))?;
         }
         report.updates = true;
         Ok(())

@@ -33,7 +33,7 @@ pub async fn get(build: &Build, name: &ImageName) -> Result<BaseImage> {
         reference.digest().map_or_else(|| reference.tagged_name().unwrap_or_default(), |d| reference.digested_name(d));
     let step = Step::start(&build.client, format!("[internal] load metadata for {shown}"));
     let found = find(build, name, (&reference, &shown), &step.log).await;
-    step.end(found.map_err(|failure| Failure::new(format!("cannot get the image {text}: {failure}"))))
+    step.end(found.map_err(|failure: Failure| failure.during(format!("cannot get the image {text}"))))
 }
 
 async fn find(

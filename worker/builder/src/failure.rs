@@ -42,6 +42,11 @@ impl Failure {
         Self::new("the build was cancelled")
     }
 
+    /// Puts the work that has failed before the message, and keeps whether the failure may pass.
+    pub fn during(self, work: impl std::fmt::Display) -> Self {
+        Self { is_passing: self.is_passing, ..Self::new(format!("{work}: {self}")) }
+    }
+
     /// Adds the lines that are at fault, unless the failure already has some.
     pub fn at(self, lines: Lines) -> Self {
         Self { lines: self.lines.or(Some(lines).filter(|lines| lines.first > 0)), ..self }

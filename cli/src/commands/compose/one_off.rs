@@ -5,7 +5,7 @@ use std::path::Path;
 use futures::StreamExt as _;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::{Wire, pb};
-use rswarm_client::deploy::{Options, listed};
+use rswarm_client::deploy::listed;
 use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::spec::{MountKind, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
@@ -17,7 +17,6 @@ use crate::args::build::ProgressFlag;
 use crate::args::compose_run::Run;
 use crate::args::service_flags::WaitFlags;
 use crate::args::up::{DeployFlags, ProjectFlags};
-use crate::builder::{Building, Style};
 use crate::client::Client;
 use crate::commands::stack_home::local_node;
 use crate::commands::{check_nodes, list_tasks, service_named, stack, stack_prepare};
@@ -44,10 +43,10 @@ pub async fn run(client: &Client, project: &Project, args: &Run, progress: Progr
         services: vec![args.service().to_owned()],
         ..DeployFlags::default()
     };
-    let wanted = project.wanted(&flags, progress)?;
-    let building = Building { style: Style::of(&wanted.progress, args.quiet)?, is_trial: false, is_checkout: false };
-    let options = Options { is_run: true, ..stack_prepare::options(&wanted) };
-    let mut change = stack_prepare::folder(client, &wanted, &project.files()?.read, &options, building).await?.change;
+    let mut deployment =
+        project.deployment(&flags, &progress, WaitFlags { quiet: args.quiet, ..WaitFlags::default() })?;
+    deployment.options.is_run = true;
+    let mut change = stack_prepare::folder(client, &deployment).await?.change;
 
     // The job takes its service's place in the deploy, and the service stays as it is.
     let specs = stack::specs_of(&change)?;

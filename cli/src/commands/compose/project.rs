@@ -1,16 +1,19 @@
 //! The project that a command is about: its name, its files, and its services in the cluster.
 
 use rswarm_api::Wire;
-use rswarm_client::deploy::{Selection, listed};
+use rswarm_client::deploy::{Options, Selection, listed};
 use rswarm_stack::{ComposeFile, Home, Input, Outline, OutlinedService, StackError};
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{ListedService, StackRecord};
 
 use crate::args::build::ProgressFlag;
-use crate::args::stack::{Files, Scope, Wanted};
+use crate::args::service_flags::WaitFlags;
+use crate::args::stack::Files;
 use crate::args::up::{self as flags, DeployFlags};
+use crate::builder::Style;
 use crate::client::{Client, reference};
+use crate::commands::stack_deploy::{Builds, Deployment, typed_options};
 use crate::commands::{services_of_stack, stack, stack_home, up};
 use crate::errors::{Error, Result};
 
@@ -132,7 +135,7 @@ impl Project {
     }
 
     /// Returns the deploy that these flags ask for, with Compose's defaults.
-    pub fn wanted(&self, flags: &DeployFlags, progress: ProgressFlag) -> Result<Wanted> {
+    pub fn deployment(&self, flags: &DeployFlags, progress: &ProgressFlag, wait: WaitFlags) -> Result<Deployment> {
         let (files, outlined) = (self.files()?, self.outlined(&flags.services)?);
         let selection = Selection {
             services: flags.services.clone(),
@@ -141,20 +144,28 @@ impl Project {
             recreates_dependencies: flags.always_recreate_deps,
             scales: flags.scale.clone(),
         };
-        let builds_only_missing = !flags.build && outlined.iter().all(|own| own.pull_policy != "build");
-        Ok(Wanted {
-            files: files.flags.clone(),
-            no_build: flags.no_build,
-            progress,
+        let options = Options {
+            stack: self.name.clone(),
+            compose: true,
             prune: flags.remove_orphans,
-            resolve_image: flags.resolve_image.clone(),
-            project: flags.flags.clone(),
-            consent: flags.consent.clone(),
+            rolls_back_on_failure: flags.rollback_on_failure,
+            sends_logins: flags.with_registry_auth,
+            accept_data: flags.consent.accept_data.clone(),
             backup: flags.backup.clone(),
             has_folder_name: files.has_folder_name,
-            scope: Scope { selection: Some(selection), builds_only_missing, ..Scope::default() },
-            with_registry_auth: flags.with_registry_auth,
-            stack: self.name.clone(),
+            selection: Some(selection),
+            ..typed_options(&flags.flags, flags.resolve_image.as_deref())
+        };
+        let builds = match () {
+            () if flags.no_build => Builds::None,
+            () if flags.build || outlined.iter().any(|own| own.pull_policy == "build") => Builds::All,
+            () => Builds::Missing,
+        };
+        let (folder, style) = (stack::folder(&files.flags, &files.read), Style::of(progress, wait.quiet)?);
+        Ok(Deployment {
+            builds,
+            to_volume: flags.flags.to_volume.clone(),
+            ..Deployment::new(options, folder, style, wait)
         })
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rswarm_client::deploy::with_dependencies;
 use rswarm_types::TaskId;
 use rswarm_types::service::Service;
-use rswarm_types::stack::StackVerb;
+use rswarm_types::stack::{StackVerb, Starting};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 
@@ -16,10 +16,9 @@ use super::run_state::{kill_order, stop_services, switch, until_started};
 use crate::args::build::ProgressFlag;
 use crate::args::compose::{Create, Logs, Timeout, Up};
 use crate::args::service_flags::WaitFlags;
-use crate::args::stack::{Deploy, Wanted};
 use crate::args::up::DeployFlags;
 use crate::client::Client;
-use crate::commands::stack;
+use crate::commands::stack::{self, Deployment};
 use crate::enter::Signals;
 use crate::errors::{Error, Result};
 use crate::output::note;
@@ -31,26 +30,14 @@ const LOOK_PERIOD: Duration = Duration::from_millis(200);
 const INTERRUPTED: u8 = 130;
 
 /// Deploys the selected services. With `--no-recreate`, also starts the existing ones, which the deploy leaves out.
-pub async fn deploy(
-    client: &Client,
-    project: &Project,
-    flags: &DeployFlags,
-    (wanted, wait): (Wanted, WaitFlags),
-    dry_run: bool,
-) -> Result<()> {
-    let starts_existing = flags.no_recreate && !dry_run && !wanted.scope.is_only_created;
+pub async fn deploy(client: &Client, project: &Project, flags: &DeployFlags, deployment: Deployment) -> Result<()> {
+    let starts_existing = flags.no_recreate && !deployment.is_dry_run && deployment.options.starting != Starting::None;
     let all = if starts_existing { project.services(client).await? } else { Vec::new() };
     let existing = selected(project, &all, flags)?;
     switch(client, project, StackVerb::Start, &existing, &Default::default()).await?;
-    let is_start_enough = wanted.scope.is_start_enough;
-    let deploy =
-        Deploy { wanted, wait, dry_run, rollback_on_failure: flags.rollback_on_failure, git: Default::default() };
-    stack::deploy(client, &deploy, &project.files()?.read).await?;
-    if deploy.wait.detach {
-        Ok(())
-    } else {
-        until_started(client, &existing, !is_start_enough, deploy.wait.timeout).await
-    }
+    let (is_stable, wait) = (!deployment.is_start_enough, deployment.wait.clone());
+    deployment.run(client).await?;
+    if wait.detach { Ok(()) } else { until_started(client, &existing, is_stable, wait.timeout).await }
 }
 
 /// Returns the services that `up` starts.
@@ -65,9 +52,9 @@ fn selected<'a>(project: &Project, all: &'a [Service], flags: &DeployFlags) -> R
     Ok(all.iter().filter(|service| names.contains(&service.spec.name)).collect())
 }
 
-fn wanted(project: &Project, args: &Create, progress: ProgressFlag) -> Result<Wanted> {
+fn deployment(project: &Project, args: &Create, progress: ProgressFlag, wait: WaitFlags) -> Result<Deployment> {
     let progress = if args.quiet_build { ProgressFlag { progress: Some("quiet".into()) } } else { progress };
-    project.wanted(&args.deploy, progress)
+    project.deployment(&args.deploy, &progress, wait)
 }
 
 pub async fn create(
@@ -77,10 +64,9 @@ pub async fn create(
     progress: ProgressFlag,
     dry_run: bool,
 ) -> Result<()> {
-    let mut wanted = wanted(project, args, progress)?;
-    wanted.scope.is_only_created = true;
-    deploy(client, project, &args.deploy, (wanted, WaitFlags { detach: true, ..WaitFlags::default() }), dry_run)
-        .await?;
+    let mut deployment = deployment(project, args, progress, WaitFlags { detach: true, ..WaitFlags::default() })?;
+    (deployment.options.starting, deployment.is_dry_run) = (Starting::None, dry_run);
+    deploy(client, project, &args.deploy, deployment).await?;
     if dry_run {
         return Ok(());
     }
@@ -96,15 +82,16 @@ pub async fn up(client: &Client, project: &Project, args: &Up, progress: Progres
     let flags = &args.create.deploy;
     project.outlined(&[&args.attach[..], &args.no_attach, args.exit_code_from.as_slice()].concat())?;
     let is_attached = !args.detach && !args.wait && !dry_run;
-    let mut wanted = wanted(project, &args.create, progress)?;
-    wanted.scope.is_start_enough = !args.wait && !flags.rollback_on_failure;
     let wait = WaitFlags { detach: is_attached, timeout: args.wait_timeout, ..WaitFlags::default() };
+    let is_start_enough = !args.wait && !flags.rollback_on_failure;
+    let deployment =
+        Deployment { is_start_enough, is_dry_run: dry_run, ..deployment(project, &args.create, progress, wait)? };
     if !is_attached {
-        return deploy(client, project, flags, (wanted, wait), dry_run).await;
+        return deploy(client, project, flags, deployment).await;
     }
     let before = stack::tasks_of(client, &project.name).await?;
     let since = jiff::Timestamp::now();
-    deploy(client, project, flags, (wanted, wait), false).await?;
+    deploy(client, project, flags, deployment).await?;
     let all = project.services(client).await?;
     let ended: BTreeSet<TaskId> = before.iter().filter(|task| has_ended(task)).map(|task| task.id).collect();
     // A deploy leaves a job alone that has completed, but the user has asked to see this one run.

@@ -9,7 +9,7 @@ use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::spec::{
     DOCKER_SOCKETS, Ipam, MountKind, NetworkSpec, ServiceMode, ServiceSpec, SubnetSpec, path_name,
 };
-use rswarm_types::stack::{CopiedVolume, TakeoverFacts};
+use rswarm_types::stack::{CopiedVolume, Starting, TakeoverFacts};
 use rswarm_types::task::Slot;
 
 use super::differences::differences;
@@ -81,12 +81,15 @@ impl Project {
                 services: services.clone(),
                 ..DeployFlags::default()
             };
-            let mut wanted = project.wanted(&flags, ProgressFlag { progress: None })?;
-            wanted.scope.is_only_created = is_only_created;
-            let stopped_data = if is_only_created { self.stopped_data.clone() } else { Vec::new() };
-            wanted.scope.takeover = Some(TakeoverFacts { stopped_data, copied_volumes: copied.to_vec() });
             let wait = WaitFlags { detach: true, quiet: true, ..WaitFlags::default() };
-            compose::deploy(client, &project, &flags, (wanted, wait), false).await?;
+            let mut deployment = project.deployment(&flags, &ProgressFlag { progress: None }, wait)?;
+            let mut facts = TakeoverFacts { stopped_data: Vec::new(), copied_volumes: copied.to_vec() };
+            if is_only_created {
+                deployment.options.starting = Starting::None;
+                facts.stopped_data.clone_from(&self.stopped_data);
+            }
+            deployment.options.takeover = Some(facts);
+            compose::deploy(client, &project, &flags, deployment).await?;
         }
         Ok(())
     }

@@ -5,8 +5,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use prost::Message as _;
+use rswarm_api::{Wire as _, pb};
 use rswarm_lab::cluster::{BUSYBOX, Cluster};
 use rswarm_lab::docker;
+use rswarm_types::follow::{Follow, GitOption, GitSpec, OneDeploy};
 
 pub struct Project<'a> {
     cluster: &'a Cluster,
@@ -109,9 +112,22 @@ fn dockers_client_keeps_settings(cluster: &Cluster) {
 fn a_checkout_has_the_files_of_up(cluster: &Cluster) {
     let mail = Project::new(cluster, "mail", "init: true", "");
     mail.says("echo 'services: {web: {hostname: overridden}}' >compose.override.yml", "");
-    let deploy = "rswarm stack deploy --dry-run --compose --checkout .. --checkout /mail mail";
-    mail.says(&format!("{deploy} --files-of-up"), "overridden");
-    assert!(!mail.says(deploy, "compose.override.yml is ignored").contains("overridden"));
+    let deploy = |flags: &[GitOption]| dry_run_of_commit("mail", GitSpec { flags: flags.into(), ..GitSpec::default() });
+    mail.says(&deploy(&[GitOption::Compose, GitOption::FilesOfUp]), "overridden");
+    assert!(!mail.says(&deploy(&[GitOption::Compose]), "compose.override.yml is ignored").contains("overridden"));
+}
+
+/// Returns a command that tries the project's folder as the leader tries a commit.
+pub fn dry_run_of_commit(stack: &str, spec: GitSpec) -> String {
+    const LEADER: &str = r#"import socket, subprocess, sys
+own, theirs = socket.socketpair()
+own.sendall(bytes(map(int, sys.argv[1:])))
+own.shutdown(socket.SHUT_WR)
+sys.exit(subprocess.call(["rswarm", "stack", "deploy-commit"], stdin=theirs))"#;
+    let once = Some(OneDeploy { is_dry_run: true, ..OneDeploy::default() });
+    let follow = Some(Follow { stack: stack.into(), spec, once, version: 1, asked: 1, ..Follow::default() }.to_pb());
+    let order = pb::CommitOrder { follow, has_consent: true, root: "..".into(), folder: format!("/{stack}") };
+    format!("python3 -c '{LEADER}' {}", Vec::from_iter(order.encode_to_vec().iter().map(u8::to_string)).join(" "))
 }
 
 fn the_dashboard_starts_a_project(cluster: &Cluster) {

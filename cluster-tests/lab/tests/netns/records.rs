@@ -4,6 +4,7 @@
 
 use rswarm_lab::backup::restic;
 use rswarm_lab::cluster::{BUSYBOX, Cluster};
+use rswarm_types::follow::GitSpec;
 
 use super::prepare::Project;
 
@@ -72,7 +73,8 @@ fn every_entrance_refuses_only_a_second_database(cluster: &Cluster) {
     {
         shop.refuses(&format!("rswarm {entrance}"), refusal);
     }
-    shop.refuses("rswarm stack deploy --checkout .. --checkout /shop -c changed.yml shop", refusal);
+    let spec = GitSpec { files: vec!["changed.yml".into()], ..GitSpec::default() };
+    shop.refuses(&crate::prepare::dry_run_of_commit("shop", spec), refusal);
     shop.says("python3 upload.py shop {} changed.yml", refusal);
     shop.refuses(&format!("EDITOR=\"sed -i '{change}'\" rswarm stack edit -y shop"), refusal);
     for client in ["rswarm", DOCKER] {
