@@ -45,6 +45,7 @@ mod template;
 mod token;
 mod volume_wait;
 mod wait;
+mod watch;
 
 /// Returns the arguments of this process. A link with Compose's name stands for `rswarm compose`.
 pub fn arguments() -> Vec<OsString> {

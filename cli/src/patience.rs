@@ -1,4 +1,5 @@
-//! Messages for users who wait: at a terminal, no command is silent for more than two seconds.
+//! Messages for users who wait: at a terminal, no command is silent for more than two seconds. One line changes
+//! there, and disappears with the next output.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -6,10 +7,12 @@ use std::io::{self, IsTerminal as _};
 
 use tokio::time::{Duration, Instant};
 
-use crate::output::note;
+use crate::output::{can_redraw, draw, note};
+use crate::visible::one_line;
 
 /// Maximum time without output.
 pub const SILENCE_MAX: Duration = Duration::from_millis(1_800);
+const CLEAR_LINE: &str = "\r\x1b[K";
 
 thread_local! {
     /// Time of the last output.
@@ -17,10 +20,15 @@ thread_local! {
     /// Text that tells the user why the command waits.
     static WAITS_FOR: RefCell<String> = const { RefCell::new(String::new()) };
     static IS_HUSHED: Cell<bool> = const { Cell::new(false) };
+    /// The cursor is at the end of the changing line.
+    static HAS_LINE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Records that something was printed.
+/// Makes room for output that follows at once, and records its time.
 pub fn heard() {
+    if HAS_LINE.replace(false) {
+        draw(CLEAR_LINE);
+    }
     HEARD.set(Some(Instant::now()));
 }
 
@@ -37,14 +45,21 @@ pub fn waits_for(what: impl Into<String>) -> String {
     WAITS_FOR.replace(what.into())
 }
 
+/// Returns the last text of [`waits_for`].
+pub fn waiting_for() -> String {
+    WAITS_FOR.with_borrow(String::clone)
+}
+
 /// Turns off these messages for the rest of the command, because it was told to be quiet or shows the output of another
 /// program.
 pub fn hush() {
+    heard();
     IS_HUSHED.set(true);
 }
 
 /// Turns off these messages while another program may ask questions on the terminal.
 pub async fn silent<T>(work: impl Future<Output = T>) -> T {
+    heard();
     let before = IS_HUSHED.replace(true);
     let result = work.await;
     IS_HUSHED.set(before);
@@ -53,7 +68,9 @@ pub async fn silent<T>(work: impl Future<Output = T>) -> T {
 
 /// Runs a command, and prints a message whenever the command has been silent for too long.
 pub async fn during<T>(command: impl Future<Output = T>) -> T {
-    with(Reader::new(io::stderr().is_terminal()), command).await
+    let result = with(Reader::new(io::stderr().is_terminal()), command).await;
+    heard();
+    result
 }
 
 async fn with<T>(mut reader: Reader, command: impl Future<Output = T>) -> T {
@@ -74,10 +91,20 @@ async fn with<T>(mut reader: Reader, command: impl Future<Output = T>) -> T {
         looked = Instant::now();
         if IS_HUSHED.get() {
             heard();
-        } else if let Some(what) = reader.news(&WAITS_FOR.with_borrow(String::clone), silence) {
-            note(&words(began.elapsed(), &what));
+        } else if let Some(what) = reader.news(&waiting_for(), silence) {
+            show(&words(began.elapsed(), &what));
         }
     }
+}
+
+/// Prints a message. One with advice in further lines stays on the screen.
+fn show(text: &str) {
+    if !can_redraw() || text.lines().nth(1).is_some() {
+        return note(text);
+    }
+    // A line that wraps could not be cleared.
+    draw(&one_line(text.trim_end()).chars().take(crate::wait::width().saturating_sub(1)).collect::<String>());
+    HAS_LINE.set(true);
 }
 
 /// Decides which messages to print, depending on whether a person or a file receives them.

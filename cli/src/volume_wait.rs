@@ -11,15 +11,14 @@ use tokio::time::{Instant, sleep};
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
 use crate::output::{can_redraw, draw, note};
-use crate::patience::{hush, waits_for};
+use crate::patience::hush;
 use crate::progress::volume::{Goal, Stage, Standing, judge};
 use crate::progress::{Frame, Screen};
 use crate::render::cluster_volume::ClusterVolume;
 use crate::visible::one_line;
 use crate::wait::width;
+use crate::watch::{self, Look};
 
-/// Time between two looks.
-const LOOK: Duration = Duration::from_millis(200);
 /// Maximum time to wait for nodes and tasks after the change itself is complete.
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
 /// Exit code of a command that Ctrl-C has ended. A script must not continue as if the data had moved.
@@ -40,22 +39,23 @@ impl Meter {
         Self { is_quiet, screen: can_redraw().then(Screen::default), printed: BTreeSet::new() }
     }
 
+    pub fn text((name, stage): &(String, Stage)) -> String {
+        one_line(&format!("{name}: {}", stage.line()))
+    }
+
     /// Shows the stages of these volumes. Without any, clears the terminal's lines.
     pub fn show(&mut self, stages: &[(String, Stage)]) {
-        let text = |(name, stage): &(String, Stage)| one_line(&format!("{name}: {}", stage.line()));
-        if let Some(first) = stages.first() {
-            waits_for(text(first));
-        }
         match &mut self.screen {
             _ if self.is_quiet => {}
             Some(screen) => {
-                let frame = |one: &(String, Stage)| (String::new(), Frame { overall: text(one), ..Frame::default() });
+                let frame =
+                    |one: &(String, Stage)| (String::new(), Frame { overall: Self::text(one), ..Frame::default() });
                 draw(&screen.draw(&stages.iter().map(frame).collect::<Vec<_>>(), width(), false));
             }
             None => {
                 for one in stages {
                     if self.printed.insert((one.0.clone(), one.1.text.clone(), one.1.percent() / 10)) {
-                        note(&format!("{}\n", text(one)));
+                        note(&format!("{}\n", Self::text(one)));
                     }
                 }
             }
@@ -79,7 +79,7 @@ pub async fn volume_named(client: &Client, name: &str) -> Result<ClusterVolume> 
 /// Returns the reason if the work fails, and an error if the managers no longer answer.
 pub async fn until(client: &Client, name: &str, goal: &Goal, before: &VolumeGroup, is_quiet: bool) -> Result<String> {
     let (mut meter, mut deadline) = (Meter::new(is_quiet), None);
-    loop {
+    let look = async || {
         let stage = match judge(goal, before, &volume_named(client, name).await?) {
             Standing::Works(stage) => stage,
             Standing::Settles { text, .. }
@@ -94,20 +94,22 @@ pub async fn until(client: &Client, name: &str, goal: &Goal, before: &VolumeGrou
                     return Err(Error::Failed(text));
                 }
                 note(&format!("warning: {text}\n"));
-                return Ok(String::new());
+                return Ok(Look::Done(String::new()));
             }
             Standing::Done(text) => {
                 meter.show(&[]);
-                return Ok(text);
+                return Ok(Look::Done(text));
             }
             Standing::Failed(why) => {
                 meter.show(&[]);
                 return Err(Error::Failed(why));
             }
         };
-        meter.show(&[(name.to_owned(), stage)]);
-        sleep(LOOK).await;
-    }
+        let stages = [(name.to_owned(), stage)];
+        meter.show(&stages);
+        Ok(Look::Pending(Meter::text(&stages[0])))
+    };
+    watch::finish(None, look).await
 }
 
 /// Runs a wait until it ends, the time is up, or the user presses Ctrl-C. `continues` says what goes on without this

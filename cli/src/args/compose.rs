@@ -120,6 +120,13 @@ impl Timeout {
     }
 }
 
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct WaitLimit {
+    /// Maximum time to wait, e.g. 90 or 5m; the command then fails, and you can repeat it [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = seconds_or_duration)]
+    pub wait_timeout: Option<Duration>,
+}
+
 /// Create or update services, and start them
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm compose up -d db")]
@@ -195,6 +202,8 @@ pub struct LogStyle {
 #[derive(Args, Debug, Default)]
 pub struct Stop {
     #[command(flatten)]
+    pub limit: WaitLimit,
+    #[command(flatten)]
     pub timeout: Timeout,
     /// Services by their names in the files [default: all]
     #[arg(value_name = "SERVICE")]
@@ -269,6 +278,8 @@ pub struct Rm {
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm compose kill -s HUP proxy")]
 pub struct Kill {
+    #[command(flatten)]
+    pub limit: WaitLimit,
     /// Signal to send
     #[arg(long, short, value_name = "SIGNAL", default_value = "SIGKILL")]
     pub signal: String,

@@ -156,6 +156,8 @@ pub struct DownFlags {
     pub rmi: Option<String>,
     #[command(flatten)]
     pub timeout: super::compose::Timeout,
+    #[command(flatten)]
+    pub limit: super::compose::WaitLimit,
     /// Delete the volumes in the files and the unnamed ones; external volumes, folders and backups stay
     #[arg(long, short)]
     pub volumes: bool,

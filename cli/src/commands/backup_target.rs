@@ -2,7 +2,6 @@
 
 use std::io::Read as _;
 use std::path::Path;
-use std::time::Duration;
 
 use rswarm_api::pb;
 use rswarm_types::Refusal;
@@ -16,13 +15,11 @@ use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::human::now;
 use crate::output::{line, note, out};
-use crate::patience::waits_for;
+use crate::watch::{self, Look};
 use crate::{inspect, render};
 
 /// Maximum number of bytes that are read from a file with a recovery key.
 const KEY_FILE_BYTES_MAX: u64 = 1_024;
-/// Time between two looks at a running backup of the cluster.
-const LOOK: Duration = Duration::from_millis(250);
 
 pub async fn run(client: &Client, command: BackupTarget) -> Result<()> {
     check_nodes(client, VOLUMES_LEVEL).await?;
@@ -162,19 +159,17 @@ pub(super) async fn save_to(client: &Client, name: &str, is_quiet: bool) -> Resu
     if !is_quiet {
         note(&format!("saving the cluster to {name}; the backup continues if you stop this command\n"));
     }
-    waits_for(format!("restic is saving the cluster to {name}"));
-    loop {
+    let look = async || {
         let Some(target) = targets(client).await?.into_iter().find(|target| target.name == name) else {
             return Err(Refusal::not_found("backup target", name).into());
         };
         match target.cluster.unwrap_or_default() {
-            backup if backup.is_running => tokio::time::sleep(LOOK).await,
-            backup if backup.error.is_empty() => return Ok(()),
-            backup => {
-                return Err(Error::Failed(format!("the backup of the cluster to {name} failed: {}", backup.error)));
-            }
+            backup if backup.is_running => Ok(Look::Pending(format!("restic is saving the cluster to {name}"))),
+            backup if backup.error.is_empty() => Ok(Look::Done(())),
+            backup => Err(Error::Failed(format!("the backup of the cluster to {name} failed: {}", backup.error))),
         }
-    }
+    };
+    watch::finish(None, look).await
 }
 
 async fn rm(client: &Client, args: Rm) -> Result<()> {

@@ -12,7 +12,6 @@ use rswarm_types::spec::Availability;
 use rswarm_types::task::{Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::VolumeGroup;
-use tokio::time::{Instant, sleep};
 use tonic::{Code, Response};
 
 use super::node::node_named;
@@ -20,12 +19,10 @@ use super::{list_tasks, nodes, services};
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::output::{note, out};
-use crate::patience::waits_for;
 use crate::progress::volume::{Goal, Stage, stage};
 use crate::render;
 use crate::volume_wait::{Meter, patiently, until, volume_named};
-
-const LOOK: Duration = Duration::from_millis(200);
+use crate::watch::{self, Look};
 
 /// The effects of a drain on the data of a node.
 #[derive(Default)]
@@ -135,7 +132,7 @@ pub async fn wait(client: &Client, name: &str, mut moving: BTreeSet<String>) -> 
 /// the volumes that stay, and adds the others to `moving`.
 async fn until_empty(client: &Client, name: &str, moving: &mut BTreeSet<String>) -> Result<(Vec<Task>, pb::DrainPlan)> {
     let mut meter = Meter::new(false);
-    loop {
+    let look = async || {
         let request = pb::ListTasksRequest { node: name.to_owned(), ..Default::default() };
         let list = client.read(request, async |mut c, r| c.list_tasks(r).await).await?;
         let tasks: Vec<Task> = Wire::from_pb(list.tasks)?;
@@ -157,7 +154,7 @@ async fn until_empty(client: &Client, name: &str, moving: &mut BTreeSet<String>)
             meter.show(&stages);
         }
         if left == 0 && stages.is_empty() {
-            return Ok((ended, plan));
+            return Ok(Look::Done((ended, plan)));
         }
         if node.spec.availability != Availability::Drain {
             return Err(Error::Conflict(format!("node {name} is no longer drained: another command changed it")));
@@ -168,11 +165,9 @@ async fn until_empty(client: &Client, name: &str, moving: &mut BTreeSet<String>)
                 _ => format!("node {name} is drained, but down: it cannot report whether its {left} tasks have ended"),
             }));
         }
-        if stages.is_empty() {
-            waits_for(format!("{name} still has {left} of its tasks"));
-        }
-        sleep(LOOK).await;
-    }
+        Ok(Look::Pending(stages.first().map_or_else(|| format!("{name} still has {left} of its tasks"), Meter::text)))
+    };
+    watch::finish(None, look).await
 }
 
 /// Maximum time to wait for the replacements of a drained node's tasks. The node is empty even if this time runs out.
@@ -183,28 +178,30 @@ async fn until_replaced(client: &Client, ended: &[Task]) -> Result<()> {
     let was_moved = |task: &&Task| matches!(task.slot, Slot::Number(_)) && task.stop_reason().is_drain();
     let moved: BTreeSet<(ServiceId, Slot)> =
         ended.iter().filter(was_moved).map(|task| (task.service, task.slot)).collect_tree();
-    let deadline = Instant::now() + REPLACED_WITHIN;
     if moved.is_empty() {
         return Ok(());
     }
     let services = moved.iter().map(|(service, _)| service.to_pb()).collect();
     let filter = Some(pb::TaskFilter { services, ..Default::default() });
     let request = pb::ListTasksRequest { filter, ..Default::default() };
-    loop {
+    let mut missing = Vec::new();
+    let look = async || {
         let tasks = list_tasks(client, request.clone()).await?;
         let mut slots: BTreeMap<(ServiceId, Slot), Vec<Task>> = BTreeMap::new();
         for task in tasks.into_iter().filter(|task| moved.contains(&(task.service, task.slot))) {
             slots.entry((task.service, task.slot)).or_default().push(task);
         }
-        let missing: Vec<(String, bool)> = slots.values().filter_map(|tasks| not_replaced(tasks)).collect();
+        missing = slots.values().filter_map(|tasks| not_replaced(tasks)).collect();
         let starting = missing.iter().filter(|(_, is_starting)| *is_starting).count();
-        if starting == 0 || Instant::now() >= deadline {
-            missing.iter().for_each(|(warning, _)| note(&format!("warning: {warning}\n")));
-            return Ok(());
-        }
-        waits_for(format!("{starting} tasks are starting on other nodes"));
-        sleep(LOOK).await;
-    }
+        Ok(if starting == 0 {
+            Look::Done(())
+        } else {
+            Look::Pending(format!("{starting} tasks are starting on other nodes"))
+        })
+    };
+    watch::until(Some(REPLACED_WITHIN), look).await?;
+    missing.iter().for_each(|(warning, _)| note(&format!("warning: {warning}\n")));
+    Ok(())
 }
 
 /// Returns why none of a slot's tasks runs, and whether one is about to start. `None`: the slot lacks no task.

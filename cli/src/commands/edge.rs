@@ -12,7 +12,7 @@ use rswarm_types::edge::settings::{DEFAULT_DIRECTORY, EdgeSpec};
 use rswarm_types::session::LogLine;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::{Refusal, validate};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::cluster::{send_settings, settings};
 use super::names;
@@ -23,13 +23,12 @@ use crate::errors::{Error, Result};
 use crate::human::{log_time, now};
 use crate::logs::{moment, tail};
 use crate::output::{line, note, out};
-use crate::patience::{hush, waits_for};
+use crate::patience::hush;
 use crate::render;
 use crate::visible::visible;
 use crate::wait::{Awaited, converge_tasks};
+use crate::watch::{self, Look};
 
-/// Time between two looks at domains that are not ready.
-const LOOK_PERIOD: Duration = Duration::from_millis(250);
 /// Maximum time to wait for the last nodes after the domains are ready.
 const NODES_WITHIN: Duration = Duration::from_secs(15);
 const LETS_ENCRYPT_TERMS: &str = "https://letsencrypt.org/repository/";
@@ -160,7 +159,6 @@ struct Wait<'a> {
 
 impl Wait<'_> {
     async fn run(&self, client: &Client, flags: &WaitFlags, began: Instant) -> Result<()> {
-        let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
         let mut told = BTreeSet::new();
         let mut tell = |text: String| {
             if !flags.quiet && told.insert(text.clone()) {
@@ -168,7 +166,7 @@ impl Wait<'_> {
             }
         };
         let mut ready_since = None;
-        let list = loop {
+        let look = async || {
             let mut list = domains(client, "").await?;
             list.domains.retain(self.is_awaited);
             if !list.new_authority.is_empty() && list.domains.iter().any(|view| view.certificate == "acme") {
@@ -185,19 +183,21 @@ impl Wait<'_> {
                         first.name, first.detail
                     )));
                 }
-                waits_for(format!("the domain {}", first.name));
+                Ok(Look::Pending(format!("the domain {}", first.name)))
             } else if list.lagging.is_empty() || !list.domains.iter().any(is_served) {
-                break list;
+                Ok(Look::Done(list))
             } else if is_late || ready_since.get_or_insert_with(Instant::now).elapsed() > NODES_WITHIN {
                 note(&format!("warning: the edge does not have the latest routes on {}\n", list.lagging.join(", ")));
-                break list;
+                Ok(Look::Done(list))
+            } else {
+                Ok(Look::Pending(format!("the edge gets the latest routes on {}", list.lagging.join(", "))))
             }
-            tokio::select! {
-                () = sleep(LOOK_PERIOD) => {}
-                _ = &mut interrupt => {
-                    note("\nOperation continuing in background.\nUse `rswarm edge ls` to check progress.\n");
-                    return Ok(());
-                }
+        };
+        let list = tokio::select! {
+            list = watch::finish(None, look) => list?,
+            _ = tokio::signal::ctrl_c() => {
+                note("\nOperation continuing in background.\nUse `rswarm edge ls` to check progress.\n");
+                return Ok(());
             }
         };
         list.problems.iter().for_each(|problem| note(&format!("warning: {problem}\n")));

@@ -7,7 +7,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::site::{OF_OWNER, SiteChange, is_on_link, shown};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NodeSpec, Role};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::check_nodes;
 use super::{drain, list_tasks, names_for, node_add, node_upgrade, nodes, placement};
@@ -17,15 +17,14 @@ use crate::docker_json;
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
 use crate::output::{line, note, out};
-use crate::patience::waits_for;
 use crate::render;
 use crate::trust::Trusts;
 use crate::view::NodeView;
+use crate::watch::{self, Look};
 use crate::{inspect, specs};
 
 /// If a promotion makes no progress for this long, the command reverts it.
 const PROMOTION_PATIENCE: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(200);
 /// Maximum time to wait for a demotion. It takes less unless something blocks it.
 const DEMOTION_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -231,12 +230,12 @@ async fn warn_of_missing_workers(client: &Client) {
 /// Waits until a promoted node is a manager. If the promotion fails, the node stays a worker.
 pub async fn until_it_votes(client: &Client, name: &str) -> Result<()> {
     let (mut told, mut since) = (String::new(), Instant::now());
-    loop {
+    let look = async || {
         let view = node_named(client, name).await?;
         // Also wait until the manager is reachable, so that `node ls` does not list it as unreachable right after this
         // command.
         if view.node.membership.is_voter && (view.is_reachable || since.elapsed() > HEARD_WITHIN) {
-            return Ok(());
+            return Ok(Look::Done(()));
         }
         if view.node.spec.role == Role::Worker {
             return Err(Error::Conflict(format!("node {name} was demoted again by another command")));
@@ -258,22 +257,20 @@ pub async fn until_it_votes(client: &Client, name: &str) -> Result<()> {
                 "node {name} was not promoted and stays a worker: nothing moved for {PROMOTION_PATIENCE:?} ({why})"
             )));
         }
-        waits_for(format!("{name} becomes a manager"));
-        sleep(LOOK).await;
-    }
+        Ok(Look::Pending(format!("{name} becomes a manager")))
+    };
+    watch::finish(None, look).await
 }
 
 /// Waits a short time if the node is being demoted, because users run `demote` and `rm` one after the other.
 async fn until_demoted(client: &Client, name: &str) {
-    let began = Instant::now();
-    while began.elapsed() < DEMOTION_PATIENCE {
-        // Ignore errors: the removal reports them.
-        let Ok(view) = node_named(client, name).await else { return };
-        if view.node.spec.role == Role::Manager || view.node.membership.role == Role::Worker {
-            return;
-        }
-        sleep(LOOK).await;
-    }
+    let look = async || {
+        let node = node_named(client, name).await?.node;
+        let is_leaving = node.spec.role == Role::Worker && node.membership.role == Role::Manager;
+        Ok(if is_leaving { Look::Pending(format!("{name} becomes a worker")) } else { Look::Done(()) })
+    };
+    // Ignore errors: the removal reports them.
+    let _ = watch::until(Some(DEMOTION_PATIENCE), look).await;
 }
 
 async fn rm(client: &Client, args: Rm) -> Result<()> {

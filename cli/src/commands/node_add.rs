@@ -7,7 +7,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::limits::DATA_PATH_PORT;
 use rswarm_types::spec::{Availability, ClusterSpec, NodeSpec, Role};
 use rswarm_types::{ClusterId, NodeId, validate};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{doctor, node, nodes};
 use crate::args::node::Add;
@@ -17,15 +17,14 @@ use crate::host::Host;
 use crate::install::health::{self, until_healthy};
 use crate::install::{Destination, Machine, Passwords, Programs, facts, stage_all};
 use crate::output::{line, note, out};
-use crate::patience::waits_for;
 use crate::render;
 use crate::render::status::OF_TWO_MANAGERS;
 use crate::specs::Problems;
 use crate::view::NodeView;
+use crate::watch::{self, Look};
 
 /// Time for which `doctor` is repeated if it finds a fault, because new nodes need a moment to find each other.
 const SETTLE: Duration = Duration::from_secs(10);
-const SETTLE_PAUSE: Duration = Duration::from_secs(1);
 const TO_CREATE: &str = "to create a new cluster on the first host, add --init\n       \
                          to use a cluster elsewhere, begin with: rswarm -H ssh://USER@MANAGER node add";
 
@@ -346,7 +345,7 @@ async fn diagnose(cluster: &Client, added: &[(NodeId, String)]) -> Result<()> {
     let names: Vec<String> = added.iter().map(|(_, name)| name.clone()).collect();
     let is_added = |id: NodeId| added.iter().any(|(other, _)| *other == id);
     let began = Instant::now();
-    loop {
+    let look = async || {
         let diagnosis = doctor::examine(&cluster.waiting_for("checking the nodes".into()), &|_| {}).await?;
         let views = nodes(cluster).await?;
         let are_ready = views.iter().filter(|view| is_added(view.node.id)).all(|view| health::problem(view).is_none());
@@ -357,11 +356,11 @@ async fn diagnose(cluster: &Client, added: &[(NodeId, String)]) -> Result<()> {
                 note(&format!("{OF_TWO_MANAGERS}\n"));
             }
             let failure = "the nodes are in the cluster, but have faults\n       fix them, and then run: rswarm doctor";
-            return if is_healthy { Ok(()) } else { Err(Error::Failed(failure.into())) };
+            return if is_healthy { Ok(Look::Done(())) } else { Err(Error::Failed(failure.into())) };
         }
-        waits_for("checking the nodes");
-        sleep(SETTLE_PAUSE).await;
-    }
+        Ok(Look::Pending("checking the nodes".into()))
+    };
+    watch::finish(None, look).await
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Placement of tasks: why tasks wait or have moved, and rebalancing on request.
 
-use std::time::Duration;
-
 use rswarm_api::pb;
 use tokio::time::Instant;
 
@@ -10,11 +8,8 @@ use crate::args::service::Rebalance;
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::output::{line, out};
-use crate::patience::waits_for;
 use crate::visible::one_line;
-
-/// How often to check whether tasks are still moving.
-const LOOK_PERIOD: Duration = Duration::from_millis(300);
+use crate::watch::{self, Look};
 
 /// Prints why tasks wait, failed or were moved.
 ///
@@ -80,27 +75,21 @@ pub async fn rebalance(client: &Client, args: Rebalance) -> Result<()> {
 
 /// Waits until the rebalancing of a service has ended.
 async fn until_over(client: &Client, id: &str, end: Option<Instant>) -> Result<()> {
-    loop {
+    let look = async || {
         let view = service_named(client, id).await?;
         let name = &view.service.spec.name;
         match &view.service.rebalance {
             Some(rebalance) if !rebalance.is_over => {
-                waits_for(format!("tasks of {name} move, {} so far", rebalance.moved));
+                Ok(Look::Pending(format!("tasks of {name} move, {} so far", rebalance.moved)))
             }
             Some(rebalance) if !rebalance.message.is_empty() => {
                 let advice = format!("look at: rswarm service ps --explain {name}");
-                return Err(Error::Failed(format!(
-                    "{name}: no more tasks move: {}\n       {advice}",
-                    rebalance.message
-                )));
+                Err(Error::Failed(format!("{name}: no more tasks move: {}\n       {advice}", rebalance.message)))
             }
-            _ => return Ok(()),
+            _ => Ok(Look::Done(())),
         }
-        if end.is_some_and(|end| end <= Instant::now()) {
-            return Err(Error::Failed(format!("{name}: not done within --timeout; the cluster continues")));
-        }
-        tokio::time::sleep(LOOK_PERIOD).await;
-    }
+    };
+    watch::finish(end.map(|end| end.saturating_duration_since(Instant::now())), look).await
 }
 
 #[cfg(test)]

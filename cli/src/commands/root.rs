@@ -2,14 +2,12 @@
 
 use std::io::IsTerminal as _;
 use std::path::Path;
-use std::time::Duration;
 
 use rswarm_api::{Wire, pb, roots};
 use rswarm_types::cluster::Cluster;
 use rswarm_types::node::NodeState;
 use rswarm_types::parse::parse_duration;
 use rswarm_types::validate;
-use tokio::time::sleep;
 
 use super::nodes;
 use crate::args::cluster::Ca;
@@ -17,13 +15,11 @@ use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::files::read_text;
 use crate::output::{draw, line, note};
-use crate::patience::waits_for;
 use crate::view::NodeView;
+use crate::watch::{self, Look};
 
 /// Maximum number of nodes that the progress names.
 const NAMED_MAX: usize = 5;
-/// How often to check the progress of the nodes.
-const LOOK: Duration = Duration::from_millis(200);
 
 pub async fn ca(client: &Client, args: Ca) -> Result<()> {
     args.later.refuse()?;
@@ -85,8 +81,7 @@ async fn set_expiry(client: &Client, text: &str) -> Result<()> {
 async fn follow(client: &Client, is_shown: bool) -> Result<Cluster> {
     let is_screen = std::io::stderr().is_terminal();
     let mut told: Vec<String> = Vec::new();
-    waits_for("every node gets a certificate of the new root");
-    loop {
+    let look = async || {
         let (cluster, nodes) = (cluster(client).await?, nodes(client).await?);
         let (lines, is_done) = progress(&cluster, &nodes);
         if is_shown && lines != told {
@@ -98,11 +93,13 @@ async fn follow(client: &Client, is_shown: bool) -> Result<Cluster> {
             note(&format!("{}\n", new.join("\n")));
             told = lines;
         }
-        if is_done {
-            return Ok(cluster);
-        }
-        sleep(LOOK).await;
-    }
+        Ok(if is_done {
+            Look::Done(cluster)
+        } else {
+            Look::Pending("every node gets a certificate of the new root".into())
+        })
+    };
+    watch::finish(None, look).await
 }
 
 /// Returns the progress of the nodes in Docker's words, and whether the rotation has finished. Names the nodes that are

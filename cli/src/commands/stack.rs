@@ -3,7 +3,7 @@
 pub use super::stack_deploy::{Deployment, send, specs_of, tell};
 pub use super::stack_files::{compose_files, config, file_errors, folder, login, read, with_files};
 pub use super::stack_list::tasks_of;
-pub use super::stack_remove::{LOOK_PERIOD, gone, only_on_lost_nodes, rm};
+pub use super::stack_remove::{gone, rm, until_ended};
 use super::{access, compose, stack_commit, stack_data, stack_git, stack_history, stack_list, stack_source};
 use crate::args::stack::Stack;
 use crate::client::Client;

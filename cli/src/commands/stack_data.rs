@@ -19,12 +19,11 @@ use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
 use crate::listing::ListArgs;
 use crate::output::{note, out};
-use crate::patience::waits_for;
 use crate::progress::volume::Goal;
 use crate::render;
 use crate::volume_wait::{patiently, until};
+use crate::watch::{self, Look};
 
-const LOOK_PERIOD: Duration = Duration::from_millis(200);
 /// Time in which the leader manages data that has got a backup target.
 const MANAGED_WITHIN: Duration = Duration::from_secs(30);
 /// Maximum time to wait until the leader finds a new database ready for its first backup.
@@ -117,16 +116,14 @@ async fn show(client: &Client, stack: &str, list: &ListArgs) -> Result<()> {
 
 /// Returns the list as soon as the cluster manages all data with a backup target.
 async fn managed(client: &Client, stack: &str) -> Result<StackData> {
-    let deadline = tokio::time::Instant::now() + MANAGED_WITHIN;
-    loop {
+    let look = async || {
         let data = StackData::read(client, stack).await?;
-        let Some(row) = data.protected().into_iter().find(|row| row.group.is_empty()) else { return Ok(data) };
-        if tokio::time::Instant::now() > deadline {
-            return Err(Error::Failed(format!("the cluster does not manage {} yet; look at: rswarm status", row.name)));
-        }
-        waits_for(format!("the cluster begins to manage {}", row.name));
-        tokio::time::sleep(LOOK_PERIOD).await;
-    }
+        let Some(row) = data.protected().into_iter().find(|row| row.group.is_empty()) else {
+            return Ok(Look::Done(data));
+        };
+        Ok(Look::Pending(format!("the cluster begins to manage {}; rswarm status names any obstacle", row.name)))
+    };
+    watch::finish(Some(MANAGED_WITHIN), look).await
 }
 
 /// Waits until all data of a stack has a backup, and prints the list.
@@ -182,18 +179,17 @@ pub async fn after_deploy(
 
 /// Lets the leader start the first backups, because it waits until a new database has created its files.
 async fn await_initialised(client: &Client, stack: &str) -> Result<()> {
-    let (data, deadline) = (managed(client, stack).await?, tokio::time::Instant::now() + INITIALISED_WITHIN);
-    for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
-        while tokio::time::Instant::now() < deadline {
+    let data = managed(client, stack).await?;
+    let look = async || {
+        for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
             let group = cluster_volume::record(client, &row.volume).await?;
-            if group.backup.running.is_some() || group.backup.last.is_some_and(|last| last.entry >= group.extended) {
-                break;
+            if group.backup.running.is_none() && group.backup.last.is_none_or(|last| last.entry < group.extended) {
+                return Ok(Look::Pending(format!("{} becomes ready for its first backup", row.name)));
             }
-            waits_for(format!("{} becomes ready for its first backup", row.name));
-            tokio::time::sleep(LOOK_PERIOD).await;
         }
-    }
-    Ok(())
+        Ok(Look::Done(()))
+    };
+    watch::until(Some(INITIALISED_WITHIN), look).await.map(drop)
 }
 
 /// Returns the data of a stack with a backup target, if the caller may read it.
@@ -328,7 +324,7 @@ async fn move_home(client: &Client, stack: &str, node: NodeId) -> Result<()> {
 }
 
 /// Carries out `--to-volume` for a path in the project.
-pub async fn convert(client: &Client, stack: &str, path: &Path, quiet: bool) -> Result<()> {
+pub async fn convert(client: &Client, stack: &str, path: &Path, wait: &WaitFlags) -> Result<()> {
     let path = path.components().collect::<PathBuf>().display().to_string();
     let StackData { record, rows, .. } = StackData::read(client, stack).await?;
     let volume = rswarm_types::spec::folder_volume(stack, Path::new(&path));
@@ -343,7 +339,8 @@ pub async fn convert(client: &Client, stack: &str, path: &Path, quiet: bool) -> 
     let before = cluster_volume::record(client, &volume).await?;
     note(&format!("Copying {} to volume {volume}\n", folder.source));
     cluster_volume::begin(client, &volume, Action::Convert(Plain {})).await?;
-    cluster_volume::finish(client, &volume, Goal::Move, &before, &Waiting { quiet, ..Waiting::default() }).await?;
+    let waiting = Waiting { quiet: wait.quiet, timeout: wait.timeout, detach: false };
+    cluster_volume::finish(client, &volume, Goal::Move, &before, &waiting).await?;
     note(&format!("volume {volume} has the data now; you can delete {}\n", folder.source));
     Ok(())
 }

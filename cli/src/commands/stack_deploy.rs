@@ -156,7 +156,7 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
     for folder in folders {
         // The plan comes first, so that a refused deploy copies no folder.
         client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
-        stack_data::convert(client, &name, folder, wait.quiet).await?;
+        stack_data::convert(client, &name, folder, wait).await?;
     }
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));

@@ -1,28 +1,22 @@
 //! The commands `stack deploy --git`, `stack sync` and `stack unfollow`.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
 use rswarm_api::Wire as _;
-use rswarm_api::pb;
-use rswarm_client::deploy::{Meaning, meaning};
 use rswarm_client::source::Following;
 use rswarm_types::follow::{EVERY_DEFAULT, FollowChange, FollowVerb, GitOption, GitSpec, OneDeploy, short_commit};
 use rswarm_types::level::{RECORD_LEVEL, SOURCES_LEVEL};
 use rswarm_types::parse::format_duration;
-use tokio::time::Instant;
 
+use super::check_nodes;
 use super::stack_history::{Watch, present};
-use super::{check_nodes, services, stack_prepare, up};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{Deploy, SyncStack, Wanted};
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
-use crate::patience::waits_for;
 use crate::visible::visible_lines;
-
-const LOOK_PERIOD: Duration = Duration::from_millis(250);
+use crate::watch::{self, Look};
 
 pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
     let Wanted { files, no_build, prune, resolve_image, project, stack, .. } = &args.wanted;
@@ -121,7 +115,7 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
     if once.is_some() {
         check_nodes(client, RECORD_LEVEL).await?;
     }
-    let (daemon, began) = (client.daemon(), Instant::now());
+    let daemon = client.daemon();
     let known = daemon.follow_of(stack).await.map_err(|status| client.explain(status))?;
     let is_new = known.is_none_or(|known| known.record.is_only_tried());
     let (watch, verb) =
@@ -129,20 +123,16 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
     let change = FollowChange { stack: stack.to_owned(), verb, spec, once };
     client.change(change.to_pb(), async |mut c, r| c.follow_stack(r).await).await?;
     let mut own_version = None;
-    let follow = loop {
+    let look = async || {
         let follow = record(client, stack).await?.record;
         own_version = own_version.or(Some(follow.version));
         if !follow.is_asked() || !follow.pause.is_empty() {
-            break follow;
+            return Ok(Look::Done(follow));
         }
-        if flags.timeout.is_some_and(|timeout| began.elapsed() > timeout) {
-            return Err(Error::Failed(format!(
-                "the leader is still at work; look at: rswarm stack sync --show {stack}"
-            )));
-        }
-        waits_for("the leader fetches the repository, and builds its images");
-        tokio::time::sleep(LOOK_PERIOD).await;
+        Ok(Look::Pending("the leader fetches the repository, and builds its images".into()))
     };
+    let late = || Error::Failed(format!("the leader is still at work; look at: rswarm stack sync --show {stack}"));
+    let follow = watch::until(flags.timeout, look).await?.ok_or_else(late)?;
     if is_dry_run {
         if follow.is_only_tried() {
             daemon.follow_stack(stack, FollowVerb::Stop).await.map_err(|status| client.explain(status))?;

@@ -1,7 +1,5 @@
 //! The commands `stack history` and `stack rollback`, and the wait of `stack deploy --rollback-on-failure`.
 
-use std::time::Duration;
-
 use rswarm_api::Wire;
 use rswarm_types::history::{Deploy, DeployState, StackRollback};
 use rswarm_types::service::{Service, UpdateState};
@@ -17,13 +15,10 @@ use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
 use crate::human::now;
 use crate::output::{line, note, out};
-use crate::patience::waits_for;
 use crate::render;
 use crate::visible::one_line;
 use crate::wait::{Awaited, converge, converge_tasks};
-
-/// Interval between two questions whether the leader has decided about a deploy.
-const LOOK_PERIOD: Duration = Duration::from_millis(250);
+use crate::watch::{self, Look};
 
 pub async fn history(client: &Client, args: History) -> Result<()> {
     let deploys = deploys(client, &args.stack).await?;
@@ -236,15 +231,15 @@ impl Watch {
 
     /// Returns an entry as soon as it has a verdict, or at the time `end`.
     async fn verdict(&self, client: &Client, number: u64, end: Option<Instant>) -> Result<Deploy> {
-        loop {
+        let look = async || {
             let deploy = deploys(client, &self.stack).await?.into_iter().find(|deploy| deploy.number == number);
             let deploy = deploy.unwrap_or_else(|| Deploy { state: DeployState::Replaced, ..Deploy::default() });
             if deploy.state != DeployState::Watched || end.is_some_and(|end| end <= Instant::now()) {
-                return Ok(deploy);
+                return Ok(Look::Done(deploy));
             }
-            waits_for(format!("the managers have not decided yet whether deploy {number} has succeeded"));
-            tokio::time::sleep(LOOK_PERIOD).await;
-        }
+            Ok(Look::Pending(format!("the managers have not decided yet whether deploy {number} has succeeded")))
+        };
+        watch::finish(None, look).await
     }
 }
 

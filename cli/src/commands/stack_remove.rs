@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use rswarm_api::pb;
 use rswarm_api::pb::stack_outcome::Outcome;
 use rswarm_client::lists::nodes_of;
@@ -19,7 +20,7 @@ use crate::patience::waits_for;
 use crate::view::{NodeView, Progress};
 
 /// Interval between checks whether the nodes of the remaining tasks are down.
-pub const LOOK_PERIOD: Duration = Duration::from_secs(2);
+const LOOK_PERIOD: Duration = Duration::from_secs(2);
 
 /// As in Docker, it is not an error to remove a stack that does not exist.
 fn note_nothing(stack: &str) {
@@ -52,37 +53,38 @@ pub async fn rm(client: &Client, args: Rm) -> Result<()> {
 pub async fn gone(client: &Client, outcomes: &[pb::StackOutcome]) -> Result<()> {
     for outcome in outcomes {
         let Some(Outcome::ServiceRemoved(named)) = &outcome.outcome else { continue };
-        let id = id_of(named)?;
-        let mut tasks = Vec::new();
-        'watch: loop {
-            let mut watcher = match client.watch_service(&id).await {
-                Ok(watcher) => watcher,
-                Err(Error::NotFound(_)) => break,
-                Err(error) => return Err(error),
-            };
-            waits_for(format!("the tasks of {} stop", named.name));
-            loop {
-                match tokio::time::timeout(LOOK_PERIOD, watcher.message()).await {
-                    Ok(Ok(Some(message))) if message.removed => break 'watch,
-                    Ok(Ok(Some(message))) => tasks = Progress::read(message)?.tasks,
-                    // The manager has stopped or lost its leader. Continue with another one.
-                    Ok(_) => break,
-                    Err(_) => {
-                        let nodes = some_nodes(client, nodes_of(&tasks)).await.unwrap_or_default();
-                        if let Some(away) = only_on_lost_nodes(&tasks, &nodes) {
-                            note(&format!("tasks of {} on {away} will stop when the node is back\n", named.name));
-                            break 'watch;
-                        }
-                    }
-                }
-            }
+        let left = |progress: Progress| Ok(progress.service.map(|_| progress.tasks));
+        if let Some(away) = until_ended(client, id_of(named)?, &named.name, left).await? {
+            note(&format!("tasks of {} on {away} will stop when the node is back\n", named.name));
         }
     }
     Ok(())
 }
 
+/// Waits until `left` returns `None` instead of the tasks that must still end. If these are all on nodes that are down,
+/// returns the names of the nodes.
+pub async fn until_ended(
+    client: &Client,
+    id: String,
+    name: &str,
+    left: impl Fn(Progress) -> Result<Option<Vec<Task>>>,
+) -> Result<Option<String>> {
+    let (mut messages, mut tasks) = (crate::wait::messages(client.clone(), 0, id), Vec::new());
+    loop {
+        waits_for(format!("the tasks of {name} stop"));
+        let Ok(next) = tokio::time::timeout(LOOK_PERIOD, messages.next()).await else {
+            let nodes = some_nodes(client, nodes_of(&tasks)).await.unwrap_or_default();
+            let Some(away) = only_on_lost_nodes(&tasks, &nodes) else { continue };
+            return Ok(Some(away));
+        };
+        let (_, progress) = next.ok_or_else(|| Error::NoManager("lost the connection to the managers".into()))?;
+        let Some(open) = left(progress?)? else { return Ok(None) };
+        tasks = open;
+    }
+}
+
 /// Returns the names of the tasks' nodes if all of these nodes are down.
-pub fn only_on_lost_nodes(tasks: &[Task], nodes: &[NodeView]) -> Option<String> {
+fn only_on_lost_nodes(tasks: &[Task], nodes: &[NodeView]) -> Option<String> {
     let node_of = |task: &Task| nodes.iter().map(|view| &view.node).find(|node| Some(node.id) == task.node);
     let lost: Option<BTreeSet<String>> =
         tasks.iter().map(|task| node_of(task).filter(|node| node.is_lost()).map(Node::display_name)).collect();

@@ -5,17 +5,16 @@ use std::time::Duration;
 use rswarm_types::NodeId;
 use rswarm_types::node::NodeState;
 use rswarm_types::spec::Role;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::commands::nodes;
 use crate::errors::{Error, Result};
-use crate::patience::waits_for;
 use crate::view::NodeView;
+use crate::watch::{self, Look};
 
 /// Maximum time for a node to become healthy. A manager may have to fetch a snapshot first.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(250);
 
 /// Returns why the managers do not count a node as healthy.
 pub fn problem(view: &NodeView) -> Option<String> {
@@ -38,26 +37,28 @@ pub async fn view(cluster: &Client, id: NodeId) -> Result<NodeView> {
     found.ok_or_else(|| Error::NotFound(format!("the cluster has no node {id}")))
 }
 
-/// Waits until `look` has found no problem for the time `steady`.
+/// Waits until `problem` has found no problem for the time `steady`.
 ///
 /// # Errors
-/// Returns the last problem if the time runs out, and errors of `look` at once.
-pub async fn until_healthy(name: &str, steady: Duration, look: impl AsyncFn() -> Result<Option<String>>) -> Result<()> {
+/// Returns the last problem if the time runs out, and errors of `problem` at once.
+pub async fn until_healthy(
+    name: &str,
+    steady: Duration,
+    problem: impl AsyncFn() -> Result<Option<String>>,
+) -> Result<()> {
     let (began, mut since) = (Instant::now(), None);
-    loop {
-        match look().await? {
-            None if since.get_or_insert_with(Instant::now).elapsed() >= steady => return Ok(()),
-            None => drop(waits_for(format!("{name}: checking that it stays healthy"))),
-            Some(problem) if began.elapsed() > HEALTHY_WITHIN => {
-                return Err(Error::Failed(format!("not healthy after {} s: {problem}", HEALTHY_WITHIN.as_secs())));
-            }
-            Some(problem) => {
-                since = None;
-                waits_for(format!("{name}: {problem}"));
-            }
+    let look = async || match problem().await? {
+        None if since.get_or_insert_with(Instant::now).elapsed() >= steady => Ok(Look::Done(())),
+        None => Ok(Look::Pending(format!("{name}: checking that it stays healthy"))),
+        Some(problem) if began.elapsed() > HEALTHY_WITHIN => {
+            Err(Error::Failed(format!("not healthy after {} s: {problem}", HEALTHY_WITHIN.as_secs())))
         }
-        sleep(LOOK).await;
-    }
+        Some(problem) => {
+            since = None;
+            Ok(Look::Pending(format!("{name}: {problem}")))
+        }
+    };
+    watch::finish(None, look).await
 }
 
 #[cfg(test)]
@@ -72,7 +73,7 @@ mod tests {
         let fails_every = async |period: u32| {
             looks.set(0);
             let look = async || Ok(looks.replace(looks.get() + 1).is_multiple_of(period).then(|| "down".to_owned()));
-            until_healthy("w1", 8 * LOOK, look).await.map_err(|error| error.to_string())
+            until_healthy("w1", Duration::from_secs(2), look).await.map_err(|error| error.to_string())
         };
         assert_eq!(fails_every(8).await, Err("not healthy after 120 s: down".into()));
         assert_eq!(fails_every(100).await, Ok(()));

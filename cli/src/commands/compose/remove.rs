@@ -21,8 +21,13 @@ use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
 use crate::render::cluster_volume::ClusterVolume;
+use crate::watch::{self, Look};
 
 pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Result<()> {
+    watch::within(args.limit.wait_timeout, take_down(client, project, args)).await
+}
+
+async fn take_down(client: &Client, project: &Project, args: &DownFlags) -> Result<()> {
     if args.volumes {
         project.check_owns_stack(client).await?;
     }
@@ -177,15 +182,15 @@ async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services: &[&
 /// A node deletes the containers of earlier tasks a moment after their service is gone. Until then, they use the volume.
 async fn remove_when_unused(client: &Client, order: pb::UpkeepOrder) -> Result<()> {
     const PATIENCE: Duration = Duration::from_secs(10);
-    const LOOK_PERIOD: Duration = Duration::from_millis(200);
     let began = Instant::now();
-    loop {
+    let look = async || {
         match client.change(order.clone(), async |mut c, r| c.keep_up_node(r).await).await {
             // The managers pass every refusal of a node on with this code.
-            Err(Error::NoManager(_)) if began.elapsed() < PATIENCE => tokio::time::sleep(LOOK_PERIOD).await,
-            result => return result.map(drop),
+            Err(Error::NoManager(why)) if began.elapsed() < PATIENCE => Ok(Look::Pending(why)),
+            result => result.map(|_| Look::Done(())),
         }
-    }
+    };
+    watch::finish(None, look).await
 }
 
 async fn remove_images(client: &Client, project: &Project, keys: &[String], is_all: bool) -> Result<()> {

@@ -7,7 +7,6 @@ use rswarm_api::pb;
 use rswarm_api::pb::enter_message::{Message, Nothing};
 use rswarm_api::pb::enter_order::What;
 use rswarm_client::deploy::with_dependencies;
-use rswarm_client::lists::nodes_of;
 use rswarm_client::message;
 use rswarm_types::service::Service;
 use rswarm_types::signal;
@@ -18,15 +17,16 @@ use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 
 use super::project::Project;
-use crate::args::compose::{Kill, Restart, Start, Stop};
+use crate::args::compose::{Kill, Restart, Start, Stop, WaitLimit};
 use crate::args::service_flags::WaitFlags;
 use crate::client::Client;
-use crate::commands::{some_nodes, stack};
+use crate::commands::stack;
 use crate::enter::ContainerCall;
 use crate::errors::{Error, Result};
 use crate::output::note;
-use crate::patience::waits_for;
+use crate::view::Progress;
 use crate::wait::{self, Awaited};
+use crate::watch::within;
 
 /// Numbers on Linux, whatever the client's system is.
 const SIGKILL: i32 = 9;
@@ -35,7 +35,7 @@ const SIGTERM: i32 = 15;
 pub async fn stop(client: &Client, project: &Project, args: &Stop) -> Result<()> {
     let all = project.services(client).await?;
     let services = members(project, &all, &args.services)?;
-    stop_services(client, project, &services, &args.timeout.order()).await?;
+    stop_within(client, project, &services, &args.timeout.order(), args.limit).await?;
     tell("Stopped", &services);
     Ok(())
 }
@@ -74,7 +74,7 @@ pub async fn restart(client: &Client, project: &Project, args: &Restart) -> Resu
     }
     check_jobs(client, project, &all, &services).await?;
     switch(client, project, StackVerb::Restart, &services, &args.stop.timeout.order()).await?;
-    until_started(client, &services, false, None).await?;
+    within(args.stop.limit.wait_timeout, until_started(client, &services, false, None)).await?;
     tell("Restarted", &services);
     Ok(())
 }
@@ -111,10 +111,10 @@ pub async fn kill(client: &Client, project: &Project, args: &Kill) -> Result<()>
         false => project.select(&all, &args.services)?,
     };
     match number {
-        SIGKILL => stop_services(client, project, &services, &kill_order()).await?,
+        SIGKILL => stop_within(client, project, &services, &kill_order(), args.limit).await?,
         SIGTERM => {
             let order = StopOrder { signal: "SIGTERM".into(), ..StopOrder::default() };
-            stop_services(client, project, &services, &order).await?;
+            stop_within(client, project, &services, &order, args.limit).await?;
         }
         _ => {
             let is_meant = |task: &&Task| task.is_active() && services.iter().any(|own| own.id == task.service);
@@ -172,8 +172,18 @@ pub async fn switch(
 }
 
 pub async fn stop_services(client: &Client, project: &Project, services: &[&Service], order: &StopOrder) -> Result<()> {
+    stop_within(client, project, services, order, WaitLimit::default()).await
+}
+
+async fn stop_within(
+    client: &Client,
+    project: &Project,
+    services: &[&Service],
+    order: &StopOrder,
+    limit: WaitLimit,
+) -> Result<()> {
     switch(client, project, StackVerb::Stop, services, order).await?;
-    until_stopped(client, services).await
+    within(limit.wait_timeout, until_stopped(client, services)).await
 }
 
 /// Waits until the containers of stopped services have ended.
@@ -184,24 +194,15 @@ pub async fn until_stopped(client: &Client, services: &[&Service]) -> Result<()>
     let mut failed = Vec::new();
     for service in services {
         let name = &service.spec.name;
-        waits_for(format!("the tasks of {name} stop"));
-        let (mut messages, mut left) = (wait::messages(client.clone(), 0, service.id.to_string()), Vec::new());
-        loop {
-            let Ok(next) = tokio::time::timeout(stack::LOOK_PERIOD, messages.next()).await else {
-                let nodes = some_nodes(client, nodes_of(&left)).await.unwrap_or_default();
-                let Some(away) = stack::only_on_lost_nodes(&left, &nodes) else { continue };
-                failed.push(Error::Conflict(format!("{name} may still run on {away}; it stops when the node is back")));
-                break;
-            };
-            let progress = next.ok_or_else(|| Error::NoManager("lost the connection to the managers".into()))?.1?;
-            if progress.service.is_some_and(|view| !view.service.is_stopped() && !view.service.removing) {
+        let left = |Progress { service, mut tasks, .. }| {
+            if service.is_some_and(|view| !view.service.is_stopped() && !view.service.removing) {
                 return Err(Error::Conflict(format!("another command has started {name} again")));
             }
-            left = progress.tasks;
-            left.retain(|task| !task.status.state.is_terminal());
-            if left.iter().all(|task| task.status.state < TaskState::Assigned) {
-                break;
-            }
+            tasks.retain(|task| !task.status.state.is_terminal());
+            Ok(tasks.iter().any(|task| task.status.state >= TaskState::Assigned).then_some(tasks))
+        };
+        if let Some(away) = stack::until_ended(client, service.id.to_string(), name, left).await? {
+            failed.push(Error::Conflict(format!("{name} may still run on {away}; it stops when the node is back")));
         }
     }
     Error::gather(failed)

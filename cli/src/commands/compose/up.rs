@@ -1,7 +1,7 @@
 //! The commands `up` and `create`.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rswarm_client::deploy::with_dependencies;
 use rswarm_types::TaskId;
@@ -22,10 +22,11 @@ use crate::commands::stack::{self, Deployment};
 use crate::enter::Signals;
 use crate::errors::{Error, Result};
 use crate::output::note;
-use crate::patience::hush;
+use crate::patience::{hush, waiting_for};
+use crate::watch::{self, Look};
 
-/// Time between two checks whether a container has exited.
-const LOOK_PERIOD: Duration = Duration::from_millis(200);
+/// Time in which the managers create the successor of a task that has ended.
+const REPLACED_WITHIN: Duration = Duration::from_millis(200);
 /// Exit code after Ctrl-C.
 const INTERRUPTED: u8 = 130;
 
@@ -192,8 +193,8 @@ impl Session<'_> {
     /// Waits until all services have ended. Returns the exit code of a container whose end stops the others.
     async fn until_over(&self) -> Result<Option<i32>> {
         let mut told = self.ended.clone();
-        let mut was_idle = false;
-        loop {
+        let mut idle_since = None;
+        let look = async || {
             let tasks = self.tasks().await?;
             for task in tasks
                 .iter()
@@ -207,22 +208,21 @@ impl Session<'_> {
                 ));
                 if self.aborts() && (code != 0 || !self.args.abort_on_container_failure) {
                     note("Aborting on container exit...\n");
-                    return Ok(Some(code));
+                    return Ok(Look::Done(Some(code)));
                 }
             }
-            // The managers create a task's successor a moment after its end, so one look is not enough.
             let named = &self.args.create.deploy.services;
             let is_awaited = |task: &&Task| {
                 named.is_empty() || self.args.attach_dependencies || named.iter().any(|key| key == task.spec.key())
             };
             let mut awaited = tasks.iter().filter(is_awaited);
             let is_idle = awaited.clone().any(|task| !self.ended.contains(&task.id)) && awaited.all(has_ended);
-            if is_idle && was_idle {
-                return Ok(None);
-            }
-            was_idle = is_idle;
-            tokio::time::sleep(LOOK_PERIOD).await;
-        }
+            idle_since = is_idle.then(|| idle_since.unwrap_or_else(Instant::now));
+            let is_over = idle_since.is_some_and(|since| since.elapsed() >= REPLACED_WITHIN);
+            // The start of the services says what is pending.
+            Ok(if is_over { Look::Done(None) } else { Look::Pending(waiting_for()) })
+        };
+        watch::finish(None, look).await
     }
 
     async fn tasks(&self) -> Result<Vec<Task>> {

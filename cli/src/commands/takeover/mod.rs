@@ -40,6 +40,7 @@ use crate::local_daemon::{self, folders};
 use crate::output::{line, note, out};
 use crate::patience::waits_for;
 use crate::wait::{self, Awaited};
+use crate::watch::{self, Look};
 
 const WAYS_ON: &str = "continue with rswarm takeover, or go back with rswarm takeover --undo";
 
@@ -330,15 +331,10 @@ fn is_in_cluster(node: &pb::NodeInfo) -> bool {
 
 /// Waits for a condition, which `what` describes.
 async fn until(what: &str, patience: Duration, mut holds: impl AsyncFnMut() -> bool) -> Result<()> {
-    const LOOK_PERIOD: Duration = Duration::from_millis(50);
+    let look = async || Ok(if holds().await { Look::Done(()) } else { Look::Pending(format!("until {what}")) });
+    // A look may hang, because it asks Docker.
     waits_for(format!("until {what}"));
-    let waiting = async {
-        while !holds().await {
-            tokio::time::sleep(LOOK_PERIOD).await;
-        }
-    };
-    let late = |_| Error::Failed(format!("gave up waiting until {what}, after {} s", patience.as_secs()));
-    tokio::time::timeout(patience, waiting).await.map_err(late)
+    watch::within(Some(patience), watch::finish(None, look)).await
 }
 
 fn cannot<'a>(verb: &'a str, path: &'a Path) -> impl Fn(std::io::Error) -> Error + 'a {
