@@ -108,6 +108,7 @@ impl Line {
             version: task.meta.version,
             desired: DesiredState::Shutdown,
             reason: "measured".into(),
+            kind: None,
         };
         let changed = maker.run(Body::Reconcile(vec![drain]));
         Self { states: [ready, maker.state], changed }

@@ -19,6 +19,7 @@ use rswarm_types::examination::{Examination, ExamineRequest, FastPathState};
 use rswarm_types::host_access::ProcessorChange;
 use rswarm_types::image_fetch::{FetchState, NextImage};
 use rswarm_types::load::LoadQuestion;
+use rswarm_types::message::HELD;
 use rswarm_types::node::{GenericResource, PortProblem};
 use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::{PortConfig, Resources};
@@ -52,6 +53,9 @@ pub enum PrepareError {
     /// The task shows this reason, and is prepared again soon.
     #[error("{0}")]
     Waiting(String),
+    /// Like [`Self::Waiting`], but only the user can end the wait.
+    #[error("{HELD}{0}")]
+    Held(String),
 }
 
 /// The reason why a node did not get an image.

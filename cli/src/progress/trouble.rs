@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::STOP_GRACE_MS;
-use rswarm_types::message::{Cause, StopReason, bare_error, blames};
+use rswarm_types::message::{Cause, StopReason, bare_error, blames, lists_unmet, unmet};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
@@ -59,7 +59,7 @@ pub(super) fn of(
 
 /// Returns a problem if a compose project's task keeps running although its first health checks have failed.
 fn never_healthy(task: &Task) -> Option<Verdict> {
-    let is_unhealthy = matches!(TaskFailure::of(&task.status.error), TaskFailure::Unhealthy { .. });
+    let is_unhealthy = task.status.failure() == TaskFailure::Unhealthy;
     (is_unhealthy && task.is_live()).then(|| Verdict::Struggles {
         since: task.meta.updated_at,
         why: format!(
@@ -90,7 +90,7 @@ pub(super) fn gated(tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
             Some(Verdict::Struggles { since, why: format!("task {} {}", task.short_name(), task.desired_reason) })
         }
         // Only the task's node knows that a folder is lost.
-        _ if !task.is_unplaced() && task.status.error.starts_with(rswarm_types::message::HELD) => {
+        _ if !task.is_unplaced() && task.status.failure() == TaskFailure::Held => {
             Some(Verdict::Struggles { since, why: format!("task {} {}", task.short_name(), task.status.error) })
         }
         _ => None,
@@ -99,14 +99,13 @@ pub(super) fn gated(tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
 
 /// Returns a problem if the service's tasks wait for its dependencies.
 pub(super) fn blocked(view: &ServiceView, tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
-    let others = tasks.iter().filter(|task| task.is_live()).find_map(|task| match task.stop_reason() {
-        StopReason::WaitsForServices(others) | StopReason::UpdateWaitsForServices(others) => Some(others),
-        _ => None,
-    });
-    let others = others.filter(|_| !view.service.spec.depends_on.is_empty())?;
-    // `others` looks like `db (service_healthy), queue (service_started)`.
-    let names: Vec<&str> = others.split(", ").filter_map(|one| one.split(' ').next()).collect();
-    let why = format!("waits for {others}\n       look at: rswarm service ps --explain {}", names.join(" "));
+    let task = tasks.iter().find(|task| task.is_live() && task.stop_reason() == StopReason::WaitsForServices)?;
+    let awaited: Vec<_> =
+        view.service.spec.depends_on.iter().filter(|on| lists_unmet(&task.desired_reason, on)).collect();
+    awaited.first()?;
+    let others = Vec::from_iter(awaited.iter().map(|on| unmet(on))).join(", ");
+    let names = Vec::from_iter(awaited.iter().map(|on| on.service.as_str())).join(" ");
+    let why = format!("waits for {others}\n       look at: rswarm service ps --explain {names}");
     Some(Verdict::Blocked { since, why })
 }
 

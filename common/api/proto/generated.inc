@@ -3430,6 +3430,8 @@ pub struct TaskStatus {
     pub image_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "6001")]
     pub fetch: ::core::option::Option<ImageFetch>,
+    #[prost(enumeration = "TaskFailure", optional, tag = "7000")]
+    pub error_kind: ::core::option::Option<i32>,
 }
 /// Since 0.6.0. The result for the image of a task's successor, or the reason why the task lacks its own.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3618,6 +3620,10 @@ pub struct Task {
     pub ingress: ::core::option::Option<Addresses>,
     #[prost(bytes = "bytes", optional, tag = "2600")]
     pub leader: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(enumeration = "StopReason", optional, tag = "7000")]
+    pub reason_kind: ::core::option::Option<i32>,
+    #[prost(enumeration = "StopReason", optional, tag = "7001")]
+    pub cause_kind: ::core::option::Option<i32>,
 }
 /// Commands in the Raft log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4613,6 +4619,8 @@ pub struct NewTask {
     pub spec_of: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(string, tag = "2500")]
     pub cause: ::prost::alloc::string::String,
+    #[prost(enumeration = "StopReason", optional, tag = "7000")]
+    pub cause_kind: ::core::option::Option<i32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EdgeChange {
@@ -5032,6 +5040,8 @@ pub mod change {
         pub version: u64,
         #[prost(string, tag = "3")]
         pub error: ::prost::alloc::string::String,
+        #[prost(enumeration = "super::TaskFailure", optional, tag = "7000")]
+        pub kind: ::core::option::Option<i32>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct SetDesired {
@@ -5043,6 +5053,8 @@ pub mod change {
         pub desired: i32,
         #[prost(string, tag = "4")]
         pub reason: ::prost::alloc::string::String,
+        #[prost(enumeration = "super::StopReason", optional, tag = "7000")]
+        pub kind: ::core::option::Option<i32>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct OrphanTask {
@@ -6600,6 +6612,100 @@ impl Priority {
             "PRIORITY_NORMAL" => Some(Self::Normal),
             "PRIORITY_LOW" => Some(Self::Low),
             "PRIORITY_HIGH" => Some(Self::High),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StopReason {
+    Other = 0,
+    Replaced = 1,
+    Volume = 2,
+    VolumeDrained = 3,
+    NodeDrained = 4,
+    NodeUnavailable = 5,
+    WaitsForData = 6,
+    WaitsForServices = 7,
+    Held = 8,
+    WaitsForBackup = 9,
+    WaitsForImage = 10,
+    StoppedByUser = 11,
+    RestartedByUser = 12,
+}
+impl StopReason {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Other => "STOP_REASON_OTHER",
+            Self::Replaced => "STOP_REASON_REPLACED",
+            Self::Volume => "STOP_REASON_VOLUME",
+            Self::VolumeDrained => "STOP_REASON_VOLUME_DRAINED",
+            Self::NodeDrained => "STOP_REASON_NODE_DRAINED",
+            Self::NodeUnavailable => "STOP_REASON_NODE_UNAVAILABLE",
+            Self::WaitsForData => "STOP_REASON_WAITS_FOR_DATA",
+            Self::WaitsForServices => "STOP_REASON_WAITS_FOR_SERVICES",
+            Self::Held => "STOP_REASON_HELD",
+            Self::WaitsForBackup => "STOP_REASON_WAITS_FOR_BACKUP",
+            Self::WaitsForImage => "STOP_REASON_WAITS_FOR_IMAGE",
+            Self::StoppedByUser => "STOP_REASON_STOPPED_BY_USER",
+            Self::RestartedByUser => "STOP_REASON_RESTARTED_BY_USER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STOP_REASON_OTHER" => Some(Self::Other),
+            "STOP_REASON_REPLACED" => Some(Self::Replaced),
+            "STOP_REASON_VOLUME" => Some(Self::Volume),
+            "STOP_REASON_VOLUME_DRAINED" => Some(Self::VolumeDrained),
+            "STOP_REASON_NODE_DRAINED" => Some(Self::NodeDrained),
+            "STOP_REASON_NODE_UNAVAILABLE" => Some(Self::NodeUnavailable),
+            "STOP_REASON_WAITS_FOR_DATA" => Some(Self::WaitsForData),
+            "STOP_REASON_WAITS_FOR_SERVICES" => Some(Self::WaitsForServices),
+            "STOP_REASON_HELD" => Some(Self::Held),
+            "STOP_REASON_WAITS_FOR_BACKUP" => Some(Self::WaitsForBackup),
+            "STOP_REASON_WAITS_FOR_IMAGE" => Some(Self::WaitsForImage),
+            "STOP_REASON_STOPPED_BY_USER" => Some(Self::StoppedByUser),
+            "STOP_REASON_RESTARTED_BY_USER" => Some(Self::RestartedByUser),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TaskFailure {
+    Other = 0,
+    Exit = 1,
+    HostRestarted = 2,
+    Unhealthy = 3,
+    Held = 4,
+}
+impl TaskFailure {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Other => "TASK_FAILURE_OTHER",
+            Self::Exit => "TASK_FAILURE_EXIT",
+            Self::HostRestarted => "TASK_FAILURE_HOST_RESTARTED",
+            Self::Unhealthy => "TASK_FAILURE_UNHEALTHY",
+            Self::Held => "TASK_FAILURE_HELD",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TASK_FAILURE_OTHER" => Some(Self::Other),
+            "TASK_FAILURE_EXIT" => Some(Self::Exit),
+            "TASK_FAILURE_HOST_RESTARTED" => Some(Self::HostRestarted),
+            "TASK_FAILURE_UNHEALTHY" => Some(Self::Unhealthy),
+            "TASK_FAILURE_HELD" => Some(Self::Held),
             _ => None,
         }
     }

@@ -13,6 +13,7 @@ use crate::edge::certificate::{EdgeChange, EdgeKeys, ManagedCertificate};
 use crate::follow::{Follow, FollowChange, FollowReport, ImageReport};
 use crate::history::{Deploy, StackRollback};
 use crate::id::{MemberId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId};
+use crate::message::{StopReason, TaskFailure};
 use crate::network::Network;
 use crate::node::{Node, NodeDescription, NodeState};
 use crate::payload::{Content, Payload, PayloadKind, PayloadSpec};
@@ -375,6 +376,7 @@ pub enum Change {
         task: TaskId,
         version: u64,
         error: String,
+        kind: Option<TaskFailure>,
     },
     /// Sets the desired state. Ignored if the task already has a later one.
     SetDesired {
@@ -382,6 +384,7 @@ pub enum Change {
         version: u64,
         desired: DesiredState,
         reason: String,
+        kind: Option<StopReason>,
     },
     /// Marks the task as orphaned, because its node has been down for so long that the agent will not report again.
     OrphanTask {
@@ -460,6 +463,7 @@ pub struct NewTask {
     pub spec_of: Option<TaskId>,
     /// See [`crate::task::Task::cause`].
     pub cause: String,
+    pub cause_kind: Option<StopReason>,
 }
 
 /// Result of a command that was applied.

@@ -48,6 +48,8 @@ pub const DROPPED_VOLUME_LEVEL: u32 = 7;
 pub const LINKS_LEVEL: u32 = 7;
 /// Feature level at which the audit log and the history of a stack name all changed settings.
 pub const SETTINGS_LEVEL: u32 = 7;
+/// Feature level at which tasks record the kind of their error, and of the reason for their stop.
+pub const KINDS_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::cluster::Meta;
 use crate::id::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::image_fetch::ImageFetch;
-use crate::message::{StopReason, TaskFailure};
+use crate::message::{Reason, StopReason, TaskFailure};
 use crate::network::Addresses;
 use crate::node::Node;
 use crate::spec::{PortConfig, ServiceSpec};
@@ -51,6 +51,8 @@ pub struct TaskStatus {
     pub message: String,
     /// Why the task failed, in full, or why it cannot be placed.
     pub error: String,
+    /// The kind of `error`; `None` below feature level 7. Read it with [`Self::failure`].
+    pub error_kind: Option<TaskFailure>,
     pub exit_code: Option<i32>,
     /// PID of the container's init process on the node; 0 = none.
     pub pid: u32,
@@ -71,6 +73,18 @@ pub struct TaskStatus {
     pub image_volumes: Vec<String>,
     /// The node's last report about a download: of the image for an update, or of this task's own image.
     pub fetch: Option<Box<ImageFetch>>,
+}
+
+impl TaskStatus {
+    /// Returns the kind of `error`.
+    pub fn failure(&self) -> TaskFailure {
+        self.error_kind.filter(|_| !self.error.is_empty()).unwrap_or_else(|| TaskFailure::of_older(&self.error))
+    }
+
+    #[must_use]
+    pub fn with_error(self, kind: TaskFailure, error: String) -> Self {
+        Self { error, error_kind: Some(kind), ..self }
+    }
 }
 
 /// Whether a task gets new connections.
@@ -109,6 +123,8 @@ pub struct Task {
     /// Why `desired` is Shutdown, for display. For tasks that should run, the control API uses this field for remarks,
     /// such as what the task waits for.
     pub desired_reason: String,
+    /// The kind of `desired_reason`; `None` below feature level 7. Read it with [`Self::stop_reason`].
+    pub reason_kind: Option<StopReason>,
     /// Log index of the entry that set `desired` to Shutdown; 0 = none. The task stops after load balancers have
     /// applied this entry.
     pub stop_at: u64,
@@ -124,6 +140,8 @@ pub struct Task {
     pub replaces: Option<TaskId>,
     /// The reason with which the task in `replaces` is stopped once this one runs. Empty below feature level 5.
     pub cause: String,
+    /// The kind of `cause`; `None` below feature level 7.
+    pub cause_kind: Option<StopReason>,
     /// For a sidecar with a node, the task beside which it runs.
     pub leader: Option<TaskId>,
     /// Cluster time of the creation.
@@ -156,7 +174,7 @@ impl Task {
 
     /// Returns whether the task's container has been started. It may not be healthy yet, or may have exited.
     pub fn has_started(&self) -> bool {
-        let has_exited = self.status.exit_code.is_some() && TaskFailure::is_exit(&self.status.error);
+        let has_exited = self.status.exit_code.is_some() && self.status.failure() == TaskFailure::Exit;
         self.has_run() || self.status.pid != 0 || self.status.state == TaskState::Complete || has_exited
     }
 
@@ -172,16 +190,19 @@ impl Task {
     }
 
     /// Returns the meaning of `desired_reason`.
-    pub fn stop_reason(&self) -> StopReason<'_> {
-        StopReason::of(&self.desired_reason)
+    pub fn stop_reason(&self) -> StopReason {
+        self.reason_kind.unwrap_or_else(|| StopReason::of_older(&self.desired_reason))
+    }
+
+    /// Returns `cause` with its kind.
+    pub fn cause_of_stop(&self) -> Reason {
+        self.cause_kind.unwrap_or_else(|| StopReason::of_older(&self.cause)).with(&self.cause)
     }
 
     /// Returns whether the task has ended although a service with this spec should keep it running.
     pub fn has_failed(&self, spec: &ServiceSpec) -> bool {
         match self.status.state {
-            TaskState::Failed | TaskState::Rejected => {
-                TaskFailure::of(&self.status.error) != TaskFailure::HostRestarted
-            }
+            TaskState::Failed | TaskState::Rejected => self.status.failure() != TaskFailure::HostRestarted,
             TaskState::Complete => self.ended_by_itself() && !spec.runs_to_an_end(),
             _ => false,
         }

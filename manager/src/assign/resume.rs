@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rswarm_store::State;
 use rswarm_types::level::PINNED_LEVEL;
-use rswarm_types::message::{RESTARTED_BY_USER, StopReason};
+use rswarm_types::message::StopReason;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
 
@@ -37,9 +37,7 @@ pub(super) fn predecessors<'a>(state: &'a State, task: &Task) -> impl Iterator<I
 fn makes_way(task: &Task) -> bool {
     task.desired == DesiredState::Shutdown
         && task.status.state == TaskState::Running
-        && (task.stop_reason() == StopReason::Replaced
-            || task.desired_reason == RESTARTED_BY_USER
-            || task.leader.is_some())
+        && (matches!(task.stop_reason(), StopReason::Replaced | StopReason::RestartedByUser) || task.leader.is_some())
         && !task.spec.mode.is_job()
         && !task.spec.is_periodic()
 }

@@ -11,7 +11,6 @@ use rswarm_types::constraint::Constraint;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::host_access::OF_LEADER;
 use rswarm_types::limits::OVERLAY_MTU;
-use rswarm_types::message::StopReason;
 use rswarm_types::network::Network;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::parse::network::CONTAINER_PREFIX;
@@ -77,7 +76,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
             Arc::make_mut(&mut spec).task.container.mounts[at].bind.create_source = false;
         }
     }
-    if let Some(service) = service.filter(|_| task.stop_reason() == StopReason::ByUser) {
+    if let Some(service) = service.filter(|_| task.stop_reason().is_by_user()) {
         let (order, container) = (&service.run_state.order, &mut Arc::make_mut(&mut spec).task.container);
         container.stop_grace = order.grace.or(container.stop_grace);
         if !order.signal.is_empty() {

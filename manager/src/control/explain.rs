@@ -9,7 +9,7 @@ use std::time::Duration;
 use rswarm_api::pb;
 use rswarm_scheduler::{Cluster, Refusal, Shortage};
 use rswarm_store::State;
-use rswarm_types::message::{Cause, FAILED_ON, StopReason, WAS_MOVED, WAS_REJECTED, bare_error};
+use rswarm_types::message::{Cause, FAILED_ON, StopReason, TaskFailure, WAS_MOVED, WAS_REJECTED, bare_error};
 use rswarm_types::node::{Node, NodeState, PortProblem};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::Service;
@@ -259,9 +259,10 @@ impl About<'_> {
         }
         let plain = |summary: String| Some((summary, Vec::new(), Vec::new()));
         let service = self.state.service(task.service)?;
-        let is_gated = task.status.error.starts_with(rswarm_types::message::HELD);
-        if let Some(why) =
-            crate::orchestrate::gate::remark(self.state, task).or_else(|| is_gated.then(|| task.status.error.clone()))
+        let is_gated = task.status.failure() == TaskFailure::Held;
+        if let Some(why) = crate::orchestrate::gate::remark(self.state, task)
+            .map(|why| why.text)
+            .or_else(|| is_gated.then(|| task.status.error.clone()))
         {
             return plain(why);
         }
@@ -269,10 +270,10 @@ impl About<'_> {
         let may_wait = task.spec_version == service.spec_version || task.status.state == TaskState::Running;
         if let Some(waits) = depend::remark(self.state, task).filter(|_| may_wait) {
             let advice = "find out why these services are not ready: rswarm service ps --explain NAME".to_owned();
-            return Some((waits, Vec::new(), vec![advice]));
+            return Some((waits.text, Vec::new(), vec![advice]));
         }
         if let Some(waits) = crate::orchestrate::update::image_remark(self.state, task) {
-            return plain(waits);
+            return plain(waits.text);
         }
         if let Some((summary, advice)) = volumes::explanation(self.state, task) {
             return Some((summary, Vec::new(), advice));
@@ -283,7 +284,7 @@ impl About<'_> {
         let node = self.node(task.node);
         if let Some(remark) = home::remark(self.state, task, self.now) {
             let is_lost = task.node.and_then(|id| self.state.node(id)).is_some_and(|node| node.is_lost());
-            if StopReason::of(&remark) == StopReason::WaitsForData {
+            if remark.kind == StopReason::WaitsForData {
                 let advice = if self.state.is_guarded(&task.spec) {
                     format!("bring node {node} back; if it is lost for good, remove it, and then restore a backup")
                 } else {

@@ -10,6 +10,7 @@ use rswarm_api::lists::{has_label, without_spec};
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::State;
 use rswarm_types::access::hide;
+use rswarm_types::message::Reason;
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::task::{Slot, Task};
@@ -242,8 +243,8 @@ fn with_remark(state: &State, task: &Task, now: TimestampMs) -> pb::Task {
         .or_else(|| depend::remark(state, task))
         .or_else(|| home::remark(state, task, now))
         .or_else(|| crate::orchestrate::update::image_remark(state, task));
-    if let Some(remark) = remark.or_else(|| restart::remark(state, task)) {
-        told.desired_reason = remark;
+    if let Some(remark) = remark.or_else(|| restart::remark(state, task).map(Reason::other)) {
+        (told.desired_reason, told.reason_kind) = (remark.text, Some(remark.kind.to_pb()));
     }
     told
 }

@@ -15,6 +15,7 @@ use rswarm_types::command::Body;
 use rswarm_types::follow::DEPLOY_TIME_MAX;
 use rswarm_types::history::{Deploy, DeployState};
 use rswarm_types::limits::{DEPLOY_DEADLINE_MS, DEPLOY_RESTARTS_MAX, UPDATE_STALL_MS};
+use rswarm_types::message::StopReason;
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::spec::{DependencyCondition, FailureAction, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
@@ -160,14 +161,14 @@ impl Look<'_> {
         }
         if let Some(waits) = crate::orchestrate::gate::awaited_backup(state, service) {
             // A backup has a time limit of its own.
-            if waits == rswarm_types::message::WAITS_FOR_BACKUP {
+            if waits.kind == StopReason::WaitsForBackup {
                 self.advance(self.now);
             }
-            self.note(Kind::Waits, service, &waits);
+            self.note(Kind::Waits, service, &waits.text);
             return;
         }
         if let Some(waits) = depend::unmet(state, service) {
-            self.note(Kind::Waits, service, &waits);
+            self.note(Kind::Waits, service, &waits.text);
             return;
         }
         if is_updating {

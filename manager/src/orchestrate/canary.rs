@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use rswarm_types::message::Reason;
 use rswarm_types::service::{NOT_PROMOTED, Service};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::task::{Slot, Task};
@@ -21,7 +22,7 @@ pub(super) fn withdraw(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotV
     // The tasks that have caused a rollback stay in the history until the next update, with their logs.
     let is_cause = service.is_rollback() && rejected.last() == Some(&version);
     let desired = if is_cause { DesiredState::Shutdown } else { DesiredState::Remove };
-    slot.views.iter_mut().for_each(|view| p.stop(view, desired, NOT_PROMOTED));
+    slot.views.iter_mut().for_each(|view| p.stop(view, desired, &Reason::other(NOT_PROMOTED)));
     true
 }
 

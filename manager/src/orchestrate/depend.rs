@@ -7,7 +7,7 @@ use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::history::Origin;
 use rswarm_types::level::MIGRATIONS_LEVEL;
-use rswarm_types::message::WAITS_FOR_SERVICES;
+use rswarm_types::message::{Reason, StopReason, WAITS_FOR_SERVICES};
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Dependency, DependencyCondition, ServiceMode, ServiceSpec};
@@ -16,7 +16,7 @@ use rswarm_types::task_state::TaskState;
 
 /// Returns what a service must wait for. `None`: all conditions are met, a task of the current version has already
 /// started, or a rollback has restored that version.
-pub(crate) fn unmet(state: &State, service: &Service) -> Option<String> {
+pub(crate) fn unmet(state: &State, service: &Service) -> Option<Reason> {
     let unmet: Vec<String> = service
         .spec
         .depends_on
@@ -30,14 +30,15 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<String> {
         (is_updated || service.has_slept()) && !service.has_open_update()
             || present_tasks(state, service).any(was_started)
     };
-    (!unmet.is_empty() && !has_started()).then(|| format!("{WAITS_FOR_SERVICES}{}", unmet.join(", ")))
+    (!unmet.is_empty() && !has_started())
+        .then(|| StopReason::WaitsForServices.with(format!("{WAITS_FOR_SERVICES}{}", unmet.join(", "))))
 }
 
 /// Returns the text that explains to users why a task or its update waits.
-pub(crate) fn remark(state: &State, task: &Task) -> Option<String> {
+pub(crate) fn remark(state: &State, task: &Task) -> Option<Reason> {
     let service = state.service(task.service).filter(|_| task.is_live())?;
     let waits = unmet(state, service)?;
-    Some(if task.spec_version == service.spec_version { waits } else { format!("its update {waits}") })
+    Some(if task.spec_version == service.spec_version { waits } else { waits.kind.with(format!("its update {waits}")) })
 }
 
 fn present_tasks<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Task> {

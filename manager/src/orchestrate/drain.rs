@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::{FAULT_THRESHOLD, MOVE_WAIT_MS};
-use rswarm_types::message::{FOR_NODE, IS_DRAINED};
+use rswarm_types::message::{FOR_NODE, IS_DRAINED, Reason, StopReason};
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Availability, RestartCondition, ServiceMode};
@@ -20,12 +20,13 @@ use super::update::Rollout;
 use super::{heal, home};
 
 /// Returns the reason for replacing the tasks on this node, if it is drained.
-pub(crate) fn reason(node: &Node) -> Option<String> {
-    (node.spec.availability == Availability::Drain).then(|| format!("{FOR_NODE}{}{IS_DRAINED}", node.display_name()))
+pub(crate) fn reason(node: &Node) -> Option<Reason> {
+    (node.spec.availability == Availability::Drain)
+        .then(|| StopReason::NodeDrained.with(format!("{FOR_NODE}{}{IS_DRAINED}", node.display_name())))
 }
 
 /// Returns the reason for stopping a task, if its node is drained.
-pub(super) fn reason_of(p: &Proposal<'_>, task: &Task) -> Option<String> {
+pub(super) fn reason_of(p: &Proposal<'_>, task: &Task) -> Option<Reason> {
     let node = p.state.node(task.node?)?;
     reason(node).map(|reason| home::with_data(reason, task, node))
 }
@@ -93,8 +94,8 @@ fn start(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>, old: 
         stop(p, slot, old);
     }
     let replaces = Some(slot.views[old].task.id);
-    let cause = &reason_of(p, slot.views[old].task).unwrap_or_default();
-    p.create(service, slot, Birth { replaces, is_start_first, spec_of, cause, ..Birth::default() });
+    let cause = reason_of(p, slot.views[old].task);
+    p.create(service, slot, Birth { replaces, is_start_first, spec_of, cause: cause.as_ref(), ..Birth::default() });
 }
 
 fn stop(p: &mut Proposal<'_>, slot: &mut SlotView<'_>, old: usize) {

@@ -3,11 +3,11 @@
 //! The rules are in the store, and `admit` applies them beforehand. The gate also covers what no command causes or
 //! foresees: a removed node, an automatic rollback, autoscaling, and two commands at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_scheduler::{Cluster, Decision, Outcome};
 use rswarm_store::{Obstacle, State, Twin};
-use rswarm_types::message::{HELD, WAITS_FOR_BACKUP};
+use rswarm_types::message::{HELD, Reason, StopReason, WAITS_FOR_BACKUP};
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
@@ -34,11 +34,15 @@ pub(crate) fn stops(obstacle: &Obstacle) -> bool {
     Code::of(obstacle.kind).reaction(Asker::Person) == Reaction::Refuse
 }
 
-/// Takes back the placements that must not start.
-pub(super) fn check_placements(p: &Proposal<'_>, cluster: &mut Cluster, decisions: &mut [Decision]) {
-    let state = p.state;
+/// Takes back the placements that must not start. Returns the tasks that are held until the user acts.
+pub(super) fn check_placements(
+    p: &Proposal<'_>,
+    cluster: &mut Cluster,
+    decisions: &mut [Decision],
+) -> BTreeSet<TaskId> {
+    let (state, mut all_held) = (p.state, BTreeSet::new());
     if decisions.is_empty() || state.stacks().next().is_none() {
-        return;
+        return all_held;
     }
     let born: BTreeMap<TaskId, _> = p.born.iter().map(|born| (born.task.id, born)).collect_tree();
     let (mut twins, mut passed) = (BTreeMap::<ServiceId, Vec<Twin<'_>>>::new(), Vec::new());
@@ -59,12 +63,14 @@ pub(super) fn check_placements(p: &Proposal<'_>, cluster: &mut Cluster, decision
         match awaited_restore(state, spec).or_else(|| Some(held(spec, &obstacle?))) {
             Some(why) => {
                 cluster.remove_task(decision.task);
-                decision.outcome = Outcome::Unplaced { explanation: why.into() };
+                decision.outcome = Outcome::Unplaced { explanation: why.text.into() };
+                all_held.extend((why.kind == StopReason::Held).then_some(decision.task));
             }
             None if twins.is_empty() => {}
             None => passed.push(start),
         }
     }
+    all_held
 }
 
 /// Returns the twins of a service that the gate looks at.
@@ -98,19 +104,23 @@ fn lost_data(state: &State, start: &Start<'_>) -> Option<Obstacle> {
     all.into_iter().find(stops)
 }
 
-fn held(spec: &ServiceSpec, obstacle: &Obstacle) -> String {
+fn held(spec: &ServiceSpec, obstacle: &Obstacle) -> Reason {
     let Obstacle { problem, remedy, .. } = obstacle;
-    format!("{HELD}{problem}; {remedy}; or start anyway: rswarm service update {} {}", obstacle.flag(), spec.name)
+    StopReason::Held.with(format!(
+        "{HELD}{problem}; {remedy}; or start anyway: rswarm service update {} {}",
+        obstacle.flag(),
+        spec.name
+    ))
 }
 
-fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<String> {
+fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<Reason> {
     let stack = state.stack_of(spec).filter(|stack| !stack.restoring.is_empty())?;
-    Some(format!(
+    Some(Reason::other(format!(
         "waits until the data of its stack is restored: {}; \
          if that has failed, repeat the restore, or: rswarm stack restore --cancel {}",
         stack.restoring.join(", "),
         stack.name
-    ))
+    )))
 }
 
 /// Returns whether a service is being rolled back together with its stack's data. The rejected version must not start
@@ -142,7 +152,7 @@ fn late_obstacle(state: &State, task: &Task) -> Option<Obstacle> {
 }
 
 /// Returns why a service's present version waits for the save point of its stack.
-pub(crate) fn awaited_backup(state: &State, service: &Service) -> Option<String> {
+pub(crate) fn awaited_backup(state: &State, service: &Service) -> Option<Reason> {
     let stack = state.stack_of(&service.spec)?;
     let point = stack.open_save_point().filter(|point| service.spec_version >= point.holds_from)?;
     let is_rollback = |state| matches!(state, UpdateState::RollbackStarted | UpdateState::RollbackCompleted);
@@ -163,16 +173,18 @@ pub(crate) fn awaited_backup(state: &State, service: &Service) -> Option<String>
             Some((name, why.unwrap_or_else(Some)?))
         })
     };
-    let Some((volume, why)) = failure.or_else(unmanageable) else { return Some(WAITS_FOR_BACKUP.to_owned()) };
-    Some(format!(
+    let Some((volume, why)) = failure.or_else(unmanageable) else {
+        return Some(StopReason::WaitsForBackup.with(WAITS_FOR_BACKUP));
+    };
+    Some(StopReason::Held.with(format!(
         "{HELD}the new version waits for a backup of {volume}, but {why}; \
          try again: rswarm stack backup {0}; or go on without it: rswarm stack backup --skip {0}",
         stack.name
-    ))
+    )))
 }
 
 /// Returns the text that explains to users why a task on a node, or its update, waits at the gate.
-pub(crate) fn remark(state: &State, task: &Task) -> Option<String> {
+pub(crate) fn remark(state: &State, task: &Task) -> Option<Reason> {
     let service = state.service(task.service).filter(|_| task.is_live())?;
     awaited_backup(state, service).or_else(|| Some(held(&task.spec, &late_obstacle(state, task)?)))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rswarm_types::message::Reason;
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
@@ -43,7 +44,7 @@ pub(super) fn cover(
     let is_gone = |slot: &Slot| matches!(slot, Slot::Node(node) if p.state.node(*node).is_none());
     for view in slots.iter_mut().filter(|slot| is_gone(&slot.slot)).flat_map(|slot| &mut slot.views) {
         if view.desired < DesiredState::Remove {
-            p.stop(view, DesiredState::Remove, "the node was removed");
+            p.stop(view, DesiredState::Remove, &Reason::other("the node was removed"));
         }
     }
 }

@@ -8,7 +8,7 @@ use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::image_fetch::{FetchState, ImageFetch};
 use rswarm_types::level::{FETCH_LEVEL, HEALING_LEVEL};
 use rswarm_types::limits::UPDATE_STALL_MS;
-use rswarm_types::message::StopReason;
+use rswarm_types::message::{Reason, StopReason};
 use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::service::{Revision, Service, UpdateState};
 use rswarm_types::spec::{FileRef, NetworkAttachment, ServiceSpec};
@@ -155,7 +155,11 @@ pub(super) fn fill(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<
         Verdict::Replace { start_after, is_restart } => (start_after, is_restart),
     };
     if let Some(new) = new.filter(|_| gives_way) {
-        p.stop(&mut slot.views[new], DesiredState::Shutdown, "its update waits, so the previous version runs again");
+        p.stop(
+            &mut slot.views[new],
+            DesiredState::Shutdown,
+            &Reason::other("its update waits, so the previous version runs again"),
+        );
     }
     if beside.is_some() {
         // A slot has at most two tasks that should run.

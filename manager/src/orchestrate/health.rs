@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rswarm_types::command::Change;
 use rswarm_types::limits::ORPHAN_AFTER_MS;
-use rswarm_types::message::FOR_NODE;
+use rswarm_types::message::{FOR_NODE, Reason, StopReason};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
@@ -19,8 +19,10 @@ pub(super) fn may_return(node: &Node) -> bool {
 }
 
 /// Returns the reason for replacing the tasks on this node, if it is lost.
-pub(super) fn reason(node: &Node) -> Option<String> {
-    node.is_lost().then(|| format!("{FOR_NODE}{} is {}", node.display_name(), node.status.state))
+pub(super) fn reason(node: &Node) -> Option<Reason> {
+    node.is_lost().then(|| {
+        StopReason::NodeUnavailable.with(format!("{FOR_NODE}{} is {}", node.display_name(), node.status.state))
+    })
 }
 
 /// Marks the tasks of a node as orphaned if it has been lost for a day. Otherwise, returns the time of the next check.

@@ -8,7 +8,7 @@ use rswarm_store::rules::WORKERS_ONLY;
 use rswarm_store::{HomeReason, State};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::limits::BOOT_WAIT_MS;
-use rswarm_types::message::WAITS_FOR_DATA;
+use rswarm_types::message::{Reason, StopReason, WAITS_FOR_DATA};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::Risk;
@@ -136,24 +136,28 @@ pub(super) fn is_held(service: &Service, task: &Task) -> bool {
 }
 
 /// Extends the reason for moving a task by the names of the data that stays on the old node.
-pub(super) fn with_data(reason: String, task: &Task, node: &Node) -> String {
+pub(super) fn with_data(reason: Reason, task: &Task, node: &Node) -> Reason {
     let data = task.data_on(node).join(", ");
     if task.running_since == TimestampMs(0) || data.is_empty() {
         return reason;
     }
-    format!("{reason}; its data stays there: {data}")
+    reason.kind.with(format!("{reason}; its data stays there: {data}"))
 }
 
 /// Returns the text that explains to users where a task or its data is, if its node is down or if the slot's data is on
 /// another node.
-pub(crate) fn remark(state: &State, task: &Task, now: TimestampMs) -> Option<String> {
+pub(crate) fn remark(state: &State, task: &Task, now: TimestampMs) -> Option<Reason> {
     let service = state.service(task.service).filter(|_| task.is_live())?;
     let node = state.node(task.node?)?;
     if let Some(reason) = health::reason(node) {
         let is_tied = Tie::of(state, task).is_some();
         let is_held = is_tied || held_until(state, service, task).is_some_and(|until| until > now);
         let wait = up_to(if is_tied { FOREVER } else { wait_for(state, service, node) });
-        return Some(if is_held { format!("{reason}; waiting {wait}{WAITS_FOR_DATA}") } else { reason });
+        return Some(if is_held {
+            StopReason::WaitsForData.with(format!("{reason}; waiting {wait}{WAITS_FOR_DATA}"))
+        } else {
+            reason
+        });
     }
     let home = match state.locates_all(service.id, task.slot, &task.spec) {
         true => state
@@ -167,7 +171,7 @@ pub(crate) fn remark(state: &State, task: &Task, now: TimestampMs) -> Option<Str
             .or_else(|| earlier_home(state, task))?,
     };
     let home = state.node(home).filter(|_| !volumes::has_its_data(state, task))?;
-    Some(format!("data on {}: {}", home.display_name(), task.data_on(home).join(", ")))
+    Some(Reason::other(format!("data on {}: {}", home.display_name(), task.data_on(home).join(", "))))
 }
 
 /// Data that a slot has left on another node.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use rswarm_types::message::Reason;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::task::Slot;
@@ -22,7 +23,9 @@ pub(super) fn open(
     for slot in slots.iter_mut() {
         slot.is_wanted = matches!(slot.slot, Slot::Number(number) if number <= completions);
         if !slot.is_wanted {
-            slot.views.iter_mut().for_each(|view| p.stop(view, DesiredState::Remove, "the job was scaled down"));
+            slot.views
+                .iter_mut()
+                .for_each(|view| p.stop(view, DesiredState::Remove, &Reason::other("the job was scaled down")));
         }
     }
     end_former_runs(p, service, slots);
@@ -45,7 +48,7 @@ pub(super) fn open(
 pub(super) fn end_former_runs(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
     let views = slots.iter_mut().flat_map(|slot| &mut slot.views);
     for view in views.filter(|view| view.is_live() && is_of_former_run(service, view)) {
-        p.stop(view, DesiredState::Shutdown, "the job was started again");
+        p.stop(view, DesiredState::Shutdown, &Reason::other("the job was started again"));
     }
     if service.is_idle_job() {
         slots.iter_mut().for_each(|slot| slot.can_fill = false);

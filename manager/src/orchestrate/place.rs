@@ -45,7 +45,7 @@ impl<'a> Candidate<'a> {
 
 /// The placements of one pass.
 #[derive(Default)]
-struct Round<'a> {
+struct Round {
     /// The node that this pass has chosen for each service that shares new volumes; `None` = no node suits them all.
     together: BTreeMap<ServiceId, Option<NodeId>>,
     groups: BTreeMap<Batch, Group>,
@@ -113,7 +113,7 @@ pub(super) fn place(p: &mut Proposal<'_>, memory: &mut Memory) -> Vec<Decision> 
         round.decisions.extend(decisions);
     }
     p.work += work + extra;
-    super::gate::check_placements(p, &mut memory.cluster, &mut round.decisions);
+    p.held = super::gate::check_placements(p, &mut memory.cluster, &mut round.decisions);
     // A task that was only offered the room keeps its explanation, or each offer would write hundreds to the log.
     round
         .decisions
@@ -125,7 +125,7 @@ pub(super) fn place(p: &mut Proposal<'_>, memory: &mut Memory) -> Vec<Decision> 
                 memory.is_view_changed = true;
             }
             (Outcome::Unplaced { explanation }, Some((service, slot, until, why))) => {
-                if !explanation.starts_with(rswarm_types::message::HELD) {
+                if !p.held.contains(task) {
                     *explanation = format!("{why}: {explanation}").into();
                 }
                 memory.timers.set((*service, Some(*slot)), *until);
@@ -163,8 +163,8 @@ fn is_needed(p: &Proposal<'_>, memory: &Memory, task: &Task) -> bool {
     !p.stopped.contains(&task.id) && memory.undecided.get(&task.service).is_none_or(|tasks| !tasks.contains(&task.id))
 }
 
-impl<'a> Round<'a> {
-    fn add(&mut self, p: &Proposal<'a>, cluster: &mut Cluster, candidate: Candidate<'_>) {
+impl Round {
+    fn add(&mut self, p: &Proposal<'_>, cluster: &mut Cluster, candidate: Candidate<'_>) {
         let Candidate { id, batch, slot, node, spec, created } = candidate;
         let service = batch.0;
         if let Some(why) = awaited_removal(p, service, slot, spec) {
@@ -219,7 +219,7 @@ impl<'a> Round<'a> {
     /// Ties the first task of a new volume to the node of the services that share it.
     fn bond_of_sharers(
         &mut self,
-        p: &Proposal<'a>,
+        p: &Proposal<'_>,
         cluster: &mut Cluster,
         (task, id): (TaskId, ServiceId),
         slot: Slot,

@@ -8,6 +8,7 @@ use rswarm_scheduler::{Decision, Outcome};
 use rswarm_store::{State, kept_spec};
 use rswarm_types::command::{Change, NewTask};
 use rswarm_types::level::CAUSE_LEVEL;
+use rswarm_types::message::{Reason, TaskFailure};
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
@@ -45,7 +46,9 @@ pub(super) struct Proposal<'a> {
     /// The work so far, in the unit of [`super::budget`].
     pub work: usize,
     /// What new tasks of the current service wait for after they have been prepared.
-    pub waits_for: Option<String>,
+    pub waits_for: Option<Reason>,
+    /// The tasks that the gate has kept from getting a node, until the user acts.
+    pub held: BTreeSet<TaskId>,
     /// Whether the current service's update waits or fails. Slots that it has not reached then keep their version.
     pub is_halted: bool,
     /// See [`super::Memory::heard`].
@@ -70,7 +73,7 @@ pub(super) struct Birth<'a> {
     /// Task whose version the new task keeps. `None`: it gets the current version.
     pub spec_of: Option<&'a Task>,
     /// With `is_start_first`, the reason for the replacement.
-    pub cause: &'a str,
+    pub cause: Option<&'a Reason>,
 }
 
 impl<'a> Proposal<'a> {
@@ -90,6 +93,7 @@ impl<'a> Proposal<'a> {
             work: 0,
             heard: BTreeMap::new(),
             waits_for: None,
+            held: BTreeSet::new(),
             is_halted: false,
         }
     }
@@ -133,7 +137,7 @@ impl<'a> Proposal<'a> {
     }
 
     /// Tells a task to stop or to be removed. If the task has no node yet, removes its record immediately.
-    pub fn stop(&mut self, view: &mut TaskView<'_>, desired: DesiredState, reason: &str) {
+    pub fn stop(&mut self, view: &mut TaskView<'_>, desired: DesiredState, reason: &Reason) {
         if view.is_removed {
             return;
         }
@@ -145,10 +149,16 @@ impl<'a> Proposal<'a> {
         }
     }
 
-    pub fn set_desired(&mut self, view: &mut TaskView<'_>, desired: DesiredState, reason: &str) {
-        let TaskView { task, .. } = view;
-        self.push(Change::SetDesired { task: task.id, version: task.meta.version, desired, reason: reason.into() });
+    pub fn set_desired(&mut self, view: &mut TaskView<'_>, desired: DesiredState, reason: &Reason) {
+        self.push_desired(view.task, desired, reason);
         view.desired = desired;
+    }
+
+    /// Like [`Self::set_desired`], for a task that has no view in this pass.
+    pub fn push_desired(&mut self, task: &Task, desired: DesiredState, reason: &Reason) {
+        let (reason, kind) =
+            (reason.text.clone(), self.state.storable(reason.kind).filter(|_| !reason.text.is_empty()));
+        self.push(Change::SetDesired { task: task.id, version: task.meta.version, desired, reason, kind });
     }
 
     /// Removes a task's record.
@@ -177,9 +187,11 @@ impl<'a> Proposal<'a> {
         let start_after = if start_after > self.now { start_after } else { TimestampMs(0) };
         // If the slot has a task on a lost or leaving node, the new task replaces that one.
         let replaces = slot.spare().map(|view| view.task.id).or(replaces);
-        let cause = slot.spare().and_then(|view| view.is_given_up.as_deref()).or(is_start_first.then_some(cause));
+        let cause = slot.spare().and_then(|view| view.is_given_up.as_ref()).or(cause.filter(|_| is_start_first));
+        let cause = cause.filter(|_| self.state.level() >= CAUSE_LEVEL);
         let task = NewTask {
-            cause: cause.filter(|_| self.state.level() >= CAUSE_LEVEL).unwrap_or_default().to_owned(),
+            cause: cause.map(|own| own.text.clone()).unwrap_or_default(),
+            cause_kind: cause.and_then(|own| self.state.storable(own.kind)),
             id: TaskId((self.ids)()),
             service: service.id,
             spec_version: service.spec_version,
@@ -209,6 +221,14 @@ impl<'a> Proposal<'a> {
     pub fn assemble(self, unallocated: Vec<TaskId>, decisions: Vec<Decision>, kept_for: Duration) -> Vec<Change> {
         let mut outcomes: BTreeMap<TaskId, Outcome> = decisions.into_iter().map(|d| (d.task, d.outcome)).collect_tree();
         let mut out = Vec::with_capacity(self.changes.len() + 2 * self.born.len() + outcomes.len());
+        let placed = |task: TaskId, version: u64, outcome: Outcome| match outcome {
+            Outcome::Node(node) => Change::AssignTask { task, version, node },
+            Outcome::Unplaced { explanation } => {
+                let kind =
+                    self.state.storable(if self.held.contains(&task) { TaskFailure::Held } else { TaskFailure::Other });
+                Change::ExplainTask { task, version, error: explanation.to_string(), kind }
+            }
+        };
         for change in self.changes {
             let born = match &change {
                 Change::CreateTask(task) => Some(task.id),
@@ -237,12 +257,5 @@ impl<'a> Proposal<'a> {
             }
         }
         out
-    }
-}
-
-fn placed(task: TaskId, version: u64, outcome: Outcome) -> Change {
-    match outcome {
-        Outcome::Node(node) => Change::AssignTask { task, version, node },
-        Outcome::Unplaced { explanation } => Change::ExplainTask { task, version, error: explanation.to_string() },
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use rswarm_types::NetworkId;
 use rswarm_types::command::Change;
 use rswarm_types::limits::TASK_HISTORY_LIMIT;
+use rswarm_types::message::Reason;
 use rswarm_types::service::Service;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::DesiredState;
@@ -16,7 +17,7 @@ use super::slots::{SlotView, TaskView};
 /// Stops all tasks of a service. Removes the service's record after the last task is gone.
 pub(super) fn remove_service(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
     for view in slots.iter_mut().flat_map(|slot| &mut slot.views) {
-        p.stop(view, DesiredState::Remove, "the service was removed");
+        p.stop(view, DesiredState::Remove, &Reason::other("the service was removed"));
         reap_unwanted(p, view);
     }
     if slots.iter().flat_map(|slot| &slot.views).all(|view| view.is_removed) {

@@ -12,6 +12,7 @@ use rswarm_store::State;
 use rswarm_types::command::Change;
 use rswarm_types::level::PORTS_LEVEL;
 use rswarm_types::limits::FAULT_THRESHOLD;
+use rswarm_types::message::Reason;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::{Rebalance, Service, UpdateState};
 use rswarm_types::sort::SortExt;
@@ -180,12 +181,12 @@ pub(super) fn is_move(service: &Service, task: &Task) -> bool {
 }
 
 /// Returns the reason for stopping a slot's old task in favour of a new one. Tasks from feature level 4 have no cause.
-pub(super) fn reason<'a>(service: &Service, old: &Task, new: &'a Task) -> &'a str {
+pub(super) fn reason(service: &Service, old: &Task, new: &Task) -> Reason {
     match new.cause.as_str() {
-        "" if is_move(service, new) => MOVED,
-        "" if old.spec_version == new.spec_version => "replaced while its node was unavailable",
+        "" if is_move(service, new) => Reason::other(MOVED),
+        "" if old.spec_version == new.spec_version => Reason::other("replaced while its node was unavailable"),
         "" => update::reason(service),
-        cause => cause,
+        _ => new.cause_of_stop(),
     }
 }
 
@@ -240,7 +241,7 @@ pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotVie
     }
     let born = p.born.len();
     for slot in slots.iter_mut().filter(|slot| slot.views.iter().any(|view| chosen.contains(&view.task.id))) {
-        rollout.replace(p, slot, false, if group.homes.is_empty() { MOVED } else { RETURNED });
+        rollout.replace(p, slot, false, &Reason::other(if group.homes.is_empty() { MOVED } else { RETURNED }));
     }
     // The plan may have room for only some of the moves. These must count towards the limit all the same.
     let moved = (p.born.len() - born) as u64;

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_types::NodeId;
+use rswarm_types::message::Reason;
 use rswarm_types::service::{Service, UpdateStatus};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::task::Slot;
@@ -52,9 +53,9 @@ pub(super) fn close(
     }
     for at in order.into_iter().take(surplus) {
         let slot = &mut slots[at];
-        let reason = if is_replaced(slot) { update::reason(service) } else { SCALED_DOWN };
+        let reason = if is_replaced(slot) { update::reason(service) } else { Reason::other(SCALED_DOWN) };
         slot.is_wanted = false;
-        slot.views.iter_mut().for_each(|view| p.stop(view, DesiredState::Remove, reason));
+        slot.views.iter_mut().for_each(|view| p.stop(view, DesiredState::Remove, &reason));
     }
 }
 
@@ -99,7 +100,7 @@ pub(super) fn open(p: &mut Proposal<'_>, slots: &mut Vec<SlotView<'_>>, missing:
                 slot.is_wanted = true;
                 // Rejected canaries are no history of the new task.
                 for view in slot.views.iter_mut().filter(|view| view.desired < DesiredState::Remove) {
-                    p.stop(view, DesiredState::Remove, "its slot is used again");
+                    p.stop(view, DesiredState::Remove, &Reason::other("its slot is used again"));
                 }
             }
             None => slots.push(SlotView::vacant(slot)),

@@ -4,7 +4,6 @@ use std::fmt;
 
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
-use rswarm_types::message::StopReason;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{RestartCondition, RestartPolicy};
 use rswarm_types::task::{Slot, Task};
@@ -55,8 +54,7 @@ pub(super) fn verdict(
         let never_ran = task.status.state < TaskState::Assigned;
         let is_global = matches!(slot.slot, Slot::Node(_));
         // A move of a volume or a leader must not end a service for good. A job that may not be restarted never runs twice.
-        let is_moved = (matches!(task.stop_reason(), StopReason::Volume { .. }) || task.leader.is_some())
-            && !service.spec.mode.is_job();
+        let is_moved = (task.stop_reason().is_for_volume() || task.leader.is_some()) && !service.spec.mode.is_job();
         let is_asked_for = policy.condition != RestartCondition::None || is_global || never_ran || is_moved;
         return if is_asked_for { at_once } else { Verdict::Never };
     }

@@ -28,8 +28,7 @@ pub(super) fn make(p: &mut Proposal<'_>, memory: &mut Memory, decisions: &[Decis
             continue;
         }
         let Some(service) = p.state.service(new.service) else { continue };
-        let (desired, reason) = (DesiredState::Shutdown, rebalance::reason(service, old, new).to_owned());
         p.push(Change::RemoveTask { task: new.id });
-        p.push(Change::SetDesired { task: old.id, version: old.meta.version, desired, reason });
+        p.push_desired(old, DesiredState::Shutdown, &rebalance::reason(service, old, new));
     }
 }

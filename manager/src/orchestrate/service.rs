@@ -5,6 +5,7 @@ use std::time::Duration;
 use rswarm_scheduler::Cluster;
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::OLD_TASK_WAIT_MS;
+use rswarm_types::message::{Reason, StopReason};
 use rswarm_types::service::{Service, UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ServiceMode;
@@ -149,7 +150,7 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
             let node = view.task.node.map(|id| (id, p.state.node(id)));
             let placeable = if view.task.spec_version == service.spec_version { &of_new } else { &of_old };
             if let Some(reason) = super::sidecars::reason(state, p.now, service, view.task) {
-                p.stop(view, DesiredState::Shutdown, &reason);
+                p.stop(view, DesiredState::Shutdown, &Reason::other(reason));
                 continue;
             }
             let tie = Tie::of(p.state, view.task);
@@ -161,21 +162,21 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
                 view.is_drained &= !node.and_then(|(_, node)| node).is_some_and(|node| tie.stays_on(node));
             }
             let reason = match node {
-                Some((id, None)) => Some(format!("node {} was removed", id.short())),
+                Some((id, None)) => Some(StopReason::NodeUnavailable.with(format!("node {} was removed", id.short()))),
                 Some((_, Some(node))) => drain::reason(node)
                     .filter(|_| view.is_drained && !drain::takes_turns(service, view))
-                    .or_else(|| placeable.reason(node))
-                    .or_else(|| overload.reason(state, node, view.task))
+                    .or_else(|| placeable.reason(node).map(Reason::other))
+                    .or_else(|| overload.reason(state, node, view.task).map(Reason::other))
                     .map(|reason| home::with_data(reason, view.task, node)),
                 None => None,
             };
-            if let Some(reason) = reason.or_else(|| placeable.outdated(view.task)) {
+            if let Some(reason) = reason.or_else(|| placeable.outdated(view.task).map(Reason::other)) {
                 p.stop(view, DesiredState::Shutdown, &reason);
                 continue;
             }
             let Some(node) = node.and_then(|(_, node)| node) else { continue };
             if let Some(reason) = leaving::reason(node) {
-                let reason = home::with_data(reason, view.task, node);
+                let reason = home::with_data(StopReason::NodeUnavailable.with(reason), view.task, node);
                 // A task that does not serve yet is no spare. It would start after the boot, beside its replacement.
                 if can_move && view.is_running() && tie.is_none() && !home::is_held(service, view.task) {
                     view.is_given_up = Some(reason);
@@ -216,7 +217,11 @@ fn settle(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
         // The node has had time to report containers that ended, so the old task still runs. If the tasks write data
         // and the replacement has a node, do not wait for the report: the old task stays even if it must be restarted.
         if sure_at <= p.now || is_placed && service.spec.writes_data() {
-            p.stop(&mut slot.views[*newest], DesiredState::Shutdown, "not needed: the task that it replaces is back");
+            p.stop(
+                &mut slot.views[*newest],
+                DesiredState::Shutdown,
+                &Reason::other("not needed: the task that it replaces is back"),
+            );
             return;
         }
         p.wake(sure_at);
@@ -235,7 +240,7 @@ fn settle(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
         let old = slot.views[at].task;
         let reason = rebalance::reason(service, old, new);
         let drained = drain::reason_of(p, old);
-        p.stop(&mut slot.views[at], DesiredState::Shutdown, drained.as_deref().unwrap_or(reason));
+        p.stop(&mut slot.views[at], DesiredState::Shutdown, &drained.unwrap_or(reason));
     }
 }
 
@@ -294,7 +299,7 @@ fn fill(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
 /// policy can still see how the task ended.
 fn acknowledge_ends(p: &mut Proposal<'_>, slot: &mut SlotView<'_>) {
     for view in slot.views.iter_mut().filter(|view| view.is_finished() && view.desired <= DesiredState::Running) {
-        p.set_desired(view, DesiredState::Shutdown, "");
+        p.set_desired(view, DesiredState::Shutdown, &Reason::default());
     }
 }
 
@@ -312,7 +317,7 @@ fn promote(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
     let waited = TimestampMs(view.task.created.0.saturating_add(OLD_TASK_WAIT_MS));
     let due = if is_stopping { view.task.start_after.max(waited) } else { view.task.start_after };
     if due <= p.now {
-        p.set_desired(view, DesiredState::Running, "");
+        p.set_desired(view, DesiredState::Running, &Reason::default());
     } else {
         p.wake(due);
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rswarm_store::State;
+use rswarm_types::message::Reason;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Availability;
 use rswarm_types::task::{Slot, Task};
@@ -23,7 +24,7 @@ pub(super) struct TaskView<'a> {
     pub is_drained: bool,
     /// The reason for replacing the task, if its node is down or shutting down. The task stays wanted until the
     /// replacement runs. If the node comes back before that, the task continues.
-    pub is_given_up: Option<String>,
+    pub is_given_up: Option<Reason>,
 }
 
 /// A slot with its tasks.

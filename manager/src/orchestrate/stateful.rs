@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use rswarm_types::message::Reason;
 use rswarm_types::service::Service;
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::task::Slot;
@@ -31,7 +32,9 @@ pub(super) fn scale(p: &mut Proposal<'_>, service: &Service, replicas: u64, slot
         slot.can_fill = !is_surplus;
         if is_surplus && is_turn && slot.is_kept() {
             slot.is_wanted = false;
-            slot.views.iter_mut().for_each(|view| p.stop(view, DesiredState::Remove, "the service was scaled down"));
+            slot.views
+                .iter_mut()
+                .for_each(|view| p.stop(view, DesiredState::Remove, &Reason::other("the service was scaled down")));
         }
         is_turn &= !slot.is_stopping();
     }

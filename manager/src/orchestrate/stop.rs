@@ -7,7 +7,7 @@ use rswarm_store::State;
 use rswarm_types::NodeId;
 use rswarm_types::command::Change;
 use rswarm_types::limits::ONE_OFF_KEPT_MS;
-use rswarm_types::message::{RESTARTED_BY_USER, STOPPED_BY_USER};
+use rswarm_types::message::{RESTARTED_BY_USER, Reason, STOPPED_BY_USER, StopReason};
 use rswarm_types::service::Service;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::DesiredState;
@@ -24,9 +24,9 @@ pub(super) fn stop_all(p: &mut Proposal<'_>, service: &Service, slots: &mut [Slo
         slots.iter().any(SlotView::is_live) && awaits_dependents(p, service, &|other, _| other.is_stopped());
     for view in slots.iter_mut().flat_map(|slot| &mut slot.views).filter(|view| view.desired <= DesiredState::Running) {
         if view.is_finished() {
-            p.set_desired(view, DesiredState::Shutdown, "");
+            p.set_desired(view, DesiredState::Shutdown, &Reason::default());
         } else if !is_needed || !view.task.is_active() {
-            p.stop(view, DesiredState::Shutdown, STOPPED_BY_USER);
+            p.stop(view, DesiredState::Shutdown, &StopReason::StoppedByUser.with(STOPPED_BY_USER));
         }
     }
 }
@@ -39,7 +39,7 @@ pub(super) fn restart(p: &mut Proposal<'_>, service: &Service, slots: &mut [Slot
     for view in slots.iter_mut().flat_map(|slot| &mut slot.views) {
         // A task on a lost node holds its slot's data, and cannot hear the order.
         if view.is_live() && !view.is_lost && service.has_restarted_since(view.task) {
-            p.stop(view, DesiredState::Shutdown, RESTARTED_BY_USER);
+            p.stop(view, DesiredState::Shutdown, &StopReason::RestartedByUser.with(RESTARTED_BY_USER));
         }
     }
 }

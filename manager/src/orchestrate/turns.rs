@@ -1,5 +1,6 @@
 //! Gives the services on the agenda their turns, until the budget of the pass is used up.
 
+use rswarm_types::message::Reason;
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceMode;
 use rswarm_types::task::Slot;
@@ -156,6 +157,6 @@ impl Turns<'_> {
 }
 
 /// Returns what the present version of a service waits for before any of its tasks starts.
-fn awaited(state: &rswarm_store::State, service: &rswarm_types::service::Service) -> Option<String> {
+fn awaited(state: &rswarm_store::State, service: &rswarm_types::service::Service) -> Option<Reason> {
     super::gate::awaited_backup(state, service).or_else(|| depend::unmet(state, service))
 }

@@ -10,7 +10,7 @@ use rswarm_store::{ImageWait, State};
 use rswarm_types::TimestampMs;
 use rswarm_types::command::Change;
 use rswarm_types::limits::DEPLOY_DEADLINE_MS;
-use rswarm_types::message::{BY_ROLLBACK, BY_UPDATE, TaskFailure, WAITS_FOR_IMAGE, due_to_task};
+use rswarm_types::message::{BY_ROLLBACK, BY_UPDATE, Reason, StopReason, TaskFailure, WAITS_FOR_IMAGE, due_to_task};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, SlotFailure, UpdateState, UpdateStatus};
 use rswarm_types::sort::SortExt;
@@ -23,17 +23,17 @@ use super::restart::{self, Verdict};
 use super::slots::{SlotView, TaskView};
 
 /// Returns the reason for stopping the old task of an updated slot.
-pub(super) fn reason(service: &Service) -> &'static str {
-    if service.is_rollback() { BY_ROLLBACK } else { BY_UPDATE }
+pub(super) fn reason(service: &Service) -> Reason {
+    StopReason::Replaced.with(if service.is_rollback() { BY_ROLLBACK } else { BY_UPDATE })
 }
 
 /// Returns the reason why a running task is not replaced yet, if that is its successor's image.
-pub(crate) fn image_remark(state: &State, task: &Task) -> Option<String> {
-    Some(match state.image_wait(task)? {
+pub(crate) fn image_remark(state: &State, task: &Task) -> Option<Reason> {
+    Some(StopReason::WaitsForImage.with(match state.image_wait(task)? {
         ImageWait::Downloads(error) if error.is_empty() => WAITS_FOR_IMAGE.to_owned(),
         ImageWait::Downloads(error) => format!("{WAITS_FOR_IMAGE}; retrying after: {error}"),
         ImageWait::Failed(why) => format!("{WAITS_FOR_IMAGE}; {why}"),
-    })
+    }))
 }
 
 /// Returns why the running task of a slot must stay.
@@ -178,7 +178,7 @@ impl<'a> Rollout<'a> {
             let Task { status: end, running_since, .. } = &**view.task;
             self.is_current(view)
                 && view.ended_by_itself()
-                && TaskFailure::of(&end.error) != TaskFailure::HostRestarted
+                && end.failure() != TaskFailure::HostRestarted
                 && !self.is_finished_run(view)
                 && !self.moves_on(p, slot, view)
                 && end.applied > self.started
@@ -274,7 +274,7 @@ impl<'a> Rollout<'a> {
             }
         }
         for (at, has_failed) in moving_on {
-            self.replace(p, &mut slots[at], has_failed, reason(self.service));
+            self.replace(p, &mut slots[at], has_failed, &reason(self.service));
         }
         if candidates.is_empty() {
             return is_left;
@@ -295,7 +295,7 @@ impl<'a> Rollout<'a> {
             // A slot that waits for its image keeps its turn, so that the order stays as documented.
             let is_free = if is_running { !is_one_down && image_wait(p, &slots[at]).is_none() } else { !is_early };
             if is_free {
-                self.replace(p, &mut slots[at], has_failed, reason(self.service));
+                self.replace(p, &mut slots[at], has_failed, &reason(self.service));
             }
         }
         is_left
@@ -371,7 +371,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Creates a new task in a slot. The old task stops before or after it starts, with this reason.
-    pub fn replace(&self, p: &mut Proposal<'_>, slot: &mut SlotView<'_>, is_restart: bool, reason: &str) {
+    pub fn replace(&self, p: &mut Proposal<'_>, slot: &mut SlotView<'_>, is_restart: bool, reason: &Reason) {
         let running = slot.views.iter().position(|view| view.is_live() && view.is_running());
         // Another attempt of a version that has failed must not cost the slot an old task that is being restarted.
         let restarted = || slot.views.iter().position(TaskView::is_live).filter(|_| is_restart);
@@ -382,7 +382,8 @@ impl<'a> Rollout<'a> {
                 p.stop(view, DesiredState::Shutdown, reason);
             }
         }
-        let birth = Birth { replaces, is_restart, is_start_first: kept.is_some(), cause: reason, ..Birth::default() };
+        let birth =
+            Birth { replaces, is_restart, is_start_first: kept.is_some(), cause: Some(reason), ..Birth::default() };
         p.create(self.service, slot, birth);
     }
 

@@ -7,7 +7,7 @@ use rswarm_scheduler::{Cluster, Decision, Outcome};
 use rswarm_store::State;
 use rswarm_types::command::Change;
 use rswarm_types::level::VOLUMES_LEVEL;
-use rswarm_types::message::{FOR_VOLUME, StopReason};
+use rswarm_types::message::{FOR_VOLUME, Reason, StopReason};
 use rswarm_types::node::Node;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Availability, ServiceSpec};
@@ -73,8 +73,9 @@ impl<'a> Tie<'a> {
     }
 
     /// Returns the reason for stopping a task, if its volumes are about to be replaced or belong to another node.
-    pub fn reason(&self, task: &Task) -> Option<String> {
+    pub fn reason(&self, task: &Task) -> Option<Reason> {
         let node = task.node.filter(|_| task.status.state >= TaskState::Assigned)?;
+        let mut kind = StopReason::Volume;
         let what = match (&self.group.phase, self.group.owner) {
             (Phase::Restoring(restore), _) if restore.is_filled && restore.converts().is_some() => {
                 "is being converted".to_owned()
@@ -85,12 +86,15 @@ impl<'a> Tie<'a> {
             (_, Some(owner)) if owner != node => format!("is now on node {}", self.state.node_name(owner)),
             (Phase::Stopping(moving), _) => {
                 let drained = self.state.node(node).and_then(|node| drain::reason(node));
+                if drained.is_some() {
+                    kind = StopReason::VolumeDrained;
+                }
                 let because = drained.map(|reason| format!(", because {reason}")).unwrap_or_default();
                 format!("moves to node {}{because}", self.state.node_name(moving.to))
             }
             _ => return None,
         };
-        Some(format!("{FOR_VOLUME}{} {what}", self.name))
+        Some(kind.with(format!("{FOR_VOLUME}{} {what}", self.name)))
     }
 
     /// Places a task on the owner, or explains why it waits. `node` is the node of a global service's task.
@@ -138,8 +142,7 @@ fn waits_for(state: &State, name: &str, group: &VolumeGroup) -> Option<String> {
 pub(super) fn has_its_data(state: &State, task: &Task) -> bool {
     let away = state.tasks_of_slot(task.service, task.slot).filter(|other| other.has_run() && other.node != task.node);
     let last_away = away.max_by_key(|other| other.running_since);
-    last_away.is_some_and(|other| matches!(other.stop_reason(), StopReason::Volume { .. }))
-        || Tie::of(state, task).is_some()
+    last_away.is_some_and(|other| other.stop_reason().is_for_volume()) || Tie::of(state, task).is_some()
 }
 
 /// Creates and extends groups, if these changed nodes or the services on the agenda may need that.

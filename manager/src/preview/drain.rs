@@ -82,7 +82,7 @@ fn fate(before: &State, trial: &Trial, node: &Node, task: &Task, stuck: &BTreeMa
     match (next.node.filter(|_| next.status.state >= TaskState::Assigned), cannot_move) {
         (None, _) if next.is_unplaced() => told(Fate::Waits, next.status.error.clone()),
         (Some(on), _) if on == node.id && node.is_lost() => {
-            told(Fate::Waits, home::remark(after, next, trial.now).unwrap_or_default())
+            told(Fate::Waits, home::remark(after, next, trial.now).unwrap_or_default().text)
         }
         (_, Some(why)) => told(Fate::Stays, why),
         (Some(on), None) if on != node.id => pb::DrainedTask {

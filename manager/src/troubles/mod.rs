@@ -203,8 +203,7 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
         return None;
     }
     let held = |task: &Arc<Task>| {
-        let remark =
-            home::remark(state, task, now).filter(|remark| StopReason::of(remark) == StopReason::WaitsForData)?;
+        let remark = home::remark(state, task, now).filter(|remark| remark.kind == StopReason::WaitsForData)?;
         Some(format!("{} cannot be replaced: {remark}", task.short_name()))
     };
     let runs = |slot: Slot| {

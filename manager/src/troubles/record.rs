@@ -2,7 +2,7 @@
 
 use rswarm_store::State;
 use rswarm_types::finding::Code;
-use rswarm_types::message::HELD;
+use rswarm_types::message::{StopReason, TaskFailure};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, Risk};
 use rswarm_types::spec::MountKind;
@@ -97,10 +97,12 @@ fn unprotected_folders(state: &State, service: &Service) -> Vec<Finding> {
 
 fn held_task(state: &State, service: &Service) -> Option<Finding> {
     state.tasks_of_service(service.id).filter(|task| task.is_live()).find_map(|task| {
-        let why = gate::remark(state, task).unwrap_or_else(|| task.status.error.clone());
+        let why = match gate::remark(state, task) {
+            Some(remark) => (remark.kind == StopReason::Held).then_some(remark.text)?,
+            None => (task.status.failure() == TaskFailure::Held).then(|| task.status.error.clone())?,
+        };
         let advice = format!("rswarm stack data {}", service.spec.stack()?);
-        why.starts_with(HELD)
-            .then(|| finding(Code::TaskHeld, true, service, &format!("{} {why}", task.short_name()), advice))
+        Some(finding(Code::TaskHeld, true, service, &format!("{} {why}", task.short_name()), advice))
     })
 }
 

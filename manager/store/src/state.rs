@@ -129,6 +129,11 @@ impl State {
         self.cluster().map_or(FEATURE_LEVEL, |cluster| cluster.feature_level)
     }
 
+    /// Returns the kind of a task's error or reason, if all managers would store it.
+    pub fn storable<Kind>(&self, kind: Kind) -> Option<Kind> {
+        (self.level() >= rswarm_types::level::KINDS_LEVEL).then_some(kind)
+    }
+
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.nodes.get(&id).map(|row| &row.record)
     }

@@ -10,6 +10,7 @@ use rswarm_metrics::recorded::{CONTAINER_DELETE, CONTAINER_START};
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
 use rswarm_types::device::is_class;
 use rswarm_types::image_fetch::{ImageFetch, NextImage};
+use rswarm_types::message::TaskFailure;
 use rswarm_types::sort::SortExt;
 use rswarm_types::standalone::RestartRule;
 use rswarm_types::task::TaskStatus;
@@ -497,7 +498,8 @@ impl Agent {
         let (image_port, image_volumes) = (old.image_port, old.image_volumes.clone());
         self.report(
             id,
-            TaskStatus { state: TaskState::Ready, error, image_port, image_volumes, ..TaskStatus::default() },
+            TaskStatus { state: TaskState::Ready, image_port, image_volumes, ..TaskStatus::default() }
+                .with_error(TaskFailure::Other, error),
         );
     }
 

@@ -2,6 +2,7 @@
 
 use rswarm_types::TaskId;
 use rswarm_types::image_fetch::{FetchState, ImageFetch};
+use rswarm_types::message::{HELD, TaskFailure};
 use rswarm_types::task::TaskStatus;
 use rswarm_types::task_state::TaskState;
 use tokio::task::{Id, JoinError};
@@ -67,7 +68,8 @@ impl Agent {
                             local.status.error.clear();
                         }
                     }
-                    Err(PrepareError::Waiting(why)) => self.note_waiting(task, why),
+                    Err(PrepareError::Waiting(why)) => self.note_waiting(task, TaskFailure::Other, why),
+                    Err(PrepareError::Held(why)) => self.note_waiting(task, TaskFailure::Held, format!("{HELD}{why}")),
                     Err(PrepareError::Rejected(why)) => self.fail(task, TaskState::Rejected, why, None),
                     Err(PrepareError::NoSpace(why)) => {
                         self.local(task).status.lacks_space = true;
@@ -112,11 +114,11 @@ impl Agent {
     }
 
     /// Reports why a task cannot be prepared yet. The next plan prepares it again.
-    fn note_waiting(&mut self, task: TaskId, error: String) {
+    fn note_waiting(&mut self, task: TaskId, kind: TaskFailure, error: String) {
         let status = self.local(task).status.clone();
         if status.error != error && !status.state.is_terminal() {
             tracing::warn!(task.id = %task, reason = error, "a container waits");
-            self.report(task, TaskStatus { error, ..status });
+            self.report(task, status.with_error(kind, error));
         }
     }
 
@@ -141,7 +143,7 @@ impl Agent {
             return;
         }
         let sandbox_gone = local.sandbox == SandboxState::Absent;
-        let status = TaskStatus { state, error, exit_code, sandbox_gone, pid: 0, ..local.status.clone() };
-        self.report(task, status);
+        let status = TaskStatus { state, exit_code, sandbox_gone, pid: 0, ..local.status.clone() };
+        self.report(task, status.with_error(TaskFailure::Other, error));
     }
 }

@@ -13,7 +13,7 @@ use rswarm_overlay::desired::{Isolation, isolation};
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::limits::{DRAIN_WAIT_MS, SHUTDOWN_GRACE_MAX_MS, SHUTDOWN_ORDER_GRACE_MAX_MS, STOP_GRACE_MS};
-use rswarm_types::message::{EXITED, OUT_OF_MEMORY, UNHEALTHY};
+use rswarm_types::message::{EXITED, HOST_RESTARTED, OUT_OF_MEMORY, TaskFailure, UNHEALTHY};
 use rswarm_types::session::Settled;
 use rswarm_types::spec::PortConfig;
 use rswarm_types::task::TaskStatus;
@@ -318,7 +318,9 @@ fn assigned_task(task: &AssignedTask, local: &Local, has_sandbox: bool, moment: 
             outlook.steps.push(Step::Report(task.id, Box::new(status)));
         }
         Some(Container::Lost(why)) => {
-            let status = if wants_stop { shut_down(local) } else { failed(local, format!("container lost: {why}")) };
+            let kind = if why == HOST_RESTARTED { TaskFailure::HostRestarted } else { TaskFailure::Other };
+            let status =
+                if wants_stop { shut_down(local) } else { failed(local, kind, format!("container lost: {why}")) };
             outlook.steps.push(Step::Report(task.id, Box::new(status)));
         }
         Some(Container::Running { pid, .. }) => running(task, local, *pid, moment, outlook),
@@ -326,7 +328,7 @@ fn assigned_task(task: &AssignedTask, local: &Local, has_sandbox: bool, moment: 
             let status = if wants_stop {
                 shut_down(local)
             } else {
-                failed(local, "container lost: it no longer exists on this node".into())
+                failed(local, TaskFailure::Other, "container lost: it no longer exists on this node".into())
             };
             outlook.steps.push(Step::Report(task.id, Box::new(status)));
         }
@@ -371,7 +373,9 @@ fn not_started(task: &AssignedTask, local: &Local, has_sandbox: bool, moment: Mo
         Some(problem) if has_sandbox => {
             let give_up = problem.since_ms.saturating_add(NETWORK_PATIENCE_MS);
             if problem.is_final || moment.now_ms >= give_up {
-                outlook.steps.push(Step::Report(task.id, Box::new(failed(local, problem.text.clone()))));
+                outlook
+                    .steps
+                    .push(Step::Report(task.id, Box::new(failed(local, TaskFailure::Other, problem.text.clone()))));
             } else {
                 outlook.wake_at(give_up);
             }
@@ -427,13 +431,15 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
         advance(task.id, local, TaskState::Starting, "starting", outlook);
     } else if status.state == TaskState::Starting && task.spec.is_compose() {
         // Compose's commands return once a container has started, and show whether it is healthy.
-        let error = match &local.wellness {
+        let (error, error_kind) = match &local.wellness {
             Wellness::Unknown => return,
-            Wellness::Unhealthy(words) if status.error.is_empty() => format!("{UNHEALTHY}{words}"),
-            _ => status.error.clone(),
+            Wellness::Unhealthy(words) if status.error.is_empty() => {
+                (format!("{UNHEALTHY}{words}"), Some(TaskFailure::Unhealthy))
+            }
+            _ => (status.error.clone(), status.error_kind),
         };
         if (status.pid, &status.error) != (pid, &error) {
-            let status = TaskStatus { pid, error, host_ports: local.host_ports.clone(), ..status.clone() };
+            let status = TaskStatus { pid, error, error_kind, host_ports: local.host_ports.clone(), ..status.clone() };
             outlook.steps.push(Step::Report(task.id, Box::new(status)));
         }
     }
@@ -513,7 +519,7 @@ fn ended(task: &AssignedTask, local: &Local, code: i32, oom: bool) -> TaskStatus
     let status = match (&local.wellness, code) {
         _ if task.desired >= DesiredState::Shutdown => shut_down(local),
         (Wellness::Unhealthy(words), _) if is_replaced_as_unhealthy(task, local) => {
-            failed(local, format!("{UNHEALTHY}{words}"))
+            failed(local, TaskFailure::Unhealthy, format!("{UNHEALTHY}{words}"))
         }
         (_, 0) => TaskStatus {
             state: TaskState::Complete,
@@ -521,8 +527,8 @@ fn ended(task: &AssignedTask, local: &Local, code: i32, oom: bool) -> TaskStatus
             error: String::new(),
             ..final_status(local)
         },
-        _ if oom => failed(local, format!("{EXITED}{OUT_OF_MEMORY} (exit {code})")),
-        _ => failed(local, format!("{EXITED}non-zero exit ({code})")),
+        _ if oom => failed(local, TaskFailure::Exit, format!("{EXITED}{OUT_OF_MEMORY} (exit {code})")),
+        _ => failed(local, TaskFailure::Exit, format!("{EXITED}non-zero exit ({code})")),
     };
     TaskStatus { exit_code: Some(code), ..status }
 }
@@ -531,8 +537,8 @@ fn shut_down(local: &Local) -> TaskStatus {
     TaskStatus { state: TaskState::Shutdown, message: "shutdown".into(), error: String::new(), ..final_status(local) }
 }
 
-fn failed(local: &Local, error: String) -> TaskStatus {
-    TaskStatus { state: TaskState::Failed, error, ..final_status(local) }
+fn failed(local: &Local, kind: TaskFailure, error: String) -> TaskStatus {
+    TaskStatus { state: TaskState::Failed, ..final_status(local) }.with_error(kind, error)
 }
 
 fn final_status(local: &Local) -> TaskStatus {

@@ -8,7 +8,6 @@ use rswarm_runtime::volume::{Held, Volume, VolumeError};
 use rswarm_runtime::{blocking, disks};
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
-use rswarm_types::message::HELD;
 use rswarm_types::spec::{Mount, MountKind};
 use rswarm_types::{TaskId, shell};
 
@@ -38,7 +37,7 @@ impl RealHost {
             let must_exist = !mount.bind.project_path.is_empty() && !mount.bind.create_source && !mount.read_only;
             if must_exist && !task.spec.mode.is_job() && is_missing(folder.clone()).await {
                 let why = told("it is missing; put it back, or create it to start empty".to_owned());
-                return Err(PrepareError::Waiting(format!("{HELD}{why}")));
+                return Err(PrepareError::Held(why));
             }
         }
         Ok(())

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use rswarm_runtime::{HostPath, blocking};
 use rswarm_types::assignment::AssignedTask;
-use rswarm_types::message::HELD;
 use rswarm_types::validate::volume_name;
 
 use crate::host::PrepareError;
@@ -31,7 +30,7 @@ pub(super) async fn check(task: &AssignedTask) -> Result<(), PrepareError> {
     match found.map_err(|error| PrepareError::Failed(error.to_string()))? {
         None => Ok(()),
         Some(why) if task.is_standalone() || task.spec.is_one_off() => Err(PrepareError::Failed(why)),
-        Some(why) => Err(PrepareError::Waiting(format!("{HELD}{why}"))),
+        Some(why) => Err(PrepareError::Held(why)),
     }
 }
 

@@ -153,10 +153,10 @@ fn record(own: &Container, local: Option<&pb::Container>, no_trunc: bool) -> Obj
 fn health<'a>(own: &Container, local: Option<&'a pb::Container>) -> &'a str {
     let Some(task) = own.task.as_ref().filter(|_| own.is_running()) else { return "" };
     let is_checked = task.spec.task.container.healthcheck.as_ref().is_some_and(|check| !check.is_disabled());
-    match (local, TaskFailure::of(&task.status.error)) {
+    match (local, task.status.failure()) {
         (Some(local), _) if local.health == "none" => "",
         (Some(local), _) => &local.health,
-        (None, TaskFailure::Unhealthy { .. }) => "unhealthy",
+        (None, TaskFailure::Unhealthy) => "unhealthy",
         (None, _) if task.status.state == TaskState::Starting => "starting",
         (None, _) if is_checked => "healthy",
         (None, _) => "",

@@ -24,7 +24,7 @@ wire_struct!(StackChange => pb::StackChange {
     backup, without_backup, looked_up, starting, others, takeover
 });
 wire_struct!(NewTask => pb::NewTask {
-    id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of, cause; slot
+    id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of, cause, cause_kind; slot
 });
 wire_struct!(Difference => pb::SettingChange { field, before, after });
 wire_struct!(Violation => pb::Violation { field, message });
@@ -332,13 +332,17 @@ impl Wire for Change {
             Self::AssignTask { task, version, node } => {
                 Pb::AssignTask(m::AssignTask { task: task.to_pb(), version: *version, node: node.to_pb() })
             }
-            Self::ExplainTask { task, version, error } => {
-                Pb::ExplainTask(m::ExplainTask { task: task.to_pb(), version: *version, error: error.clone() })
-            }
-            Self::SetDesired { task, version, desired, reason } => Pb::SetDesired(m::SetDesired {
+            Self::ExplainTask { task, version, error, kind } => Pb::ExplainTask(m::ExplainTask {
+                task: task.to_pb(),
+                version: *version,
+                error: error.clone(),
+                kind: kind.to_pb(),
+            }),
+            Self::SetDesired { task, version, desired, reason, kind } => Pb::SetDesired(m::SetDesired {
                 task: task.to_pb(),
                 version: *version,
                 desired: desired.to_pb(),
+                kind: kind.to_pb(),
                 reason: reason.clone(),
             }),
             Self::OrphanTask { task, reason } => {
@@ -384,13 +388,17 @@ impl Wire for Change {
             Pb::AssignTask(m) => {
                 Self::AssignTask { task: Wire::from_pb(m.task)?, version: m.version, node: Wire::from_pb(m.node)? }
             }
-            Pb::ExplainTask(m) => {
-                Self::ExplainTask { task: Wire::from_pb(m.task)?, version: m.version, error: m.error }
-            }
+            Pb::ExplainTask(m) => Self::ExplainTask {
+                task: Wire::from_pb(m.task)?,
+                version: m.version,
+                error: m.error,
+                kind: Wire::from_pb(m.kind)?,
+            },
             Pb::SetDesired(m) => Self::SetDesired {
                 task: Wire::from_pb(m.task)?,
                 version: m.version,
                 desired: Wire::from_pb(m.desired)?,
+                kind: Wire::from_pb(m.kind)?,
                 reason: m.reason,
             },
             Pb::OrphanTask(m) => Self::OrphanTask { task: Wire::from_pb(m.task)?, reason: m.reason },

@@ -3,6 +3,7 @@
 use rswarm_types::TaskId;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, Meta, RootCa, RootChange, UnlockKey};
 use rswarm_types::host_network::HostNetwork;
+use rswarm_types::message::{StopReason, TaskFailure};
 use rswarm_types::network::{Addresses, LocalNetwork, Network, SubnetBlock};
 use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
@@ -23,6 +24,14 @@ wire_enum!(UpdateState {
     Updating = 0, Paused = 1, Completed = 2, RollbackStarted = 3, RollbackPaused = 4, RollbackCompleted = 5
 });
 wire_enum!(DesiredState { Ready = 0, Running = 1, Shutdown = 2, Remove = 3 });
+wire_enum!(StopReason {
+    Other = 0, Replaced = 1, Volume = 2, VolumeDrained = 3, NodeDrained = 4,
+    NodeUnavailable = 5, WaitsForData = 6, WaitsForServices = 7, Held = 8, WaitsForBackup = 9,
+    WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12
+});
+wire_enum!(TaskFailure {
+    Other = 0, Exit = 1, HostRestarted = 2, Unhealthy = 3, Held = 4
+});
 wire_enum!(EndpointState { Starting = 0, Ready = 1, Draining = 2, Dead = 3 });
 
 wire_struct!(Meta => pb::Meta { version, created_at, updated_at });
@@ -118,7 +127,7 @@ impl crate::Wire for RunState {
 
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port,
-    image_volumes, fetch
+    image_volumes, fetch, error_kind
 });
 wire_struct!(Attachment => pb::Attachment { network, addresses, aliases });
 

@@ -482,7 +482,13 @@ fn commands_survive() {
                 spec_of: Some(TaskId(2)),
                 ..Default::default()
             })),
-            Change::SetDesired { task: TaskId(1), version: 2, desired: DesiredState::Remove, reason: "r".into() },
+            Change::SetDesired {
+                task: TaskId(1),
+                version: 2,
+                desired: DesiredState::Remove,
+                reason: "r".into(),
+                kind: None,
+            },
             Change::SetUpdateStatus {
                 service: ServiceId(1),
                 version: 2,

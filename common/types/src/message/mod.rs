@@ -1,6 +1,7 @@
 //! The meaning of messages that are stored, replicated or sent to other nodes as plain text.
 //!
 //! Other releases write and read the same texts, so they must not change. Callers match on these enums, not on words.
+//! Tasks record their [`StopReason`] and [`TaskFailure`], so only older records need their texts classified.
 
 use crate::TaskId;
 use crate::spec::Dependency;
@@ -12,37 +13,40 @@ pub const UNHEALTHY: &str = "unhealthy container: ";
 /// End of the error of a task whose container was lost in a reboot.
 pub const HOST_RESTARTED: &str = "the host restarted";
 
-/// How a task has failed.
+/// The kind of a task's error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TaskFailure<'a> {
+pub enum TaskFailure {
+    /// The program has started, and has exited with an error.
+    Exit,
     /// The container was lost in a reboot, which is not a fault of the service.
     HostRestarted,
-    /// The health check has failed. `verdict` has the worker's words, and `output` those of the check.
-    Unhealthy {
-        verdict: Option<&'a str>,
-        output: Option<&'a str>,
-    },
+    Unhealthy,
+    /// The task does not start until the user acts.
+    Held,
     Other,
 }
 
-impl<'a> TaskFailure<'a> {
-    /// Returns whether a task's error comes from its program, and not from a failed start.
-    pub fn is_exit(error: &str) -> bool {
-        error.starts_with(EXITED)
-    }
-
-    /// Classifies a task's error.
-    pub fn of(error: &'a str) -> Self {
-        match error.strip_prefix(UNHEALTHY) {
-            Some(words) if words.starts_with("the health check") => {
-                let (verdict, output) = words.split_once(": ").unzip();
-                Self::Unhealthy { verdict: verdict.or(Some(words)), output }
-            }
-            Some(output) => Self::Unhealthy { verdict: None, output: Some(output) },
-            None if error.ends_with(HOST_RESTARTED) => Self::HostRestarted,
-            None => Self::Other,
+impl TaskFailure {
+    /// Classifies an error that was recorded below feature level 7, without its kind.
+    pub(crate) fn of_older(error: &str) -> Self {
+        match () {
+            () if error.starts_with(UNHEALTHY) => Self::Unhealthy,
+            () if error.starts_with(EXITED) => Self::Exit,
+            () if error.starts_with(HELD) => Self::Held,
+            () if error.ends_with(HOST_RESTARTED) => Self::HostRestarted,
+            () => Self::Other,
         }
     }
+}
+
+/// Splits the error of an unhealthy task for display: into the worker's words, and the output of the check.
+pub fn health_words(error: &str) -> Option<(Option<&str>, Option<&str>)> {
+    let words = error.strip_prefix(UNHEALTHY)?;
+    if !words.starts_with("the health check") {
+        return Some((None, Some(words)));
+    }
+    let (verdict, output) = words.split_once(": ").unzip();
+    Some((verdict.or(Some(words)), output))
 }
 
 /// Returns a task's error without Docker's prefix.
@@ -136,7 +140,7 @@ pub const HELD: &str = "is held: ";
 /// [`StopReason::WaitsForBackup`].
 pub const WAITS_FOR_BACKUP: &str = "its stack is being backed up before the new version starts";
 
-/// The two texts of [`StopReason::ByUser`].
+/// The texts of [`StopReason::StoppedByUser`] and [`StopReason::RestartedByUser`].
 pub const STOPPED_BY_USER: &str = "the service was stopped";
 pub const RESTARTED_BY_USER: &str = "the service was restarted";
 
@@ -144,56 +148,86 @@ pub const RESTARTED_BY_USER: &str = "the service was restarted";
 pub const WAITS_FOR_IMAGE: &str = "runs until its node has the new image";
 
 /// The reason why the managers have stopped a task, or why a live task waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StopReason<'a> {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StopReason {
     /// An update or a rollback has replaced the task.
     Replaced,
     /// The task's volumes move or are replaced.
-    Volume {
-        is_drain: bool,
-    },
+    Volume,
+    /// The task's volumes move, because their node is drained.
+    VolumeDrained,
     NodeDrained,
     /// The node cannot run the task. For a live task, this means that the node is lost.
     NodeUnavailable,
     /// The task stays on a lost node, because its volumes are there.
     WaitsForData,
-    /// The task has unmet dependencies, such as `db (service_healthy), queue (service_started)`.
-    WaitsForServices(&'a str),
-    /// The task's replacement has unmet dependencies.
-    UpdateWaitsForServices(&'a str),
+    /// The task or its replacement has unmet dependencies.
+    WaitsForServices,
     /// The task or its replacement does not start until the user acts.
     Held,
     WaitsForBackup,
     /// An update replaces the task after a download.
     WaitsForImage,
-    /// A user has stopped or restarted the service.
-    ByUser,
+    StoppedByUser,
+    RestartedByUser,
+    #[default]
     Other,
 }
 
-impl<'a> StopReason<'a> {
-    /// Classifies a task's `desired_reason`.
-    pub fn of(reason: &'a str) -> Self {
+/// A [`StopReason`] with its words for users.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reason {
+    pub kind: StopReason,
+    pub text: String,
+}
+
+impl Reason {
+    /// Returns a reason on which no decision depends.
+    pub fn other(text: impl Into<String>) -> Self {
+        StopReason::Other.with(text)
+    }
+}
+
+impl std::fmt::Display for Reason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl StopReason {
+    pub fn with(self, text: impl Into<String>) -> Reason {
+        Reason { kind: self, text: text.into() }
+    }
+
+    /// Classifies a reason that was recorded below feature level 7, without its kind.
+    pub(crate) fn of_older(reason: &str) -> Self {
         match reason {
             BY_UPDATE | BY_ROLLBACK => Self::Replaced,
-            STOPPED_BY_USER | RESTARTED_BY_USER => Self::ByUser,
+            STOPPED_BY_USER => Self::StoppedByUser,
+            RESTARTED_BY_USER => Self::RestartedByUser,
             WAITS_FOR_BACKUP => Self::WaitsForBackup,
             _ if reason.starts_with(WAITS_FOR_IMAGE) => Self::WaitsForImage,
             _ if reason.starts_with(HELD) => Self::Held,
-            _ if reason.starts_with(FOR_VOLUME) => Self::Volume { is_drain: reason.contains(IS_DRAINED) },
+            _ if reason.starts_with(FOR_VOLUME) && reason.contains(IS_DRAINED) => Self::VolumeDrained,
+            _ if reason.starts_with(FOR_VOLUME) => Self::Volume,
             _ if reason.ends_with(WAITS_FOR_DATA) => Self::WaitsForData,
             _ if reason.contains(IS_DRAINED) => Self::NodeDrained,
             _ if reason.starts_with(FOR_NODE) => Self::NodeUnavailable,
-            _ => match reason.split_once(WAITS_FOR_SERVICES) {
-                Some(("", services)) => Self::WaitsForServices(services),
-                Some((_, services)) => Self::UpdateWaitsForServices(services),
-                None => Self::Other,
-            },
+            _ if reason.contains(WAITS_FOR_SERVICES) => Self::WaitsForServices,
+            _ => Self::Other,
         }
     }
 
     pub fn is_drain(self) -> bool {
-        matches!(self, Self::NodeDrained | Self::Volume { is_drain: true })
+        matches!(self, Self::NodeDrained | Self::VolumeDrained)
+    }
+
+    pub fn is_for_volume(self) -> bool {
+        matches!(self, Self::Volume | Self::VolumeDrained)
+    }
+
+    pub fn is_by_user(self) -> bool {
+        matches!(self, Self::StoppedByUser | Self::RestartedByUser)
     }
 
     pub fn is_node_unavailable(self) -> bool {

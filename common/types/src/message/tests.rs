@@ -4,16 +4,22 @@ use super::*;
 
 #[test]
 fn released_errors_of_tasks_keep_their_meaning() {
-    let unhealthy = |verdict, output| TaskFailure::Unhealthy { verdict, output };
-    let exited = Some("the health check exited with 1");
     for (error, failure) in [
         ("container lost: the host restarted", TaskFailure::HostRestarted),
-        ("unhealthy container: the health check exited with 1", unhealthy(exited, None)),
-        ("unhealthy container: the health check exited with 1: a: b", unhealthy(exited, Some("a: b"))),
-        ("unhealthy container: wget: refused", unhealthy(None, Some("wget: refused"))),
-        ("task: non-zero exit (1)", TaskFailure::Other),
+        ("unhealthy container: the health check exited with 1", TaskFailure::Unhealthy),
+        ("task: non-zero exit (1)", TaskFailure::Exit),
+        ("is held: cannot use /srv/db", TaskFailure::Held),
+        ("No such image: web", TaskFailure::Other),
     ] {
-        assert_eq!(TaskFailure::of(error), failure, "{error}");
+        assert_eq!(TaskFailure::of_older(error), failure, "{error}");
+    }
+    let exited = Some("the health check exited with 1");
+    for (error, words) in [
+        ("unhealthy container: the health check exited with 1", (exited, None)),
+        ("unhealthy container: the health check exited with 1: a: b", (exited, Some("a: b"))),
+        ("unhealthy container: wget: refused", (None, Some("wget: refused"))),
+    ] {
+        assert_eq!(health_words(error), Some(words), "{error}");
     }
     assert_eq!(bare_error("task: non-zero exit (1)"), "non-zero exit (1)");
     assert_eq!(bare_error("No such image: web"), "No such image: web");
@@ -49,17 +55,17 @@ fn released_stop_reasons_keep_their_meaning() {
     for (text, reason) in [
         ("replaced by an update of the service", StopReason::Replaced),
         ("replaced by a rollback of the service", StopReason::Replaced),
-        ("its volume db moves to node n3", StopReason::Volume { is_drain: false }),
-        ("its volume db moves to node n3, because node n2 is drained", StopReason::Volume { is_drain: true }),
+        ("its volume db moves to node n3", StopReason::Volume),
+        ("its volume db moves to node n3, because node n2 is drained", StopReason::VolumeDrained),
         ("node n2 is drained; its data stays there: db", StopReason::NodeDrained),
         ("node n2 is down", StopReason::NodeUnavailable),
         ("node n2 is down; waiting forever for it, since its data is there", StopReason::WaitsForData),
-        ("waits for db (service_healthy)", StopReason::WaitsForServices("db (service_healthy)")),
-        ("its update waits for db (service_healthy)", StopReason::UpdateWaitsForServices("db (service_healthy)")),
+        ("waits for db (service_healthy)", StopReason::WaitsForServices),
+        ("its update waits for db (service_healthy)", StopReason::WaitsForServices),
         ("the service was scaled down", StopReason::Other),
         ("", StopReason::Other),
     ] {
-        assert_eq!(StopReason::of(text), reason, "{text}");
+        assert_eq!(StopReason::of_older(text), reason, "{text}");
     }
 }
 

@@ -42,7 +42,7 @@ fn newest(lab: &Lab, service: ServiceId) -> Arc<Task> {
 }
 
 fn said(lab: &Lab, task: &Task) -> String {
-    remark(&lab.state, task, TimestampMs(lab.now)).unwrap_or_default()
+    remark(&lab.state, task, TimestampMs(lab.now)).unwrap_or_default().text
 }
 
 fn force(lab: &mut Lab, service: ServiceId) {

@@ -114,7 +114,7 @@ fn waiting_for(conditions: &[(&str, DependencyCondition)]) -> ServiceSpec {
 }
 
 fn remark(lab: &Lab, id: ServiceId) -> Option<String> {
-    lab.tasks(id).iter().find_map(|task| depend::remark(&lab.state, task))
+    lab.tasks(id).iter().find_map(|task| depend::remark(&lab.state, task)).map(|remark| remark.text)
 }
 
 #[test]

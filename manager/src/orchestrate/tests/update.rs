@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rswarm_types::message::StopReason;
 use rswarm_types::service::UpdateState;
 use rswarm_types::spec::{RestartCondition, ServiceSpec, SpreadPreference, UpdateConfig, UpdateOrder};
+use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, ServiceId};
 
@@ -408,5 +410,17 @@ fn updated_tasks_stay_spread() {
         bump(&mut lab, web);
         lab.run_for(30 * SECOND);
         assert_eq!(lab.running_nodes(web), [2, 2, 3, 3, 4, 4]);
+    }
+}
+
+#[test]
+fn a_replaced_task_records_the_kind_of_its_reason() {
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+        let (mut lab, web) = lab(with_update(1, UpdateConfig { order, ..UpdateConfig::default() }));
+        let old = lab.running(web)[0].id;
+        bump(&mut lab, web);
+        lab.run_for(60 * SECOND);
+        let reworded = Task { desired_reason: "other words".into(), ..Task::clone(lab.state.task(old).unwrap()) };
+        assert_eq!(reworded.stop_reason(), StopReason::Replaced, "{order}");
     }
 }

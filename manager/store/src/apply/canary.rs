@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rswarm_types::command::{Answer, NewTask};
 use rswarm_types::edge::domain;
 use rswarm_types::level::ROLLBACK_LEVEL;
+use rswarm_types::message::StopReason;
 use rswarm_types::service::{NOT_PROMOTED, Service, Trial, UpdateState, UpdateStatus};
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
@@ -128,7 +129,13 @@ impl Draft {
         };
         let rejected: Vec<Arc<Task>> = self.state.tasks_of_service(service.id).filter(is_rejected).cloned().collect();
         for task in rejected {
-            self.set_desired(task.id, task.meta.version, DesiredState::Shutdown, NOT_PROMOTED);
+            self.set_desired(
+                task.id,
+                task.meta.version,
+                DesiredState::Shutdown,
+                NOT_PROMOTED,
+                self.state.storable(StopReason::Other),
+            );
         }
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use rswarm_types::command::{Answer, RetiredNumber};
 use rswarm_types::host_network::HostNetwork;
 use rswarm_types::limits::NODE_NUMBER_REST_MS;
+use rswarm_types::message::TaskFailure;
 use rswarm_types::node::SYMPTOMS_MAX;
 use rswarm_types::node::{Membership, Node, NodeDescription, NodeState, NodeStatus};
 use rswarm_types::site::SiteChange;
@@ -316,7 +317,7 @@ impl Draft {
         if !task.status.state.is_terminal() {
             task.status.state = TaskState::Orphaned;
             task.status.message = "orphaned".into();
-            task.status.error = reason.into();
+            (task.status.error, task.status.error_kind) = (reason.into(), self.state.storable(TaskFailure::Other));
             task.status.at = self.wall;
             task.status.applied = self.at;
         }

@@ -11,9 +11,9 @@ impl Draft {
             Change::CreateTask(task) => self.create_task(task),
             Change::AllocateTask { task } => self.allocate_task(*task),
             Change::AssignTask { task, version, node } => self.assign_task(*task, *version, *node),
-            Change::ExplainTask { task, version, error } => self.explain_task(*task, *version, error),
-            Change::SetDesired { task, version, desired, reason } => {
-                self.set_desired(*task, *version, *desired, reason);
+            Change::ExplainTask { task, version, error, kind } => self.explain_task(*task, *version, error, *kind),
+            Change::SetDesired { task, version, desired, reason, kind } => {
+                self.set_desired(*task, *version, *desired, reason, *kind);
             }
             Change::OrphanTask { task, reason } => {
                 if let Some(task) = self.task(*task) {

@@ -39,7 +39,8 @@ impl Draft {
         // A restarted daemon has forgotten the download, but still has the image.
         let fetch =
             reported.fetch.clone().or_else(|| task.status.fetch.clone()).filter(|_| self.state.level() >= FETCH_LEVEL);
-        let reported = &TaskStatus { image_port, image_volumes, fetch, ..reported.clone() };
+        let error_kind = reported.error_kind.and_then(|kind| self.state.storable(kind));
+        let reported = &TaskStatus { error_kind, image_port, image_volumes, fetch, ..reported.clone() };
         let known = &task.status;
         if known.state.agent_may_report(reported.state) {
             let mut status = reported.clone();

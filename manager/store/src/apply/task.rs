@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rswarm_types::command::{NewTask, RestartHistory};
 use rswarm_types::constraint::Constraint;
 use rswarm_types::level::HEALING_LEVEL;
+use rswarm_types::message::{StopReason, TaskFailure};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::spec::{Availability, Placement, RestartPolicy, ServiceSpec};
 use rswarm_types::task::{Task, TaskStatus};
@@ -62,6 +63,7 @@ impl Draft {
             start_after: new.start_after,
             replaces: new.replaces,
             cause: new.cause.clone(),
+            cause_kind: new.cause_kind,
             created: self.at,
             ..Task::default()
         });
@@ -122,7 +124,7 @@ impl Draft {
                 if task.status.error == error {
                     return;
                 }
-                task.status.error = error;
+                (task.status.error, task.status.error_kind) = (error, self.state.storable(TaskFailure::Other));
             }
         }
         self.stamp(&mut task);
@@ -203,23 +205,30 @@ impl Draft {
         max > 0 && self.state.tasks_on_node(node).filter(is_counted).count() as u64 >= max
     }
 
-    pub(super) fn explain_task(&mut self, id: TaskId, version: u64, error: &str) {
+    pub(super) fn explain_task(&mut self, id: TaskId, version: u64, error: &str, kind: Option<TaskFailure>) {
         let Some(mut task) = self.current_task(id, version) else { return };
         if task.status.state <= TaskState::Pending && task.status.error != error {
-            task.status.error = error.into();
+            (task.status.error, task.status.error_kind) = (error.into(), kind);
             self.stamp(&mut task);
             self.put_task(task);
         }
     }
 
-    pub(super) fn set_desired(&mut self, id: TaskId, version: u64, desired: DesiredState, reason: &str) {
+    pub(super) fn set_desired(
+        &mut self,
+        id: TaskId,
+        version: u64,
+        desired: DesiredState,
+        reason: &str,
+        kind: Option<StopReason>,
+    ) {
         let Some(mut task) = self.current_task(id, version) else { return };
         if desired <= task.desired {
             return;
         }
         if task.desired < DesiredState::Shutdown && desired >= DesiredState::Shutdown {
             task.stop_at = self.index;
-            task.desired_reason = reason.into();
+            (task.desired_reason, task.reason_kind) = (reason.into(), kind);
         }
         task.desired = desired;
         self.put_task(task);

@@ -1,6 +1,7 @@
 //! The bytes of services and tasks, without their specs.
 
 use rswarm_types::command::{Home, RestartHistory};
+use rswarm_types::message::{StopReason, TaskFailure};
 use rswarm_types::service::{
     KeptAddresses, Rebalance, Revision, Scaling, Service, SlotFailure, UpdateState, VirtualIp,
 };
@@ -12,6 +13,14 @@ use crate::digest::RowHash;
 
 unit_enums! {
     DesiredState { Ready = 0, Running = 1, Shutdown = 2, Remove = 3 }
+    StopReason {
+        Other = 0, Replaced = 1, Volume = 2, VolumeDrained = 3, NodeDrained = 4,
+        NodeUnavailable = 5, WaitsForData = 6, WaitsForServices = 7, Held = 8, WaitsForBackup = 9,
+        WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12
+    }
+    TaskFailure {
+        Other = 0, Exit = 1, HostRestarted = 2, Unhealthy = 3, Held = 4
+    }
     UpdateState { Updating = 0, Paused = 1, Completed = 2, RollbackStarted = 3, RollbackPaused = 4, RollbackCompleted = 5 }
 }
 
@@ -24,7 +33,7 @@ records! {
     Attachment { network, addresses, aliases }
     TaskStatus {
         state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port;
-        fetch;; image_volumes
+        fetch, error_kind;; image_volumes
     }
     Home { node, at, sources }
     RestartHistory { service, slot, spec_version, attempts, times, failures, full_nodes, home, succeeded_at, failed_at }
@@ -168,6 +177,8 @@ impl Canonical for WithSpec<'_, Task> {
             start_after,
             replaces,
             cause,
+            reason_kind,
+            cause_kind,
             leader,
             created,
             running_since,
@@ -197,6 +208,11 @@ impl Canonical for WithSpec<'_, Task> {
         if !cause.is_empty() {
             "cause".write(out);
             cause.write(out);
+        }
+        if reason_kind.or(*cause_kind).is_some() {
+            "kinds".write(out);
+            reason_kind.write(out);
+            cause_kind.write(out);
         }
     }
 }

@@ -218,6 +218,7 @@ fn body(state: &State, step: &Step) -> Body {
             version: task_version,
             desired: [DesiredState::Running, DesiredState::Shutdown, DesiredState::Remove][usize::from(c % 3)],
             reason: "r".into(),
+            kind: None,
         }),
         26 => one(Change::OrphanTask { task: met, reason: "r".into() }),
         27 => one(Change::RemoveTask { task: met }),

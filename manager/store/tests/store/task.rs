@@ -68,7 +68,12 @@ fn a_stale_change_is_dropped_and_the_rest_of_the_batch_is_not() {
     let service = cell.service(50, spec("web"));
     let [a, b] = [cell.pending(100, service, 1), cell.pending(101, service, 2)];
     let [version_a, version_b] = [a, b].map(|t| cell.task(t).meta.version);
-    cell.reconcile(vec![Change::ExplainTask { task: a, version: version_a, error: "no suitable node".into() }]);
+    cell.reconcile(vec![Change::ExplainTask {
+        task: a,
+        version: version_a,
+        error: "no suitable node".into(),
+        kind: None,
+    }]);
     cell.reconcile(vec![
         Change::AssignTask { task: a, version: version_a, node },
         Change::AssignTask { task: b, version: version_b, node },

@@ -10,7 +10,7 @@ use rswarm_client::human::{capital, ellipsis};
 use rswarm_client::{shell, status};
 use rswarm_types::TimestampMs;
 use rswarm_types::examination::DiskProbe;
-use rswarm_types::message::{Summary, TaskFailure, bare_error};
+use rswarm_types::message::{Summary, bare_error, health_words};
 use rswarm_types::node::NodeState;
 use rswarm_types::pressure::Resource;
 use rswarm_types::sort::SortExt as _;
@@ -224,8 +224,8 @@ fn failing(scene: &Scene<'_>, view: &ServiceView) -> Option<Problem> {
 /// Returns why a task has ended, with the output of its health check as code.
 pub fn failure(task: &Task) -> Text {
     let error = ellipsis(&task.status.error, CAUSE_CHARS_MAX);
-    match TaskFailure::of(&error) {
-        TaskFailure::Unhealthy { verdict, output } => {
+    match health_words(&error) {
+        Some((verdict, output)) => {
             let verdict = capital(verdict.unwrap_or("the health check failed"));
             match output {
                 Some(output) => text(format!("{verdict}: ")).code(output),

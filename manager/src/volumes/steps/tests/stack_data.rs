@@ -301,7 +301,7 @@ fn data_that_awaits_its_restore_gets_no_backup() {
     assert_eq!(due(&world), 0);
     let refusal = planned(&world.lab.state, ROWS, Action::Backup(Default::default()), &Default::default()).unwrap_err();
     deploy(&mut world.lab, up("db:2", ""));
-    for reason in [refusal, awaited_backup(&world.lab.state, world.lab.service(DB)).unwrap()] {
+    for reason in [refusal, awaited_backup(&world.lab.state, world.lab.service(DB)).unwrap().text] {
         assert!(reason.ends_with("rswarm stack restore --cancel shop"), "{reason}");
     }
 }

@@ -229,7 +229,7 @@ impl Cell {
 
     pub fn desire(&mut self, task: TaskId, desired: DesiredState) {
         let version = self.task(task).meta.version;
-        self.reconcile(vec![Change::SetDesired { task, version, desired, reason: "because".into() }]);
+        self.reconcile(vec![Change::SetDesired { task, version, desired, reason: "because".into(), kind: None }]);
     }
 
     pub fn down(&mut self, node: NodeId) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rswarm_api::pb;
 use rswarm_client::human::capital;
 use rswarm_client::shell;
-use rswarm_types::message::{Summary, TaskFailure};
+use rswarm_types::message::{Summary, health_words};
 use rswarm_types::parse::split_words;
 use rswarm_types::service::Service;
 use rswarm_types::sort::{CollectExt as _, SortExt as _};
@@ -161,7 +161,7 @@ fn explained(one: &pb::Explanation, spec: &ServiceSpec, slot: &[Arc<TaskRow>], t
         let failed = slot.iter().find(|row| row.task.has_failed(spec) && row.task.status.state == TaskState::Failed);
         why.logs = failed.map(|row| href_with("logs", &[("task", &row.task.id.to_string())]));
         let test = spec.task.container.healthcheck.as_ref().and_then(|check| check.test.get(1..)).unwrap_or_default();
-        if matches!(TaskFailure::of(error), TaskFailure::Unhealthy { .. }) && !test.is_empty() {
+        if health_words(error).is_some() && !test.is_empty() {
             why.reasons.push(Reason { text: "The health check runs".into(), code: test.join(" "), fits: Vec::new() });
         }
     }
