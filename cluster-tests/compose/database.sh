@@ -7,6 +7,9 @@ docker compose up -d
 docker compose -p staging up -d
 mv /srv/shop /srv/store && cd /srv/store
 docker compose up -d
+mv db pg && sed -i 's|./db:|./pg:|' compose.yaml
+docker compose up -d
+mv pg db && sed -i 's|./pg:|./db:|' compose.yaml
 mv /srv/store /srv/shop && cd /srv/shop
 mkdir /srv/ci && cp -a /srv/shop /srv/ci && cd /srv/ci/shop
 docker compose up -d

@@ -118,6 +118,8 @@ pub struct Tracker {
     /// The service's version after the command's change. If the command does not know it, the version in the first
     /// message.
     version: Option<u64>,
+    /// The command has changed the service's spec.
+    has_changed: bool,
     /// The spec of that version. `None` if managers rolled it back before the first message.
     asked: Option<Arc<ServiceSpec>>,
     /// Whether the managers started a rollback during the wait.
@@ -149,7 +151,7 @@ impl Tracker {
     /// Creates a tracker for a command's change. `version` is the service's version after it, or `None` if the command
     /// did not change the service.
     pub fn after(version: Option<u64>) -> Self {
-        Self { version, ..Self::default() }
+        Self { version, has_changed: version.is_some(), ..Self::default() }
     }
 
     pub fn until(self, goal: Goal) -> Self {
@@ -195,6 +197,12 @@ impl Tracker {
             (&asked.task, asked.mode_after(Some(spec)), &endpoint) == (&spec.task, spec.mode, &spec.endpoint)
         };
         is_changed && !self.asked.as_ref().is_some_and(has_same_tasks)
+    }
+
+    /// Returns whether the command only starts tasks of the present version, so that an earlier pause is not its failure.
+    fn only_starts(&self, service: &Service) -> bool {
+        let mut live = self.present.tasks.iter().filter(|task| task.is_live());
+        !self.has_changed && self.goal != Goal::Stable && live.all(|task| task.spec_version == service.spec_version)
     }
 
     /// Returns the progress of the service at `now`, and whether the wait for it is over.
@@ -251,6 +259,7 @@ impl Tracker {
                     self.was_rolled_back = true;
                     frame.overall = format!("overall progress: rolling back update: {good} out of {total} tasks");
                 }
+                UpdateState::Paused | UpdateState::RollbackPaused if self.only_starts(&view.service) => {}
                 UpdateState::Paused | UpdateState::RollbackPaused => {
                     self.stable_since = None;
                     return (frame, Verdict::Failed(trouble::paused(view, status, &self.present.tasks)));

@@ -61,7 +61,7 @@ pub(super) fn renamed(before: &State, after: &State, change: &StackChange) -> Op
         // A folder loses its identity when it moves to another file system.
         let is_it = origin.is_same_folder(&project.origin) || after.stack(&change.name).is_some_and(|new| is_same_project(old, new));
         is_it.then(|| format!(
-            "this project was stack {0} in {1}, which keeps its volumes; to go on with that stack, use -p {0}, or add `name: {0}` to the file",
+            "this project looks like stack {0}, whose folder {1} is gone; to go on with that stack and its data, use -p {0}, or add `name: {0}` to the file",
             old.name, origin.folder
         ))
     })
@@ -94,14 +94,23 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
             if is_renamed
                 && before.members(name).iter().any(|service| !service.is_stopped() || has_database(&service.spec))
             {
-                return Err(Refusal::Conflict(format!(
-                    "stack {name} already runs on {path}, from before the project's folder was renamed\n       \
-                     update it with -p {name}, or first: rswarm down -p {name}"
-                )));
+                return Err(still_running(name, path));
             }
+        }
+        // The database's own folder may have another name too.
+        let has_one = |state: &State, stack: &str| state.members(stack).iter().any(|own| has_database(&own.spec));
+        if is_renamed && !project.is_named && has_one(before, &old.name) && has_one(after, &new.name) {
+            return Err(still_running(&old.name, "the project's data"));
         }
     }
     Ok(())
+}
+
+fn still_running(stack: &str, data: &str) -> Refusal {
+    Refusal::Conflict(format!(
+        "stack {stack} already runs on {data}, from before the project's folder was renamed\n       \
+         update it with -p {stack}, or first: rswarm down -p {stack}"
+    ))
 }
 
 /// Returns whether one project has all services of the other, with the same images. A copy may have other profiles.

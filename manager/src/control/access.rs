@@ -146,7 +146,12 @@ fn granted_stacks<'a>(state: &'a State, wanted: &Change) -> Vec<&'a str> {
 }
 
 fn lock(state: &State, stack: &str) -> Option<pb::StackLock> {
-    let missing = Some(rules::missing_allowances(state, stack)).filter(|missing| !missing.is_empty())?;
+    let mut missing = Some(rules::missing_allowances(state, stack)).filter(|missing| !missing.is_empty())?;
+    // A project whose home is a manager locks nothing, but its deployers could not deploy it.
+    let is_on_manager = state.members(stack).iter().any(|own| rules::fits_only_managers(state, &own.spec));
+    if is_on_manager && rules::needs_workers(state, stack) && !missing.contains(&Allowed::Managers) {
+        missing.push(Allowed::Managers);
+    }
     Some(pb::StackLock { stack: stack.to_owned(), missing: missing.to_pb(), warning: lock_warning(state, stack)? })
 }
 

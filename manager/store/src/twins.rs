@@ -170,7 +170,9 @@ fn words(own: &ServiceSpec, other: &ServiceSpec, data: &str, is_hidden: bool) ->
             true => format!("wait for its end, or: rswarm service rm {}", other.name),
             false => format!("first: rswarm stack stop {stack} {}", other.key()),
         },
-        Some(stack) if own.stack() == Some(stack) => "to rename it, deploy with --prune".to_owned(),
+        Some(stack) if own.stack() == Some(stack) => {
+            "give each its own data; or to rename it, deploy with --prune".to_owned()
+        }
         Some(stack) if other.is_compose() => {
             format!("update that project with -p {stack}, or first: rswarm down -p {stack}")
         }

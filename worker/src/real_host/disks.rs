@@ -121,7 +121,7 @@ impl RealHost {
 /// Returns whether a mount waits for the disk that it has used.
 fn needs_same_disk(task: &AssignedTask, mount: &Mount) -> bool {
     // A boot restarts standalone containers by itself. Later, a user who knows the disks starts them.
-    let comes_back = if task.is_standalone() { disks::is_booting() } else { task.spec.needs_same_disks() };
+    let comes_back = if task.is_standalone() { disks::is_booting() } else { task.spec.needs_same_disk(mount) };
     comes_back && !mount.read_only && !mount.receives_mounts()
 }
 

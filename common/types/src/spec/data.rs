@@ -168,12 +168,12 @@ impl ServiceSpec {
         first.into_iter().filter(|one| !one.1.read_only && second.contains(one)).map(|(name, _)| name).collect()
     }
 
-    /// Returns whether a task comes back to the data in its folders. A job may write to another backup disk each time,
+    /// Returns whether a task comes back to the data of a mount. A job may write to another backup disk each time,
     /// and interchangeable replicas may use a scratch disk that each boot formats.
     #[must_use]
-    pub fn needs_same_disks(&self) -> bool {
+    pub fn needs_same_disk(&self, mount: &Mount) -> bool {
         let is_interchangeable = (self.mode.is_global() || self.tasks_at_most() > 1) && self.asked_wait().is_none();
-        !self.mode.is_job() && !is_interchangeable
+        !self.mode.is_job() && !is_interchangeable || self.is_one_off() && self.may_have_database_in(mount)
     }
 
     /// Returns whether two tasks on one node would write to the same files.

@@ -24,7 +24,8 @@ pub(super) struct Start<'a> {
     is_accepted: bool,
     /// The command changes the mount, so that consent means the change, and not the loss of a disk.
     is_changed: bool,
-    /// The new task cannot just wait for the path: the command stops a running one, or leaves the path for a copy.
+    /// The new task cannot just wait for the path: the command stops a running one, runs a one-off job, or leaves the
+    /// path for a copy.
     cannot_wait: bool,
 }
 
@@ -64,7 +65,7 @@ pub(super) fn starts<'a>(trial: &Trial<'a>, services: &[&'a Service]) -> BTreeMa
                 };
                 let was_used = after.locations_of(&mount.source).any(|one| one.has_run && one.node == *node);
                 let starts = all.entry(*node).or_default();
-                starts.push(start(order.clone(), was_used, runs && is_replaced));
+                starts.push(start(order.clone(), was_used, runs && is_replaced || spec.is_one_off()));
                 // To the client, a project on a missing disk looks as if it had moved.
                 starts.extend(
                     former.map(|old| start(pb::PathOrder { path: old.source.clone(), ..order.clone() }, false, true)),
@@ -111,7 +112,7 @@ impl Start<'_> {
                 warnings.push(format!(
                     "node {node} has given up the disk at {disk}, so none of its tasks waits for it any more"
                 ));
-            } else if !mount.read_only && !mount.receives_mounts() && spec.needs_same_disks() {
+            } else if !mount.read_only && !mount.receives_mounts() && spec.needs_same_disk(mount) {
                 let problem =
                     format!("service {} needs the disk at {disk} on node {node}, which is not mounted", spec.name);
                 let first =

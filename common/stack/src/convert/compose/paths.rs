@@ -227,7 +227,11 @@ impl Paths<'_> {
             Some(Source::Folder(old)) if is_plain(&old) && home.secrets.contains(&secret) => {}
             Some(source) => {
                 match &source {
-                    Source::Folder(old) if !home.is_here || *old != full => {
+                    // A deployer cannot tell whether it runs on the home.
+                    Source::Folder(old) if !home.is_here && *old == full => {
+                        warn(format!("stays {} on {node}", old.display()))
+                    }
+                    Source::Folder(old) if *old != full => {
                         warn(format!("stays {} on {node}; this copy is not used", old.display()))
                     }
                     Source::Volume { name, .. } if used.found != Found::Nothing => {
