@@ -60,19 +60,23 @@ fn main() {
     println!(
         "services | 25 sessions, one change | bytes to a node | 25 sessions, from nothing | message to network order, p50, p99"
     );
+    let mut changes = Vec::new();
     for count in counts {
         let cluster = Line::new(count as u128);
         let (change, bytes) = cluster.sessions(rounds);
+        let change = us(median(change));
+        changes.push(change);
         let whole = cluster.whole();
         let order = runtime.block_on(cluster.worker(rounds));
         println!(
-            "{count} | {:.0} µs | {bytes} | {:.1} ms | {:.0} µs, {:.0} µs",
-            us(median(change)),
+            "{count} | {change:.0} µs | {bytes} | {:.1} ms | {:.0} µs, {:.0} µs",
             us(whole) / 1e3,
             us(median(order.clone())),
             us(percentile(order, 99)),
         );
     }
+    // `cargo xtask bench growth` reads this line.
+    println!("result\tgrowth-endpoint\trswarm\tx\t{:.4}", changes[changes.len() - 1] / changes[0]);
 }
 
 fn us(time: Duration) -> f64 {

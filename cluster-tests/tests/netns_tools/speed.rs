@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
+use rswarm_cluster_tests::growth::{MANAGER, Projects, WORKER};
 use rswarm_copier::{Kind, Order, Pause, Volume};
 use rswarm_lab::cluster::{self, BUSYBOX, Cluster};
 use rswarm_lab::{Host, Lab, built, shown};
@@ -110,6 +111,31 @@ fn writes_lists_requests_and_an_idle_daemon_cost_what_is_recorded() {
         changes.measure(name, edge, BATCHES, 300, &|| curl(host, url, 300, &[flag]));
     }
     changes.assert_none();
+}
+
+#[test]
+fn ten_times_the_projects_add_little_to_an_up_and_to_idle_daemons() {
+    const SIZES: [usize; 2] = [2, 20];
+    let mut projects = Projects::new(meter::count_allocations).unwrap();
+    let [small, large] = SIZES.map(|size| {
+        projects.grow_to(size).unwrap();
+        let least = |host: &str, work: &dyn Fn()| {
+            let daemon = projects.cluster.host(host).daemon_pid().unwrap();
+            (0..BATCHES).map(|_| meter::allocations(daemon, work)[0]).min().unwrap() as f64
+        };
+        let rest = || std::thread::sleep(Duration::from_secs(2));
+        // Each row has its name, its allocations, and the factor by which they may grow.
+        [
+            ("an idle leader", least(MANAGER, &rest), 1.5),
+            ("an idle worker", least(WORKER, &rest), 2.0),
+            ("status", least(MANAGER, &|| drop(projects.cluster.run("status"))), 10.0),
+            ("an unchanged up", least(MANAGER, &|| projects.up(0, "")), 2.0),
+        ]
+    });
+    eprintln!("{small:?}\n{large:?}");
+    for ((name, small, factor), (_, large, _)) in small.into_iter().zip(large) {
+        assert!(large <= factor * small, "{name} makes {small} and {large} allocations with {SIZES:?} projects");
+    }
 }
 
 #[test]

@@ -33,6 +33,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("node", &["docker"]),
     ("writes", &["etcd"]),
     ("idle", &[]),
+    ("growth", &[]),
     ("samples", &[]),
     ("dns", &["dnsmasq"]),
     ("edge", &["nginx", "haproxy", "traefik"]),
@@ -96,6 +97,7 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         let ours = match *group {
             "scheduler" => scheduler(&mut report),
             "volumes" => measured_with(&mut report, bench(&[&["volumes", "rswarm"][..], &options].concat())),
+            "growth" => growth(&mut report),
             "dashboard" => dashboard(&mut report),
             _ => {
                 take_turns(&mut report, group, if has_peers { peers } else { &[] });
@@ -116,7 +118,7 @@ fn build() -> Result<()> {
         command.args(["--package", package]);
     }
     command.args(["--bin", "rswarm", "--bin", "bench", "--example", "writes", "--example", "place"]);
-    command.args(["--bin", "lab", "--example", "copy"]);
+    command.args(["--bin", "lab", "--example", "copy", "--example", "change"]);
     sh::run(&mut command)
 }
 
@@ -127,6 +129,11 @@ fn program(name: &str) -> PathBuf {
 /// Runs the benchmark program for one group and one system.
 fn measured(report: &mut Report, group: &str, who: &str) -> Result<()> {
     measured_with(report, bench(&[group, who]))
+}
+
+fn growth(report: &mut Report) -> Result<()> {
+    measured(report, "growth", "rswarm")?;
+    measured_with(report, sh::command(program("examples/change"), &[]))
 }
 
 fn dashboard(report: &mut Report) -> Result<()> {

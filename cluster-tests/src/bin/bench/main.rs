@@ -17,6 +17,7 @@ mod edge;
 mod etcd;
 mod exec;
 mod failover;
+mod growth;
 mod http;
 mod idle;
 mod lists;
@@ -55,7 +56,7 @@ const TAKES_TURNS: &str = "RSWARM_TAKES_TURNS";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, pull, stack, up, exec, lists, build, density, leader, node, writes, idle, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
+    /// Group: create, update, pull, stack, up, exec, lists, build, density, leader, node, writes, idle, growth, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
     row: String,
     /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -122,6 +123,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("writes", "rswarm") => Rswarm::new(3, 0)?.writes(),
         ("writes", "etcd") => Etcd::new()?.writes(),
         ("idle", "rswarm") => idle::run(&Rswarm::new(3, 0)?),
+        ("growth", "rswarm") => growth::run(),
         ("samples", "rswarm") => samples::run(),
         ("containers", "rswarm") => containers::ours(),
         ("containers", "runc" | "crun") => containers::theirs(who),
