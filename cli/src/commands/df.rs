@@ -2,7 +2,8 @@
 
 use rswarm_api::pb;
 
-use super::{build, volume};
+use super::image::build;
+use super::volume;
 use crate::args::prune::Df;
 use crate::client::Client;
 use crate::errors::Result;

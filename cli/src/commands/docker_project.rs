@@ -13,7 +13,7 @@ use rswarm_types::task::Slot;
 use tonic::Code;
 
 use super::docker_state::{Container, Docker, Origin, State};
-use super::stack_home::{PROJECT_LABEL, local_node};
+use super::stack::home::{PROJECT_LABEL, local_node};
 use super::takeover::last_change_ns;
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};

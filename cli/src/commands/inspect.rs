@@ -7,8 +7,7 @@ use rswarm_client::lists::networks_of;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::task::Task;
 
-use super::local_networks;
-use super::{container, image_store, network, node, payload, service_named, some_networks};
+use super::{container, image, network, node, payload, service_named, some_networks};
 use crate::args::container::{Inspect, InspectContainers};
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
@@ -113,7 +112,7 @@ async fn find(client: &Client, name: &str, kinds: &[Kind]) -> Result<Json> {
     }
     match problem {
         // Outside a cluster, only this node can have the object, and it does not.
-        Some(Error::NoManager(_)) if !local_networks::is_in_swarm(client).await? => {}
+        Some(Error::NoManager(_)) if !network::local::is_in_swarm(client).await? => {}
         Some(error) => return Err(error),
         None => {}
     }
@@ -125,8 +124,8 @@ async fn one(client: &Client, name: &str, kind: Kind, has_both: bool) -> Result<
     match kind {
         Kind::Container if has_both => whole_container(client, name).await,
         Kind::Container => Ok(container::details(client, name).await?.0),
-        Kind::Image => Ok(image_store::document(&image_store::details(client, name).await?)),
-        Kind::Network => network::shown(client, &local_networks::find(client, name).await?, false).await,
+        Kind::Image => Ok(image::store::document(&image::store::details(client, name).await?)),
+        Kind::Network => network::shown(client, &network::local::find(client, name).await?, false).await,
         Kind::Volume => {
             // Without `--type`, a volume on another node must not hide a service of the same name.
             if has_both {

@@ -25,69 +25,26 @@ use crate::host::{DEFAULT_CONTEXT, Host, dial_stdio};
 use crate::view::{NodeNames, NodeView, ServiceView, node_names};
 
 mod access;
-mod audit;
-mod autolock;
-mod backup;
-mod backup_target;
-mod build;
 mod cluster;
-mod cluster_volume;
 mod compose;
 mod container;
 mod context;
-mod copy;
-mod data_checks;
 mod df;
 mod docker_call;
 mod docker_project;
 mod docker_state;
-mod doctor;
-mod drain;
-mod edge;
-mod enter;
 mod events;
-mod forward;
 mod image;
-mod image_from;
-mod image_store;
 mod info;
 mod inspect;
-mod inspect_running;
-mod local_networks;
-mod login;
 mod network;
 mod node;
-mod node_add;
-mod node_upgrade;
 mod payload;
-mod placement;
 mod prune;
-mod resolve;
-mod root;
 mod service;
-mod service_change;
-mod service_logs;
-mod sign_in;
 mod stack;
-mod stack_build;
-mod stack_commit;
-mod stack_data;
-mod stack_deploy;
-mod stack_diff;
-mod stack_files;
-mod stack_git;
-mod stack_history;
-mod stack_home;
-mod stack_list;
-mod stack_prepare;
-mod stack_remove;
-mod stack_restore;
-mod stack_source;
-mod status;
-mod swarm_import;
 mod takeover;
 mod ui;
-mod up;
 mod volume;
 
 /// Runs a command that talks to the daemon.
@@ -107,8 +64,8 @@ pub async fn run(cli: Cli, daemon: &crate::Daemon) -> Result<()> {
     }
     let command = match cli.command {
         // `sign-in` and `sign-out` can name their own host.
-        Command::SignIn(args) => return sign_in::sign_in(&cli.to, args).await,
-        Command::SignOut(args) => return sign_in::sign_out(&cli.to, &args).await,
+        Command::SignIn(args) => return access::sign_in::sign_in(&cli.to, args).await,
+        Command::SignOut(args) => return access::sign_in::sign_out(&cli.to, &args).await,
         // Some of Compose's commands need no daemon, and work with a broken context.
         Command::Compose(Lazy(args)) => return Box::pin(compose::run(&cli.to, *args)).await,
         command => command,
@@ -117,14 +74,14 @@ pub async fn run(cli: Cli, daemon: &crate::Daemon) -> Result<()> {
     match command {
         // The following commands also work without a daemon.
         Command::Version(args) => info::version(&host, &args).await,
-        Command::Logout(args) => login::logout(&args),
+        Command::Logout(args) => image::login::logout(&args),
         Command::Completion(args) => complete::print(&args),
         Command::Manual(args) => complete::write_manual(&args.folder),
-        Command::Node(Lazy(Node::Add(args))) => Box::pin(node_add::run(&host, &args)).await,
+        Command::Node(Lazy(Node::Add(args))) => Box::pin(node::add::run(&host, &args)).await,
         Command::Stack(Lazy(Stack::Config(args))) => stack::config(&args),
-        Command::Stack(Lazy(Stack::DeployCommit)) => Box::pin(stack_commit::serve(&host)).await,
-        Command::Backup(Lazy(Backup::Inspect(args))) => backup::inspect(&args),
-        Command::Import(args) => match image_from::settings_file(&args) {
+        Command::Stack(Lazy(Stack::DeployCommit)) => Box::pin(stack::commit::serve(&host)).await,
+        Command::Backup(Lazy(Backup::Inspect(args))) => cluster::backup::inspect(&args),
+        Command::Import(args) => match image::from::settings_file(&args) {
             Some(file) => crate::local_daemon::import_settings(daemon, &host, &file, &args),
             None => with_daemon(host, Command::Import(args)).await,
         },
@@ -146,15 +103,15 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::UnlockKey(args) => on_swarm(client, Swarm::UnlockKey(args)).await,
         Command::Ca(args) => on_swarm(client, Swarm::Ca(args)).await,
         Command::Backup(Lazy(args)) => on_backups(client, args).await,
-        Command::BackupTarget(Lazy(args)) => backup_target::run(client, args).await,
+        Command::BackupTarget(Lazy(args)) => volume::backup_target::run(client, args).await,
         Command::Node(Lazy(args)) => node::run(client, args).await,
         Command::Service(Lazy(args)) => service::run(client, *args).await,
         Command::Stack(Lazy(args)) => stack::run(client, args).await,
-        Command::Up(Lazy(args)) => up::up(client, *args).await,
-        Command::Down(args) => up::down(client, args).await,
-        Command::Edge(Lazy(args)) => edge::run(client, args).await,
+        Command::Up(Lazy(args)) => stack::up::up(client, *args).await,
+        Command::Down(args) => stack::up::down(client, args).await,
+        Command::Edge(Lazy(args)) => network::edge::run(client, args).await,
         Command::Ui(args) => ui::run(client, &args).await,
-        Command::Audit(Lazy(args)) => audit::run(client, &args).await,
+        Command::Audit(Lazy(args)) => access::audit::run(client, &args).await,
         Command::User(Lazy(args)) => access::users(client, args).await,
         Command::Token(Lazy(args)) => access::tokens(client, args).await,
         Command::Role(Lazy(args)) => access::roles(client, args).await,
@@ -164,8 +121,8 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::Network(Lazy(args)) => network::run(client, args).await,
         Command::Volume(Lazy(args)) => volume::run(client, args).await,
         Command::Image(Lazy(args)) => image::run(client, args).await,
-        Command::Build(Lazy(args)) => build::build(client, &args).await,
-        Command::Builder(Lazy(args)) => build::run(client, args).await,
+        Command::Build(Lazy(args)) => image::build::build(client, &args).await,
+        Command::Builder(Lazy(args)) => image::build::run(client, args).await,
         Command::History(args) => image::run(client, Image::History(args)).await,
         Command::Images(args) => image::run(client, Image::Ls(args)).await,
         Command::Load(args) => image::run(client, Image::Load(args)).await,
@@ -201,14 +158,14 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::System(Lazy(args)) => on_system(client, args).await,
         Command::Events(args) => on_system(client, System::Events(args)).await,
         Command::Info(args) => on_system(client, System::Info(args)).await,
-        Command::Import(args) => image_from::import(client, args).await,
+        Command::Import(args) => image::from::import(client, args).await,
         Command::Takeover(args) => Box::pin(takeover::run(client, &args)).await,
-        Command::Search(args) => image_from::search(client, args).await,
-        Command::PortForward(args) => access::while_permitted(client, forward::run(client, args)).await,
+        Command::Search(args) => image::from::search(client, args).await,
+        Command::PortForward(args) => access::while_permitted(client, container::forward::run(client, args)).await,
         Command::Inspect(args) => inspect::run(client, args).await,
-        Command::Login(args) => login::login(client, args).await,
-        Command::Status(args) => status::run(client, &args).await,
-        Command::Doctor(args) => doctor::run(client, &args).await,
+        Command::Login(args) => image::login::login(client, args).await,
+        Command::Status(args) => cluster::status::run(client, &args).await,
+        Command::Doctor(args) => cluster::doctor::run(client, &args).await,
         // `crate::run` and `run` have already handled the commands that work without a daemon.
         Command::Daemon(_) | Command::Compose(_) | Command::Context(_) | Command::Version(_) => Ok(()),
         Command::Logout(_) | Command::Completion(_) | Command::Manual(_) => Ok(()),
@@ -223,40 +180,42 @@ async fn on_swarm(client: &Client, command: Swarm) -> Result<()> {
         Swarm::JoinToken(args) => cluster::join_token(client, args).await,
         Swarm::Leave(args) => cluster::leave(client, args).await,
         Swarm::Update(args) => cluster::update(client, args).await,
-        Swarm::Unlock(args) => autolock::unlock(client, args).await,
-        Swarm::UnlockKey(args) => autolock::unlock_key(client, args).await,
-        Swarm::Ca(args) => root::ca(client, args).await,
+        Swarm::Unlock(args) => cluster::autolock::unlock(client, args).await,
+        Swarm::UnlockKey(args) => cluster::autolock::unlock_key(client, args).await,
+        Swarm::Ca(args) => cluster::root::ca(client, args).await,
     }
 }
 
 async fn on_backups(client: &Client, command: Backup) -> Result<()> {
     match command {
-        Backup::Save(args) => backup::save(client, args).await,
-        Backup::Restore(args) => backup::restore(client, *args).await,
-        Backup::Inspect(args) => backup::inspect(&args),
+        Backup::Save(args) => cluster::backup::save(client, args).await,
+        Backup::Restore(args) => cluster::backup::restore(client, *args).await,
+        Backup::Inspect(args) => cluster::backup::inspect(&args),
     }
 }
 
 async fn on_containers(client: &Client, command: Container) -> Result<()> {
     match command {
-        Container::Attach(args) => enter::attach(client, args).await,
-        Container::Commit(args) => image_from::commit(client, args).await,
-        Container::Cp(args) => copy::run(client, args).await,
-        Container::Create(args) => image_from::create(client, *args).await,
-        Container::Diff(args) => image_from::diff(client, args).await,
-        Container::Export(args) => image_from::export(client, args).await,
-        Container::Exec(args) => enter::exec(client, args).await,
+        Container::Attach(args) => container::enter::attach(client, args).await,
+        Container::Commit(args) => image::from::commit(client, args).await,
+        Container::Cp(args) => container::copy::run(client, args).await,
+        Container::Create(args) => image::from::create(client, *args).await,
+        Container::Diff(args) => image::from::diff(client, args).await,
+        Container::Export(args) => image::from::export(client, args).await,
+        Container::Exec(args) => container::enter::exec(client, args).await,
         Container::Inspect(args) => inspect::containers(client, args).await,
         Container::Kill(args) => container::kill(client, args).await,
         Container::Logs(args) => container::logs(client, args).await,
         Container::Ls(args) => info::containers(client, &args).await,
-        Container::Pause(args) => inspect_running::pause(client, args).await,
-        Container::Port(args) => inspect_running::port(client, args).await,
-        Container::Rename(args) => inspect_running::rename(client, args).await,
-        Container::Stats(args) => access::while_permitted(client, inspect_running::stats(client, args)).await,
-        Container::Top(args) => inspect_running::top(client, args).await,
-        Container::Unpause(args) => inspect_running::unpause(client, args).await,
-        Container::Update(args) => inspect_running::update(client, args).await,
+        Container::Pause(args) => container::inspect_running::pause(client, args).await,
+        Container::Port(args) => container::inspect_running::port(client, args).await,
+        Container::Rename(args) => container::inspect_running::rename(client, args).await,
+        Container::Stats(args) => {
+            access::while_permitted(client, container::inspect_running::stats(client, args)).await
+        }
+        Container::Top(args) => container::inspect_running::top(client, args).await,
+        Container::Unpause(args) => container::inspect_running::unpause(client, args).await,
+        Container::Update(args) => container::inspect_running::update(client, args).await,
         Container::Prune(args) => prune::containers(client, args).await,
         Container::Restart(args) => container::restart(client, args).await,
         Container::Rm(args) => container::rm(client, args).await,
@@ -278,10 +237,10 @@ async fn on_system(client: &Client, command: System) -> Result<()> {
 }
 
 pub use access::list as access_list;
-pub use backup_target::targets as backup_targets;
-pub use copy::failed as copy_error;
-pub use image_store::store_archive;
-pub use local_networks::is_in_swarm;
+pub use container::copy::failed as copy_error;
+pub use image::store::store_archive;
+pub use network::local::is_in_swarm;
+pub use volume::backup_target::targets as backup_targets;
 
 /// Returns all nodes.
 ///

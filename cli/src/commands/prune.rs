@@ -9,7 +9,8 @@ use rswarm_types::parse::mount::LOCAL_DRIVER;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ANONYMOUS_LABEL;
 
-use super::{build, network, volume};
+use super::image::build;
+use super::{network, volume};
 use crate::args::prune::{Containers, Everything, Images, PruneFlags, Volumes};
 use crate::client::Client;
 use crate::confirm::is_confirmed;

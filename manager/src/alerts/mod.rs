@@ -1,4 +1,4 @@
-//! Alerts: messages to a webhook when a finding of `doctor` begins or ends. `control/alerts.rs` runs these parts.
+//! Alerts: messages to a webhook when a finding of `doctor` begins or ends. `control/cluster/alerts.rs` runs these parts.
 
 mod message;
 mod pace;

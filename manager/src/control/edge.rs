@@ -20,7 +20,7 @@ use rswarm_types::validate::Violation;
 use rswarm_types::{Refusal, ServiceId, TimestampMs, level};
 use tonic::{Request, Status};
 
-use super::authorize::Permit;
+use super::access::authorize::Permit;
 use super::{ControlService, refuse};
 use crate::consensus::machine::Snapshot;
 use crate::diagnose::shorten;

@@ -16,9 +16,10 @@ use rswarm_types::task_state::TaskState;
 use rswarm_types::{Refusal, ServiceId, TaskId, level};
 use tonic::{Code, Request, Status, Streaming};
 
-use super::authorize::Permit;
-use super::visible::stack_of_task;
-use super::{ControlService, calls, refuse};
+use super::access::authorize::Permit;
+use super::access::calls;
+use super::access::visible::stack_of_task;
+use super::{ControlService, refuse};
 use crate::dispatcher::{call, forward};
 
 pub(super) type EnterStream = BoxStream<'static, Result<pb::EnterMessage, Status>>;
@@ -166,7 +167,7 @@ fn find(state: &State, text: &str, needs_run: bool) -> Result<std::sync::Arc<Tas
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::visible::tests::two_stacks;
+    use crate::control::access::visible::tests::two_stacks;
 
     #[test]
     fn no_name_of_a_container_leads_into_another_stack() {

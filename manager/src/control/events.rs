@@ -7,7 +7,7 @@ use rswarm_store::State;
 use tonic::{Request, Status};
 
 use super::ControlService;
-use super::authorize::Permit;
+use super::access::authorize::Permit;
 use crate::changes::events::STACK_ATTRIBUTE;
 
 pub(super) type EventStream = BoxStream<'static, Result<pb::Event, Status>>;
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
     use crate::changes::events::happened;
     use crate::changes::feed::everything;
-    use crate::control::visible::tests::two_stacks;
+    use crate::control::access::visible::tests::two_stacks;
 
     #[test]
     fn the_removal_of_a_service_reaches_only_the_viewers_of_its_stack() {

@@ -8,11 +8,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::ControlService;
 use super::claim::Claim;
-use super::doctor::DiagnoseStream;
+use super::cluster::doctor::DiagnoseStream;
 use super::enter::EnterStream;
 use super::events::EventStream;
 use super::logs::LogStream;
-use super::watch::ProgressStream;
+use super::services::watch::ProgressStream;
 
 type Stream<T> = BoxStream<'static, Result<T, Status>>;
 

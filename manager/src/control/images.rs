@@ -60,7 +60,7 @@ impl ControlService {
             let later = state
                 .tag_records()
                 .filter(is_later)
-                .filter(|other| !super::deployers::has_deployers(&state, &other.stack));
+                .filter(|other| !super::access::deployers::has_deployers(&state, &other.stack));
             let newest =
                 (!is_used(&pull.name)).then(|| later.max_by_key(|other| other.index)).flatten().unwrap_or(pull);
             TagRecord { stack: String::new(), service: String::new(), ..newest.clone() }.to_pb()

@@ -8,7 +8,7 @@ use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::{NodeId, Refusal};
 use tonic::{Request, Status};
 
-use super::authorize::Permit;
+use super::access::authorize::Permit;
 use super::{ControlService, node_named, refuse};
 
 /// Longest spans with short and with long steps, in milliseconds.
@@ -81,7 +81,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::control::visible::tests::two_stacks;
+    use crate::control::access::visible::tests::two_stacks;
 
     fn ask(grant: &str, [service, stack, node]: [&str; 3], span_ms: u64) -> Result<LoadQuestion, Code> {
         let wanted = pb::LoadRequest { service: service.into(), stack: stack.into(), node: node.into(), span_ms };

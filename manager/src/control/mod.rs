@@ -1,57 +1,26 @@
 //! The control API, which clients use to read and change the cluster. Every manager serves it.
 
 mod access;
-mod alerts;
-mod audit;
-mod authorize;
-mod autolock;
-mod backups;
-mod calls;
-mod census;
 mod claim;
 mod cluster;
-mod compose;
 mod compute;
-mod deployer_images;
-mod deployers;
-mod doctor;
 mod edge;
 mod enter;
 mod events;
-mod explain;
-mod explain_scaling;
 mod grpc;
 mod images;
 mod load;
 mod logs;
 mod named;
 mod networks;
-mod nodes;
-mod notes;
 mod page;
 mod payloads;
-mod plan_service;
-mod port_access;
-mod port_capacity;
 mod preflight;
-mod rebalance;
 mod review;
 mod services;
-mod sign_in;
-mod sites;
-mod stack_data;
-mod stack_history;
-mod stack_payloads;
-mod stack_source;
-mod stack_volumes;
-mod stacks;
-mod tasks;
-mod upkeep;
-mod visible;
+mod stack;
 mod volumes;
-mod watch;
 mod watch_cluster;
-mod webhook;
 
 use rswarm_api::{Reason, status};
 use rswarm_store::State;
@@ -64,7 +33,7 @@ use crate::consensus::ProposeError;
 use crate::consensus::grpc_peers::GrpcPeers;
 use crate::consensus::machine::Snapshot;
 use crate::core::Core;
-use authorize::{Ask, Permit};
+use access::authorize::{Ask, Permit};
 pub(crate) use claim::{check_own_call, request_id};
 use named::found;
 pub(crate) use watch_cluster::Mirrors;
@@ -75,7 +44,7 @@ pub struct ControlService {
     core: Core,
     /// Connections to the other managers, to reach nodes whose sessions are with them.
     peers: GrpcPeers,
-    notes: notes::Notes,
+    notes: access::notes::Notes,
     threads: compute::Threads,
     /// The node on which this manager runs.
     node: NodeId,
@@ -83,7 +52,7 @@ pub struct ControlService {
 
 impl ControlService {
     pub(crate) fn new(core: Core, peers: GrpcPeers, node: NodeId) -> Self {
-        Self { core, peers, notes: notes::Notes::default(), threads: compute::Threads::default(), node }
+        Self { core, peers, notes: access::notes::Notes::default(), threads: compute::Threads::default(), node }
     }
 
     /// Returns the service of a manager that reaches its nodes through `nodes`.
@@ -157,7 +126,7 @@ impl ControlService {
             if let Some(answer) = state.answered(caller.node, request, hash, author.token) {
                 return answer
                     .map(|answer| (0, answer, Vec::new()))
-                    .map_err(|refusal| notes::already_noted(refuse(refusal)));
+                    .map_err(|refusal| access::notes::already_noted(refuse(refusal)));
             }
         }
         let decide = |state: &State| self.admit_change(state, decide(state)?);
@@ -180,7 +149,7 @@ impl ControlService {
 /// Returns the error for a command that has no result.
 fn not_proposed(error: ProposeError) -> Status {
     match error {
-        ProposeError::Refused(refusal) => notes::already_noted(refuse(refusal)),
+        ProposeError::Refused(refusal) => access::notes::already_noted(refuse(refusal)),
         ProposeError::Uncertain(_) => Status::deadline_exceeded(error.to_string()),
         ProposeError::NoLeader(_) => Reason::NoLeader.on(Status::unavailable(error.to_string())),
         ProposeError::Stopped(_) => Status::unavailable(error.to_string()),

@@ -10,7 +10,7 @@ use rswarm_types::payload::{Content, Payload, PayloadKind};
 use rswarm_types::{PayloadId, Refusal, validate};
 use tonic::{Request, Status};
 
-use super::authorize::Permit;
+use super::access::authorize::Permit;
 use super::{ControlService, refuse, unexpected};
 
 /// Returns a payload without content that clients must not see. With `has_content`, a config keeps the content of its

@@ -7,7 +7,7 @@ use crate::args::compose_run::Exec;
 use crate::args::container_flags::EnvFlags;
 use crate::args::enter as of_container;
 use crate::client::Client;
-use crate::commands::{copy, enter};
+use crate::commands::container::{copy, enter};
 use crate::errors::{Error, Result};
 
 pub async fn exec(client: &Client, project: &Project, args: Exec) -> Result<()> {

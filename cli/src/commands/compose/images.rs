@@ -14,7 +14,7 @@ use crate::args::build::ProgressFlag;
 use crate::args::compose::{Build, Images, Pull};
 use crate::builder::{Building, Style, build_services};
 use crate::client::{Client, reference};
-use crate::commands::{image, image_store, stack};
+use crate::commands::{image, stack};
 use crate::errors::{Error, Result};
 use crate::human::{ago, now, service_image, size};
 use crate::json::Object;
@@ -114,7 +114,7 @@ pub async fn list(client: &Client, project: &Project, args: &Images) -> Result<(
     for container in containers::of_services(&project.select(&all, &args.services)?, &tasks) {
         let (image, platforms) = (&container.spec().task.container.image, &container.spec().task.placement.platforms);
         // An image on another node is known only by its digest.
-        let here = image_store::details(client, image).await.ok().and_then(|details| details.image);
+        let here = image::store::details(client, image).await.ok().and_then(|details| details.image);
         let id =
             here.as_ref().map_or(image.split_once('@').map_or("", |(_, digest)| digest), |here| &here.id).to_owned();
         let name = service_image(image);

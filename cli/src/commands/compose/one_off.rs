@@ -18,8 +18,8 @@ use crate::args::compose_run::Run;
 use crate::args::service_flags::WaitFlags;
 use crate::args::up::{DeployFlags, ProjectFlags};
 use crate::client::Client;
-use crate::commands::stack_home::local_node;
-use crate::commands::{check_nodes, list_tasks, service_named, stack, stack_prepare};
+use crate::commands::stack::home::local_node;
+use crate::commands::{check_nodes, list_tasks, service_named, stack};
 use crate::enter::{AttachEnd, AttachOptions, ContainerCall, Signals, attach_terminal, result, window};
 use crate::errors::{Error, Result};
 use crate::files;
@@ -46,7 +46,7 @@ pub async fn run(client: &Client, project: &Project, args: &Run, progress: Progr
     let mut deployment =
         project.deployment(&flags, &progress, WaitFlags { quiet: args.quiet, ..WaitFlags::default() })?;
     deployment.options.is_run = true;
-    let mut change = stack_prepare::folder(client, &deployment).await?.change;
+    let mut change = stack::prepare::folder(client, &deployment).await?.change;
 
     // The job takes its service's place in the deploy, and the service stays as it is.
     let specs = stack::specs_of(&change)?;

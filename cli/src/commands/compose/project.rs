@@ -13,8 +13,9 @@ use crate::args::stack::Files;
 use crate::args::up::{self as flags, DeployFlags};
 use crate::builder::Style;
 use crate::client::{Client, reference};
-use crate::commands::stack_deploy::{Builds, Deployment, typed_options};
-use crate::commands::{services_of_stack, stack, stack_home, up};
+use crate::commands::stack::deploy::{Builds, Deployment, typed_options};
+use crate::commands::stack::up;
+use crate::commands::{services_of_stack, stack};
 use crate::errors::{Error, Result};
 
 pub struct Project {
@@ -106,7 +107,7 @@ impl Project {
         let home = client.read(reference(&self.name), async |mut c, r| c.get_stack_home(r).await).await?;
         let Some((record, file)) = home.record.zip(files.read.first()) else { return Ok(()) };
         let record = StackRecord::from_pb(record)?;
-        let other = record.origin.filter(|origin| !origin.is_same_folder(&stack_home::origin(&file.dir)));
+        let other = record.origin.filter(|origin| !origin.is_same_folder(&stack::home::origin(&file.dir)));
         match other {
             Some(origin) if !is_copy(&files.outline.services, &record.services) => Err(Error::Conflict(format!(
                 "stack {0} belongs to the project in {1}, which has other services or images\n       \

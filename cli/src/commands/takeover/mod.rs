@@ -30,7 +30,7 @@ use self::plan::Plan;
 use self::record::{Record, Records, Step};
 pub use self::volumes::last_change_ns;
 use super::check_nodes;
-use super::stack_home::{PROJECT_LABEL, local_node};
+use super::stack::home::{PROJECT_LABEL, local_node};
 use crate::args::service_flags::WaitFlags;
 use crate::args::takeover::Takeover;
 use crate::client::Client;

@@ -13,15 +13,15 @@ use super::docker::{Container, Docker};
 use super::images::Image;
 use super::record::{Record, Records};
 use super::swarm::Swarm;
-use super::volumes::{self, Volume};
-use super::{is_in_cluster, projects};
+use super::volumes::Volume;
+use super::{is_in_cluster, projects, volumes};
 use crate::args::takeover::Takeover;
 use crate::client::Client;
 use crate::commands::docker_call::get;
 use crate::commands::docker_project::may_have_data;
 use crate::commands::docker_state::{State, items, text};
 use crate::commands::services;
-use crate::commands::stack_home::PROJECT_LABEL;
+use crate::commands::stack::home::PROJECT_LABEL;
 use crate::errors::{Error, Result};
 use crate::local_daemon::folders;
 

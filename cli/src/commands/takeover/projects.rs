@@ -23,7 +23,7 @@ use crate::client::Client;
 use crate::commands::docker_call::{find, get};
 use crate::commands::docker_project::{FOLDER_LABEL, ONE_OFF_LABEL, SERVICE_LABEL, is_same_file, may_have_data};
 use crate::commands::docker_state::{Mounted, items, text};
-use crate::commands::stack_home::PROJECT_LABEL;
+use crate::commands::stack::home::PROJECT_LABEL;
 use crate::commands::{compose, networks};
 use crate::errors::{Error, Result};
 

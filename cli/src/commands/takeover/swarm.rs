@@ -21,7 +21,7 @@ use crate::client::Client;
 use crate::commands::docker_call::{ANSWER_WAIT, call, find, get, post};
 use crate::commands::docker_project::may_have_data;
 use crate::commands::docker_state::{items, text};
-use crate::commands::swarm_import::{change_of, give_way, objects};
+use crate::commands::stack::swarm_import::{change_of, give_way, objects};
 use crate::commands::{nodes, stack};
 use crate::errors::{Error, Result};
 use crate::host::Host;

@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 use super::merge::{Merge, Order};
 use super::tap::Tap;
 use super::{Asked, LogStream, Reading, TAP_QUEUE, Target};
-use crate::control::authorize::Permit;
+use crate::control::access::authorize::Permit;
 use crate::control::{ControlService, refuse};
 
 impl ControlService {
@@ -105,7 +105,7 @@ impl Reading {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::visible::tests::two_stacks;
+    use crate::control::access::visible::tests::two_stacks;
 
     #[test]
     fn a_viewer_of_one_stack_gets_only_the_requests_to_its_services() {

@@ -25,7 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::ControlService;
-use super::visible::stack_of_task;
+use super::access::visible::stack_of_task;
 use merge::{Item, Merge, Order};
 use tap::Tap;
 

@@ -21,7 +21,7 @@ use rswarm_types::task::Slot;
 use rswarm_types::{NodeId, Refusal};
 use tonic::Status;
 
-use super::authorize::Permit;
+use super::access::authorize::Permit;
 use super::{ControlService, refuse};
 use crate::volumes::requests::try_out;
 use paths::Start;

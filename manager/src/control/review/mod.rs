@@ -18,7 +18,9 @@ use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::Starting;
 use rswarm_types::{ServiceId, TokenId};
 
-use super::{deployers, port_access, stack_payloads};
+use super::access::deployers;
+use super::services::port_access;
+use super::stack;
 use crate::admit::concern::{Asker, Code, Reaction};
 use crate::admit::project;
 use crate::troubles::{data, left};
@@ -107,7 +109,7 @@ impl Review {
         match subject {
             Subject::Deploy(change, token) => {
                 self.add(Code::NoEffect, no_effect::unchanged(before, change));
-                self.add(Code::SharedPayload, stack_payloads::overwritten(before, change));
+                self.add(Code::SharedPayload, stack::payloads::overwritten(before, change));
                 self.add(Code::Undone, replaced_by_commit(before, change, token));
                 self.add(Code::Roles, deployers::capability_warning(before, after, &change.name));
                 self.add(Code::Project, project::warnings(before, after, change));

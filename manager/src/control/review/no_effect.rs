@@ -6,7 +6,7 @@ use rswarm_types::service::Service;
 use rswarm_types::settings;
 use rswarm_types::spec::NetworkSpec;
 
-use crate::control::port_access;
+use crate::control::services::port_access;
 
 /// Returns the warning for a change that does not take effect yet.
 pub(super) fn stays_stopped(service: &Service) -> Option<String> {

@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::ControlService;
-use super::authorize::Permit;
+use super::access::authorize::Permit;
 use super::cluster::cluster_for;
 use crate::changes::feed::Inbox;
 use rows::{Entry, Rows};

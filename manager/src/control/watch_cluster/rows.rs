@@ -14,8 +14,9 @@ use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, NodeId, PayloadId, ServiceId, Table, TaskId, TimestampMs};
 
 use crate::changes::feed::everything;
-use crate::control::authorize::Permit;
-use crate::control::{payloads, services, tasks};
+use crate::control::access::authorize::Permit;
+use crate::control::services::tasks;
+use crate::control::{payloads, services};
 
 /// Maximum number of rows in one message.
 const PART_ROWS: usize = 4_096;
@@ -251,7 +252,7 @@ mod tests {
     use rswarm_types::spec::{Availability, STACK_LABEL};
 
     use super::*;
-    use crate::control::visible::tests::two_stacks;
+    use crate::control::access::visible::tests::two_stacks;
     use crate::orchestrate::harness::{Lab, global, replicated};
 
     fn node_view(node: &Node) -> pb::NodeView {

@@ -1,0 +1,347 @@
+//! The commands `stack data`, `stack backup` and `stack move`, and the flags `--backup` and `--to-volume`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
+use rswarm_api::{Wire, pb};
+use rswarm_types::NodeId;
+use rswarm_types::level::RECORD_LEVEL;
+use rswarm_types::spec::{Mount, ServiceSpec};
+use rswarm_types::stack::{FolderState, StackEdit, StackRecord, StackVerb};
+use tonic::Code;
+
+use crate::args::cluster_volume::Waiting;
+use crate::args::service_flags::WaitFlags;
+use crate::args::stack_data::{Backup, Data, Move};
+use crate::client::{Client, reference};
+use crate::commands::volume::cluster_volume;
+use crate::commands::{access, check_nodes};
+use crate::errors::{Error, Result};
+use crate::listing::ListArgs;
+use crate::output::{note, out};
+use crate::progress::volume::Goal;
+use crate::render;
+use crate::volume_wait::{patiently, until};
+use crate::watch::{self, Look};
+
+/// Time in which the leader manages data that has got a backup target.
+const MANAGED_WITHIN: Duration = Duration::from_secs(30);
+/// Maximum time to wait until the leader finds a new database ready for its first backup.
+const INITIALISED_WITHIN: Duration = Duration::from_secs(45);
+
+/// The record of a stack, and the list of its data.
+pub struct StackData {
+    pub record: StackRecord,
+    pub rows: Vec<pb::StackDataRow>,
+    pub has_lost_home: bool,
+    /// One volume of each deleted group that a restore brings back.
+    pub removed: Vec<String>,
+}
+
+impl StackData {
+    pub async fn read(client: &Client, stack: &str) -> Result<Self> {
+        check_nodes(client, RECORD_LEVEL).await?;
+        Self::of(client.read(reference(stack), async |mut c, r| c.get_stack_data(r).await).await?)
+    }
+
+    fn of(view: pb::StackDataView) -> Result<Self> {
+        let record = StackRecord::from_pb(view.record.unwrap_or_default())?;
+        // A one-off job may have created a volume again, which then has a row.
+        let has_row = |name: &String| view.rows.iter().any(|row| row.volume == *name && row.no_backup.is_empty());
+        let removed = view.removed.iter().filter(|group| !group.volumes.iter().any(has_row));
+        let removed = removed.filter_map(|group| group.volumes.first().cloned()).collect();
+        Ok(Self { has_lost_home: record.home.is_some() && view.home.is_empty(), record, rows: view.rows, removed })
+    }
+
+    /// Returns one row of each group that has a backup target.
+    pub fn protected(&self) -> Vec<&pb::StackDataRow> {
+        let mut rows: Vec<&pb::StackDataRow> = Vec::new();
+        for row in self.rows.iter().filter(|row| row.no_backup.is_empty()) {
+            if row.group.is_empty() || rows.iter().all(|other| other.group != row.group) {
+                rows.push(row);
+            }
+        }
+        rows
+    }
+
+    /// Returns whether a latest backup is from before the last change of an image.
+    pub fn predates_its_images(&self) -> bool {
+        let mut saved = self.record.save_points.last().into_iter().flat_map(|point| &point.backups);
+        saved.any(|saved| self.rows.iter().any(|row| row.backed_up == saved.wall.0))
+    }
+
+    /// Fails if nothing has a backup target.
+    pub fn check_protected(&self) -> Result<()> {
+        if self.protected().is_empty() {
+            let name = &self.record.name;
+            return Err(Error::Conflict(format!(
+                "no data of stack {name} has a backup target\n       deploy it with --backup TARGET, or look at: rswarm stack data {name}"
+            )));
+        }
+        Ok(())
+    }
+}
+
+pub async fn edit(client: &Client, stack: &str, verb: StackVerb, names: Vec<String>) -> Result<()> {
+    send(client, StackEdit { stack: stack.to_owned(), verb, names, ..StackEdit::default() }).await
+}
+
+pub async fn set_home(client: &Client, stack: &str, node: NodeId) -> Result<()> {
+    send(
+        client,
+        StackEdit { stack: stack.to_owned(), verb: StackVerb::SetHome, node: Some(node), ..StackEdit::default() },
+    )
+    .await
+}
+
+async fn send(client: &Client, edit: StackEdit) -> Result<()> {
+    check_nodes(client, RECORD_LEVEL).await?;
+    client.change(edit.to_pb(), async |mut c, r| c.edit_stack(r).await).await.map(drop)
+}
+
+pub async fn forget(client: &Client, stack: &str) -> Result<()> {
+    match edit(client, stack, StackVerb::Forget, Vec::new()).await {
+        Err(Error::NotFound(_)) => Ok(()),
+        result => result,
+    }
+}
+
+pub async fn list(client: &Client, args: &Data) -> Result<()> {
+    show(client, &args.stack, &args.list).await
+}
+
+async fn show(client: &Client, stack: &str, list: &ListArgs) -> Result<()> {
+    out(&render::stack_data::listing(&StackData::read(client, stack).await?.rows).show(list)?)
+}
+
+/// Returns the list as soon as the cluster manages all data with a backup target.
+async fn managed(client: &Client, stack: &str) -> Result<StackData> {
+    let look = async || {
+        let data = StackData::read(client, stack).await?;
+        let Some(row) = data.protected().into_iter().find(|row| row.group.is_empty()) else {
+            return Ok(Look::Done(data));
+        };
+        Ok(Look::Pending(format!("the cluster begins to manage {}; rswarm status names any obstacle", row.name)))
+    };
+    watch::finish(Some(MANAGED_WITHIN), look).await
+}
+
+/// Waits until all data of a stack has a backup, and prints the list.
+async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Result<()> {
+    let (wait, mut failed) = (Waiting { detach: false, quiet: true, timeout: flags.timeout }, Vec::new());
+    let (data, is_admin) = (managed(client, stack).await?, access::rights(client).await?.is_admin());
+    for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
+        if !flags.quiet {
+            note(&format!("Backing up {}\n", row.name));
+        }
+        // Only admins start backups. The leader makes the first ones in any case.
+        let result = if is_admin {
+            first_backup(client, &row.volume, &wait).await
+        } else {
+            await_first_backup(client, &row.volume, &wait).await
+        };
+        failed.extend(result.err());
+    }
+    if is_admin {
+        save_cluster(client, &data.record.backup, flags.quiet).await;
+    }
+    show(client, stack, &ListArgs::default()).await?;
+    Error::gather(failed)
+}
+
+/// Makes the backups that a finished deploy needs. `names_target` says that its flags or files have a backup target.
+pub async fn after_deploy(
+    client: &Client,
+    stack: &str,
+    specs: &[ServiceSpec],
+    names_target: bool,
+    flags: &WaitFlags,
+) -> Result<()> {
+    let data = protected_data(client, stack, specs).await?;
+    // A restore would not run the jobs again that may have migrated the data.
+    if specs.iter().any(|spec| spec.mode.is_job())
+        && data.as_ref().is_some_and(StackData::predates_its_images)
+        && access::rights(client).await?.is_admin()
+    {
+        if !flags.quiet {
+            note("Backing up the migrated data\n");
+        }
+        return back_up_all(client, stack, &Waiting { detach: false, quiet: true, timeout: flags.timeout }).await;
+    }
+    let has_new_data = data.is_some_and(|data| data.protected().iter().any(|row| row.backed_up == 0));
+    let has_database = specs.iter().flat_map(|spec| &spec.task.container.mounts).any(Mount::is_at_database_folder);
+    if has_new_data && has_database && access::rights(client).await?.is_admin() {
+        let continues = "the cluster makes the first backups; watch them: rswarm volume ls --cluster";
+        patiently(await_initialised(client, stack), flags.timeout, continues).await?;
+    }
+    if names_target || has_new_data { first_backups(client, stack, flags).await } else { Ok(()) }
+}
+
+/// Lets the leader start the first backups, because it waits until a new database has created its files.
+async fn await_initialised(client: &Client, stack: &str) -> Result<()> {
+    let data = managed(client, stack).await?;
+    let look = async || {
+        for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
+            let group = cluster_volume::record(client, &row.volume).await?;
+            if group.backup.running.is_none() && group.backup.last.is_none_or(|last| last.entry < group.extended) {
+                return Ok(Look::Pending(format!("{} becomes ready for its first backup", row.name)));
+            }
+        }
+        Ok(Look::Done(()))
+    };
+    watch::until(Some(INITIALISED_WITHIN), look).await.map(drop)
+}
+
+/// Returns the data of a stack with a backup target, if the caller may read it.
+async fn protected_data(client: &Client, stack: &str, specs: &[ServiceSpec]) -> Result<Option<StackData>> {
+    let may_have_data = specs.iter().any(|spec| spec.is_compose() || !spec.task.container.mounts.is_empty());
+    if !may_have_data {
+        return Ok(None);
+    }
+    let data = match client.daemon().read(reference(stack), |mut c, r| c.get_stack_data(r)).await {
+        // Managers before 0.6.0 have no records, and deny or do not know this call.
+        Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::PermissionDenied) => {
+            if error.code() == Code::PermissionDenied && check_nodes(client, RECORD_LEVEL).await.is_ok() {
+                note(&format!("warning: cannot wait for the first backups of stack {stack}: {}\n", error.message()));
+            }
+            return Ok(None);
+        }
+        answer => StackData::of(answer.map_err(|status| client.explain(status))?)?,
+    };
+    Ok(Some(data).filter(|data| !data.record.backup.is_empty() && !data.protected().is_empty()))
+}
+
+async fn first_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<()> {
+    let before = cluster_volume::record(client, volume).await?;
+    let idle = until(client, volume, &Goal::NoBackup, &before, wait.quiet);
+    patiently(idle, wait.timeout, "the backup continues; watch it: rswarm volume ls --cluster").await?;
+    let group = cluster_volume::record(client, volume).await?;
+    if group.backup.last_success.is_some_and(|last| last.entry >= group.extended) {
+        return Ok(());
+    }
+    cluster_volume::back_up(client, volume, wait).await
+}
+
+async fn await_first_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<()> {
+    let before = cluster_volume::record(client, volume).await?;
+    if before.volumes.is_empty() {
+        note(&format!("warning: cannot wait for the first backup of volume {volume}: your roles do not show it\n"));
+        return Ok(());
+    }
+    cluster_volume::finish(client, volume, Goal::FirstBackup, &before, wait).await
+}
+
+pub async fn backup(client: &Client, args: &Backup) -> Result<()> {
+    if args.skip {
+        return edit(client, &args.stack, StackVerb::SkipSavePoint, Vec::new()).await;
+    }
+    back_up_all(client, &args.stack, &args.wait).await
+}
+
+/// After a total loss, only the backup of the cluster tells which data and which images belong to a stack.
+async fn save_cluster(client: &Client, target: &str, is_quiet: bool) {
+    if !target.is_empty()
+        && let Err(error) = crate::commands::volume::backup_target::save_to(client, target, is_quiet).await
+    {
+        // A target that refuses the cluster would do so again.
+        let command = match error {
+            Error::Conflict(_) => "backup save FILE".to_owned(),
+            _ => format!("backup-target save {target}"),
+        };
+        note(&format!("warning: {error}\n         save the stack's services too: rswarm {command}\n"));
+    }
+}
+
+pub async fn back_up_all(client: &Client, stack: &str, wait: &Waiting) -> Result<()> {
+    let (data, mut failed) = (managed(client, stack).await?, Vec::new());
+    data.check_protected()?;
+    for row in data.protected() {
+        failed.extend(cluster_volume::back_up(client, &row.volume, wait).await.err());
+    }
+    if !wait.detach {
+        save_cluster(client, &data.record.backup, wait.quiet).await;
+    }
+    show(client, stack, &ListArgs::default()).await?;
+    Error::gather(failed)
+}
+
+pub async fn move_to(client: &Client, args: &Move) -> Result<()> {
+    let (stack, node) = (&args.stack, crate::commands::node::node_named(client, &args.node).await?.node);
+    let (data, name) = (StackData::read(client, stack).await?, node.display_name());
+    // A folder that is only read stays with its services, and keeps no other data from moving.
+    let is_only_read = |row: &pb::StackDataRow| {
+        row.volume.is_empty() && data.record.folders.iter().any(|folder| folder.path == row.name && !folder.is_written)
+    };
+    // Data that no node has needs a restore instead.
+    let away: Vec<&pb::StackDataRow> =
+        data.rows.iter().filter(|row| !row.node.is_empty() && row.node != name && !is_only_read(row)).collect();
+    let refusal = |row: &&pb::StackDataRow| {
+        Error::Conflict(format!("cannot move {} of stack {stack}: {}", row.name, row.no_move))
+    };
+    Error::gather(away.iter().filter(|row| !row.no_move.is_empty()).map(refusal).collect())?;
+    let volumes: Vec<&String> = away.iter().map(|row| &row.volume).filter(|volume| !volume.is_empty()).collect();
+    if !volumes.is_empty() {
+        edit(client, stack, StackVerb::ManageFolders, Vec::new()).await?;
+    }
+    // Nothing moves unless everything can.
+    let action = Action::BeginMove(request::Move { node: node.id.to_string(), limit: 0 });
+    for volume in &volumes {
+        cluster_volume::try_out(client, volume, action.clone()).await?;
+    }
+    for volume in volumes {
+        let before = cluster_volume::record(client, volume).await?;
+        if before.owner != Some(node.id) && !cluster_volume::begin(client, volume, action.clone()).await?.is_unchanged {
+            cluster_volume::finish(client, volume, Goal::Move, &before, &args.wait).await?;
+        }
+    }
+    move_home(client, stack, node.id).await?;
+    show(client, stack, &ListArgs::default()).await
+}
+
+/// Lets the home follow the data. Host paths and devices are not the same on another node, so their users keep it.
+async fn move_home(client: &Client, stack: &str, node: NodeId) -> Result<()> {
+    let data = StackData::read(client, stack).await?;
+    if data.record.home.is_none_or(|home| home == node) {
+        return Ok(());
+    }
+    let services = crate::commands::services_of_stack(client, stack).await?;
+    // A restored cluster has chosen a new home, but the old host may have returned with its folders.
+    let has_folders_there =
+        data.record.folders.iter().any(|folder| folder.state == FolderState::Plain && folder.is_written);
+    let staying = services.iter().find(|view| view.service.spec.is_at_home() && !has_folders_there);
+    let has_folders = data.record.folders.iter().any(|folder| folder.state == FolderState::InPlace);
+    match staying {
+        _ if data.has_lost_home => return set_home(client, stack, node).await,
+        Some(view) => {
+            note(&format!("note: {} stays on the stack's home, because it uses that host\n", view.service.spec.name))
+        }
+        None if has_folders => {
+            note("note: the stack keeps its home; repeat this command when its folders have moved\n")
+        }
+        None => return set_home(client, stack, node).await,
+    }
+    Ok(())
+}
+
+/// Carries out `--to-volume` for a path in the project.
+pub async fn convert(client: &Client, stack: &str, path: &Path, wait: &WaitFlags) -> Result<()> {
+    let path = path.components().collect::<PathBuf>().display().to_string();
+    let StackData { record, rows, .. } = StackData::read(client, stack).await?;
+    let volume = rswarm_types::spec::folder_volume(stack, Path::new(&path));
+    let folder = record.folders.iter().find(|folder| folder.path == path);
+    // A first deploy from another machine has made a volume at once.
+    if folder.map_or(rows.iter().any(|row| row.volume == volume), |folder| folder.state == FolderState::Volume) {
+        return Ok(());
+    }
+    edit(client, stack, StackVerb::ManageFolders, vec![path]).await?;
+    let Some(folder) = folder else { return Ok(()) };
+    let volume = record.volume_of(folder);
+    let before = cluster_volume::record(client, &volume).await?;
+    note(&format!("Copying {} to volume {volume}\n", folder.source));
+    cluster_volume::begin(client, &volume, Action::Convert(Plain {})).await?;
+    let waiting = Waiting { quiet: wait.quiet, timeout: wait.timeout, detach: false };
+    cluster_volume::finish(client, &volume, Goal::Move, &before, &waiting).await?;
+    note(&format!("volume {volume} has the data now; you can delete {}\n", folder.source));
+    Ok(())
+}

@@ -1,0 +1,222 @@
+//! Deploys the compose files of a folder: for `stack deploy`, `up`, Compose's commands, a takeover and a commit.
+
+use std::path::{Path, PathBuf};
+
+use rswarm_api::pb::stack_outcome::{Named, Outcome};
+use rswarm_api::{Wire, pb};
+use rswarm_client::deploy::{Folder, Lookup, Options, Prepared};
+use rswarm_stack::Pull;
+use rswarm_types::ServiceId;
+use rswarm_types::command::Fate;
+use rswarm_types::payload::PayloadKind;
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::stack::Starting;
+
+use super::history::Watch;
+use super::{data, diff, files, prepare};
+use crate::args::service_flags::WaitFlags;
+use crate::args::stack::Wanted;
+use crate::args::up::ProjectFlags;
+use crate::builder::Style;
+use crate::client::Client;
+use crate::commands::compose;
+use crate::commands::network::edge;
+use crate::commands::volume::data_checks::{ask, can_ask, confirm_left_data, warn_of_covered};
+use crate::confirm::is_confirmed;
+use crate::errors::Result;
+use crate::output::{line, note};
+use crate::wait::Awaited;
+
+/// The images that a deploy builds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Builds {
+    All,
+    /// Only the images that no node has.
+    Missing,
+    None,
+}
+
+/// A deploy from this machine's files.
+pub struct Deployment {
+    pub options: Options,
+    pub folder: Folder,
+    pub builds: Builds,
+    pub style: Style,
+    /// The project's folders that become volumes first.
+    pub to_volume: Vec<PathBuf>,
+    pub is_dry_run: bool,
+    pub wait: WaitFlags,
+    /// The command waits only until the containers have started.
+    pub is_start_enough: bool,
+}
+
+impl Deployment {
+    /// Returns a deploy that builds all images.
+    pub fn new(options: Options, folder: Folder, style: Style, wait: WaitFlags) -> Self {
+        Self {
+            options,
+            folder,
+            builds: Builds::All,
+            style,
+            to_volume: Vec::new(),
+            is_dry_run: false,
+            wait,
+            is_start_enough: false,
+        }
+    }
+
+    /// Reads the flags and files of `stack deploy` or `stack diff`.
+    pub fn of(args: &Wanted, wait: WaitFlags) -> Result<Self> {
+        let options = Options {
+            stack: args.stack.clone(),
+            compose: args.files.compose,
+            prune: args.prune,
+            sends_logins: args.with_registry_auth,
+            accept_data: args.consent.accept_data.clone(),
+            backup: args.backup.clone(),
+            ..typed_options(&args.project, args.resolve_image.as_deref())
+        };
+        let folder = files::folder(&args.files, &files::compose_files(&args.files.compose_file)?);
+        Ok(Self {
+            builds: if args.no_build { Builds::None } else { Builds::All },
+            to_volume: args.project.to_volume.clone(),
+            ..Self::new(options, folder, Style::of(&args.progress, wait.quiet)?, wait)
+        })
+    }
+
+    /// Returns the project's folder.
+    pub fn path(&self) -> &Path {
+        self.folder.files.first().map_or(Path::new("/"), |file| &file.dir)
+    }
+
+    /// Prints what would change, and says whether anything would.
+    pub async fn plan(&self, client: &Client) -> Result<bool> {
+        let prepared = prepare::folder(client, self).await?;
+        self.to_volume.iter().for_each(|path| note(&format!("{} would become a volume\n", path.display())));
+        diff::show(client, prepared.change, &prepared.hidden).await
+    }
+
+    pub async fn run(mut self, client: &Client) -> Result<()> {
+        if self.is_dry_run {
+            return self.plan(client).await.map(drop);
+        }
+        self.options.can_ask = can_ask();
+        let prepared = prepare::folder(client, &self).await?;
+        let in_project = |path: &PathBuf| Path::new(".").join(path.strip_prefix(self.path()).unwrap_or(path));
+        let folders: Vec<PathBuf> = self.to_volume.iter().map(in_project).collect();
+        if self.is_start_enough {
+            self.wait.only_ready = Some(compose::awaited_by(&specs_of(&prepared.change)?));
+        }
+        send(client, prepared, &folders, &self.wait).await
+    }
+}
+
+/// Returns the options for the flags that all typed deploys have.
+pub fn typed_options(flags: &ProjectFlags, resolve_image: Option<&str>) -> Options {
+    Options {
+        lookup: resolve_image.map(|when| match when {
+            "always" => Lookup::Always,
+            "changed" => Lookup::Changed,
+            _ => Lookup::Never,
+        }),
+        pull: match flags.pull.as_deref() {
+            Some("always") => Some(Pull::Always),
+            Some("never") => Some(Pull::Never),
+            _ => None,
+        },
+        force_recreate: flags.force_recreate,
+        replaces_home: flags.here,
+        starting: Starting::All,
+        ..Options::default()
+    }
+}
+
+pub fn specs_of(change: &pb::StackChange) -> Result<Vec<ServiceSpec>> {
+    Ok(Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?)
+}
+
+/// Asks the questions of a deploy, turns these folders into volumes, sends it, and waits for its services.
+pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait: &WaitFlags) -> Result<()> {
+    let mut change = prepared.change;
+    if let Some(ports) = prepared.public_ports
+        && !is_confirmed(&ports.question, "x-rswarm: {port_site: ...}")?
+    {
+        ports.decline(&mut change);
+    }
+    ask(&prepared.questions)?;
+    let plan = async { Ok(client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?.services) };
+    let answers = confirm_left_data(plan, &change.accept_data).await?;
+    change.accept_data.extend(answers);
+    let watch = match change.rolls_back_on_failure {
+        true => Some(Watch::prepare(client, &change.name).await?),
+        false => None,
+    };
+    let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
+    let specs = specs_of(&change)?;
+    let (name, protects) =
+        (change.name.clone(), !["", rswarm_types::stack::NO_BACKUP].contains(&change.backup.as_str()));
+    for folder in folders {
+        // The plan comes first, so that a refused deploy copies no folder.
+        client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
+        data::convert(client, &name, folder, wait).await?;
+    }
+    let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
+    answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
+    let awaited = tell(&answer)?;
+    answer.notes.iter().for_each(|text| note(&format!("note: {text}\n")));
+    if !answer.unprotected.is_empty() {
+        note(&format!(
+            "note: these volumes have no backup: {}\n      \
+             create a target with rswarm backup-target create, and deploy with --backup TARGET\n",
+            answer.unprotected.join(", ")
+        ));
+    }
+    if wait.detach {
+        return Ok(());
+    }
+    let converged = match watch {
+        Some(watch) => watch.follow(client, answer.version, &awaited, &specs, wait).await,
+        None => edge::converge(client, &awaited, &specs, wait).await,
+    };
+    warn_of_covered(client, &specs).await;
+    // After Ctrl-C, a backup could save a migration halfway.
+    if converged? { data::after_deploy(client, &name, &specs, protects, wait).await } else { Ok(()) }
+}
+
+pub fn id_of(named: &Named) -> Result<String> {
+    let id: ServiceId = Wire::from_pb(named.id.clone())?;
+    Ok(id.to_string())
+}
+
+/// Prints what was done, in Docker's words, and returns the services to wait for.
+pub fn tell(answer: &pb::StackAnswer) -> Result<Vec<Awaited>> {
+    let version = Some(answer.version).filter(|version| *version > 0);
+    let mut awaited = Vec::new();
+    for outcome in answer.outcomes.iter().filter_map(|o| o.outcome.as_ref()) {
+        match outcome {
+            Outcome::NetworkCreated(named) => line(&format!("Creating network {}", named.name))?,
+            Outcome::ServiceCreated(named) => {
+                line(&format!("Creating service {}", named.name))?;
+                awaited.push(Awaited { id: id_of(named)?, name: named.name.clone(), version });
+            }
+            Outcome::ServiceUpdated(named) => {
+                let id = id_of(named)?;
+                line(&format!("Updating service {} (id: {id})", named.name))?;
+                // Also wait for services that did not change, because they may never have started.
+                awaited.push(Awaited { id, name: named.name.clone(), version });
+            }
+            Outcome::ServiceRemoved(named) => line(&format!("Removing service {}", named.name))?,
+            Outcome::NetworkRemoved(named) => line(&format!("Removing network {}", named.name))?,
+            Outcome::Payload(payload) => {
+                let fate = match Wire::from_pb(payload.fate)? {
+                    Fate::Created => "Creating",
+                    Fate::Updated => "Updating",
+                    Fate::Removed => "Removing",
+                };
+                let kind: PayloadKind = Wire::from_pb(payload.kind)?;
+                line(&format!("{fate} {kind} {}", payload.name))?;
+            }
+        }
+    }
+    Ok(awaited)
+}

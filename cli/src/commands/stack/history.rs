@@ -1,0 +1,293 @@
+//! The commands `stack history` and `stack rollback`, and the wait of `stack deploy --rollback-on-failure`.
+
+use rswarm_api::Wire;
+use rswarm_types::history::{Deploy, DeployState, StackRollback};
+use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::spec::ServiceSpec;
+use tokio::time::Instant;
+
+use super::restore::Restores;
+use super::{diff, tell};
+use crate::args::service_flags::WaitFlags;
+use crate::args::stack::{History, Rollback};
+use crate::client::{Client, reference};
+use crate::commands::network::edge;
+use crate::commands::services_of_stack;
+use crate::errors::{Error, Result};
+use crate::human::now;
+use crate::output::{line, note, out};
+use crate::render;
+use crate::visible::one_line;
+use crate::wait::{Awaited, converge, converge_tasks};
+use crate::watch::{self, Look};
+
+pub async fn history(client: &Client, args: History) -> Result<()> {
+    let deploys = deploys(client, &args.stack).await?;
+    if deploys.is_empty() {
+        note(&format!("stack {} has no history yet; it begins with the next rswarm stack deploy\n", args.stack));
+    }
+    if args.details {
+        return out(&render::stack_history::details(&deploys));
+    }
+    let is_whole = args.no_trunc || !args.list.is_table();
+    out(&render::stack_history::listing(&deploys, is_whole, now()).show(&args.list)?)
+}
+
+pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
+    let mut restores =
+        if args.with_data { Some(Restores::of_deploy(client, &args.stack, args.to).await?) } else { None };
+    let to = restores.as_ref().map_or(args.to.unwrap_or(0), |restores| restores.point.deploy);
+    let request = StackRollback {
+        name: args.stack.clone(),
+        to,
+        basis: String::new(),
+        accept_data: args.consent.accept_data.clone(),
+        with_data: args.with_data,
+        skipped_volumes: args.skip_volume.clone(),
+    };
+    if let Some(restores) = &mut restores {
+        // A refusal must come before any task is held.
+        client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
+        restores.check(client, args.dry_run).await?;
+    }
+    if args.dry_run {
+        let plan = client.daemon().plan_stack_rollback(&request).await.map_err(|status| client.explain(status))?;
+        note(&format!("Stack {} would return to deploy {}\n", args.stack, plan.restores));
+        return diff::print(client, plan).await.map(drop);
+    }
+    if !args.with_data {
+        let plan =
+            async { Ok(client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?.services) };
+        // The managers record the consent of a rollback themselves.
+        crate::commands::volume::data_checks::confirm_left_data(plan, &request.accept_data).await?;
+    }
+    // Neither version may start on the data of the other one, so all tasks wait from before the rollback.
+    if let Some(restores) = &restores {
+        restores.hold_tasks(client).await?;
+    }
+    let answer = client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await;
+    let answer = match &restores {
+        Some(restores) => restores.with_advice(client, answer).await?,
+        None => answer?,
+    };
+    answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
+    if answer.restores > 0 {
+        line(&format!("Rolling back stack {} to deploy {}", args.stack, answer.restores))?;
+    }
+    let awaited = tell(&answer)?;
+    let WaitFlags { detach, quiet, timeout, only_ready: _ } = args.wait;
+    let wait = crate::args::cluster_volume::Waiting { detach, quiet, timeout };
+    let mut errors = Vec::new();
+    if let Some(restores) = &restores {
+        let before = restores.with_advice(client, updates(client, &args.stack).await).await?.0;
+        restores.run(client, &wait).await?;
+        errors.extend(resume_updates(client, &request, &before).await.err());
+    }
+    if args.wait.detach {
+        return Error::gather(errors);
+    }
+    let running = async { edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &args.wait).await };
+    errors.extend(running.await.err());
+    // The latest backups may have the rejected data, also if a service has failed.
+    if restores.is_some_and(|restores| restores.has_target()) {
+        errors.extend(super::data::back_up_all(client, &args.stack, &wait).await.err());
+    }
+    Error::gather(errors)
+}
+
+/// Repeats a rollback if a task that failed on the rejected data has paused its update. `versions` are those of the
+/// rollback's specs; a later change stays.
+async fn resume_updates(client: &Client, request: &StackRollback, versions: &[u64]) -> Result<()> {
+    let (now, is_paused) = updates(client, &request.name).await?;
+    if is_paused && now == versions {
+        client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await?;
+    }
+    Ok(())
+}
+
+/// Returns the versions of a stack's specs, and whether the update of a service is paused.
+async fn updates(client: &Client, stack: &str) -> Result<(Vec<u64>, bool)> {
+    let all = services_of_stack(client, stack).await?;
+    let mut states = all.iter().filter_map(|view| view.service.update.as_ref()).map(|update| update.state);
+    let is_paused = states.any(|state| matches!(state, UpdateState::Paused | UpdateState::RollbackPaused));
+    Ok((all.iter().map(|view| view.service.spec_version).collect(), is_paused))
+}
+
+async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
+    let history = client.read(reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
+    Ok(Wire::from_pb(history.deploys)?)
+}
+
+/// Returns the services that a stack has now.
+pub async fn present(client: &Client, stack: &str) -> Result<(Vec<Awaited>, Vec<ServiceSpec>)> {
+    let all = services_of_stack(client, stack).await?;
+    let own = all.iter().map(|view| &view.service);
+    let awaited = own.clone().map(|it| Awaited { id: it.id.to_string(), name: it.spec.name.clone(), version: None });
+    Ok((awaited.collect(), own.map(|service| service.spec.as_ref().clone()).collect()))
+}
+
+/// Returns whether one of the awaited services tries canaries until a user promotes them.
+fn awaits_promotion(service: &Service, awaited: &[Awaited]) -> bool {
+    service.canary().is_some_and(|canary| canary.duration.is_none())
+        && awaited.iter().any(|one| one.name == service.spec.name)
+}
+
+/// A deploy with `--rollback-on-failure`.
+pub struct Watch {
+    stack: String,
+    /// The history before the deploy.
+    earlier: Vec<Deploy>,
+}
+
+impl Watch {
+    /// Reads the history before the deploy. This fails with older managers, which would silently drop the flag.
+    pub async fn prepare(client: &Client, stack: &str) -> Result<Self> {
+        let earlier = match deploys(client, stack).await {
+            Err(Error::NotFound(_)) => Vec::new(),
+            other => other?,
+        };
+        Ok(Self { stack: stack.to_owned(), earlier })
+    }
+
+    /// Waits for the leader's verdict on the deploy with this log index, and for the rollback after a failure.
+    /// Returns `false` after Ctrl-C.
+    pub async fn follow(
+        &self,
+        client: &Client,
+        index: u64,
+        awaited: &[Awaited],
+        specs: &[ServiceSpec],
+        flags: &WaitFlags,
+    ) -> Result<bool> {
+        let (stack, end) = (&self.stack, flags.timeout.map(|timeout| Instant::now() + timeout));
+        let rest =
+            || WaitFlags { timeout: end.map(|end| end.saturating_duration_since(Instant::now())), ..flags.clone() };
+        let Some(number) = self.own(&deploys(client, stack).await?, index) else {
+            note("note: this deploy changes no service, so there is nothing to roll back\n");
+            return edge::converge(client, awaited, specs, flags).await;
+        };
+        // `converge_tasks` shows the progress, but only the leader's verdict counts.
+        let problem = match converge_tasks(client, awaited, flags).await {
+            Ok(false) => return Ok(false),
+            Ok(true) => None,
+            Err(error) => Some(error),
+        };
+        // As without the flag, the command must end, so that its script can try the canaries and promote them.
+        let is_left_open = problem.is_none()
+            && services_of_stack(client, stack).await?.iter().any(|view| awaits_promotion(&view.service, awaited));
+        let deploy = tokio::select! {
+            deploy = self.verdict(client, number, if is_left_open { Some(Instant::now()) } else { end }) => deploy?,
+            _ = tokio::signal::ctrl_c() => {
+                note(&format!("\nOperation continuing in background.\nUse `rswarm stack history {stack}` to check progress.\n"));
+                return Ok(false);
+            }
+        };
+        let (reason, look) = (one_line(&deploy.reason), format!("look at: rswarm stack history --details {stack}"));
+        let mut errors: Vec<Error> = problem.into_iter().collect();
+        let failure = match deploy.state {
+            DeployState::Succeeded | DeployState::Unwatched => {
+                // A service may have recovered after this command gave up on it.
+                let again: &[Awaited] = if errors.is_empty() { &[] } else { awaited };
+                return edge::converge(client, again, specs, &rest()).await;
+            }
+            DeployState::RolledBack => {
+                // Only this error has the failed task's exit code, which the log of a CI job needs.
+                errors.drain(..).for_each(|cause| note(&format!("{cause}\n")));
+                note(&format!("Deploy {number} failed; rolling back stack {stack} to deploy {}\n", deploy.restores));
+                errors.extend(converge(client, &present(client, stack).await?.0, &rest()).await.err());
+                format!(
+                    "deploy {number} failed, and stack {stack} was rolled back to deploy {}: {reason}",
+                    deploy.restores
+                )
+            }
+            DeployState::Failed => format!("deploy {number} failed: {reason}"),
+            DeployState::Replaced => {
+                format!("another deploy or a rollback replaced deploy {number} before it finished")
+            }
+            DeployState::Watched if is_left_open => {
+                note(&format!("note: deploy {number} waits for a promotion; the cluster rolls it back if it fails\n"));
+                return edge::converge(client, &[], specs, &rest()).await;
+            }
+            DeployState::Watched => {
+                format!("deploy {number} has not finished within --timeout; the cluster rolls it back if it fails")
+            }
+        };
+        errors.push(Error::Failed(format!("{failure}\n       {look}")));
+        Error::gather(errors).map(|()| true)
+    }
+
+    /// Returns the number of the watched entry for the deploy with this log index; index 0 = unknown. A deploy that
+    /// changes nothing adds no entry, but joins an earlier one that is still in progress.
+    fn own(&self, deploys: &[Deploy], index: u64) -> Option<u64> {
+        let had_ended = |deploy: &Deploy| {
+            self.earlier.iter().any(|old| {
+                (old.number, old.index) == (deploy.number, deploy.index) && old.state != DeployState::Watched
+            })
+        };
+        let own = deploys.iter().rfind(|deploy| {
+            deploy.state != DeployState::Unwatched && (index == 0 || deploy.index <= index) && !had_ended(deploy)
+        });
+        own.map(|deploy| deploy.number)
+    }
+
+    /// Returns an entry as soon as it has a verdict, or at the time `end`.
+    async fn verdict(&self, client: &Client, number: u64, end: Option<Instant>) -> Result<Deploy> {
+        let look = async || {
+            let deploy = deploys(client, &self.stack).await?.into_iter().find(|deploy| deploy.number == number);
+            let deploy = deploy.unwrap_or_else(|| Deploy { state: DeployState::Replaced, ..Deploy::default() });
+            if deploy.state != DeployState::Watched || end.is_some_and(|end| end <= Instant::now()) {
+                return Ok(Look::Done(deploy));
+            }
+            Ok(Look::Pending(format!("the managers have not decided yet whether deploy {number} has succeeded")))
+        };
+        watch::finish(None, look).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::parse::parse_canary;
+    use rswarm_types::service::{Trial, UpdateStatus};
+
+    use super::*;
+
+    #[test]
+    fn only_own_canaries_without_a_time_limit_end_the_wait() {
+        let awaited = [Awaited { id: String::new(), name: "web".into(), version: None }];
+        for (name, settings, is_promoted, expected) in [
+            ("web", "tasks=1", false, true),
+            ("web", "tasks=1", true, false),
+            ("web", "for=5m", false, false),
+            ("other", "tasks=1", false, false),
+        ] {
+            let spec =
+                ServiceSpec { name: name.into(), canary: parse_canary(settings).unwrap(), ..ServiceSpec::default() };
+            let update =
+                UpdateStatus { trial: Some(Trial { is_promoted, ..Trial::default() }), ..UpdateStatus::default() };
+            let service = Service { spec: spec.into(), update: Some(update), ..Service::default() };
+            assert_eq!(awaits_promotion(&service, &awaited), expected, "{name} {settings}");
+        }
+    }
+
+    #[test]
+    fn a_deploy_follows_its_own_entry_or_one_that_was_still_in_progress() {
+        use DeployState::{Replaced, RolledBack, Succeeded, Unwatched, Watched};
+        let history = |states: &[DeployState]| -> Vec<Deploy> {
+            let entry = |(number, state): (u64, &DeployState)| Deploy {
+                number,
+                index: number * 10,
+                state: *state,
+                ..Deploy::default()
+            };
+            (1..).zip(states).map(entry).collect()
+        };
+        let own = |before: &[DeployState], after: &[DeployState], index| {
+            Watch { stack: "shop".into(), earlier: history(before) }.own(&history(after), index)
+        };
+        assert_eq!(own(&[Succeeded], &[Succeeded, RolledBack, Unwatched], 20), Some(2));
+        assert_eq!(own(&[Succeeded], &[Succeeded, Replaced, Watched], 20), Some(2));
+        assert_eq!(own(&[Succeeded], &[Succeeded, Watched], 0), Some(2));
+        assert_eq!(own(&[Watched], &[Succeeded], 15), Some(1));
+        assert_eq!(own(&[RolledBack, Unwatched], &[RolledBack, Unwatched], 25), None);
+    }
+}

@@ -1,0 +1,162 @@
+//! Checks that a deployer may use an image. Nodes also hold the private images of other stacks, and would start them
+//! without asking a registry.
+
+use std::time::Duration;
+
+use prost::Message as _;
+use rswarm_api::pb::enter_order::What;
+use rswarm_api::{Wire, pb, status};
+use rswarm_store::{State, rules};
+use rswarm_types::access::allowance::{Allowed, repository};
+use rswarm_types::parse::ImageName;
+use rswarm_types::service::RegistryAuth;
+use rswarm_types::spec::ServiceSpec;
+use rswarm_types::{Refusal, validate};
+use tonic::Status;
+
+use crate::control::{ControlService, refuse};
+use crate::images::names::{Holdings, order_node};
+
+/// Maximum time for a registry to confirm an image.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl ControlService {
+    /// Checks that the registry gives a spec's image to the caller, and adds the digest. `auth` is the caller's own
+    /// login. Images that the stack already has, and allowed copies on the nodes, need no registry.
+    pub(in crate::control) async fn check_image(
+        &self,
+        state: &State,
+        stack: &str,
+        spec: &mut ServiceSpec,
+        auth: &RegistryAuth,
+    ) -> Result<(), Status> {
+        let image = spec.task.container.image.clone();
+        if let Some(violation) = validate::image_reference(&image) {
+            return Err(refuse(Refusal::Invalid(vec![violation])));
+        }
+        if rules::has_image(state, stack, &image) {
+            return Ok(());
+        }
+        if rules::allows_copies(state, stack, &image) {
+            // Nodes find an image by its digest under any name, so the digest must belong to the allowed one.
+            let wanted = ImageName::of(&image);
+            let by_name = ImageName { digest: None, ..wanted.clone() };
+            if wanted.digest.is_none()
+                || Holdings::survey(&self.core, &self.peers, state, &by_name).await.newest(&wanted, self.node).is_some()
+            {
+                return Ok(());
+            }
+        }
+        let mut stored = state.registry_login(Some(stack), spec);
+        let first = stored.take_if(|_| auth.0.is_empty());
+        let mut answer = self.ask_registry(image.clone(), first.as_ref().unwrap_or(auth)).await;
+        // Nodes also use the stored login if the registry refuses the caller's.
+        if let Some(stored) = stored.filter(|_| answer.is_err()) {
+            answer = self.ask_registry(image, &stored).await;
+        }
+        pin(stack, spec, answer)
+    }
+
+    /// Returns an encoded [`pb::ResolvedImage`], which has only a warning after a temporary error.
+    async fn ask_registry(&self, image: String, auth: &RegistryAuth) -> Result<Vec<u8>, String> {
+        // The node knows the registry's mirrors and certificates.
+        let order = What::ResolveImage(pb::ResolveImageOrder { image, registry_auth: auth.0.clone() });
+        let answer =
+            tokio::time::timeout(REGISTRY_TIMEOUT, order_node(&self.core, &self.peers, self.node, order)).await;
+        let silence = pb::ResolvedImage { warning: "the registry does not answer".into(), ..Default::default() };
+        answer.unwrap_or_else(|_| Ok(silence.encode_to_vec()))
+    }
+
+    pub(in crate::control) async fn stack_image(
+        &self,
+        request: tonic::Request<pb::StackImage>,
+    ) -> Result<pb::ResolvedImage, Status> {
+        let (permit, pb::StackImage { stack, image }) =
+            (self.permit(&request, "ResolveStackImage")?, request.into_inner());
+        permit.require("stack.deploy", rswarm_types::access::AccessRole::Deployer, Some(&stack))?;
+        if let Some(violation) = validate::image_reference(&image) {
+            return Err(refuse(Refusal::Invalid(vec![violation])));
+        }
+        let mut spec = ServiceSpec::default();
+        spec.task.container.image.clone_from(&image);
+        let auth = self
+            .read()
+            .await?
+            .state
+            .registry_login(Some(&stack), &spec)
+            .ok_or_else(|| Status::not_found("the cluster has no login for this image"))?;
+        match self.ask_registry(image, &auth).await {
+            Ok(answer) => pb::ResolvedImage::decode(&answer[..]).map_err(|error| Status::internal(error.to_string())),
+            Err(warning) => Ok(pb::ResolvedImage { warning, ..Default::default() }),
+        }
+    }
+}
+
+/// Puts the registry's answer into a spec, or returns the refusal.
+fn pin(stack: &str, spec: &mut ServiceSpec, answer: Result<Vec<u8>, String>) -> Result<(), Status> {
+    let image = &spec.task.container.image;
+    let denied = |why: &str| {
+        refuse(Refusal::Denied(format!(
+            "deployers can only use images that a registry gives to them, but not {image}: {why}\n       \
+             for a private image, log in and add --with-registry-auth\n       \
+             for an image on the nodes, an admin can allow it: rswarm stack allow {} {stack}",
+            Allowed::Image(repository(image)),
+        )))
+    };
+    let answer = answer.map_err(|why| denied(&why))?;
+    let resolved = pb::ResolvedImage::decode(&answer[..]).map_err(|error| Status::internal(error.to_string()))?;
+    if !resolved.warning.is_empty() {
+        // With the code `Unavailable`, clients could not tell that nothing has changed.
+        return Err(Status::failed_precondition(format!(
+            "cannot check image {image}: {}\n       \
+             try again later; if the image is only on the nodes, an admin can allow it: rswarm stack allow {} {stack}",
+            resolved.warning,
+            Allowed::Image(repository(image)),
+        )));
+    }
+    match (ImageName::of(image).digest, ImageName::of(&resolved.reference).digest) {
+        (Some(wanted), Some(found)) if wanted == found => Ok(()),
+        (None, Some(_)) => {
+            spec.task.placement.platforms = Wire::from_pb(resolved.platforms).map_err(status::from_wire)?;
+            spec.task.container.image = resolved.reference;
+            Ok(())
+        }
+        _ => Err(denied("the registry has answered with another image")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pinned(image: &str, answer: Result<&str, &str>) -> Result<String, String> {
+        let mut spec = ServiceSpec::default();
+        spec.task.container.image = image.into();
+        let encoded =
+            |reference: &str| pb::ResolvedImage { reference: reference.into(), ..Default::default() }.encode_to_vec();
+        let result = pin("shop", &mut spec, answer.map(encoded).map_err(str::to_owned));
+        result.map(|()| spec.task.container.image).map_err(|status| status.message().to_owned())
+    }
+
+    #[test]
+    fn an_image_gets_the_digest_from_its_registry() {
+        assert_eq!(pinned("web", Ok("web:latest@sha256:a")).unwrap(), "web:latest@sha256:a");
+        assert_eq!(pinned("web@sha256:a", Ok("web:latest@sha256:a")).unwrap(), "web@sha256:a");
+    }
+
+    #[test]
+    fn an_image_that_the_registry_does_not_confirm_is_refused() {
+        assert!(pinned("web@sha256:a", Ok("web@sha256:b")).is_err());
+        assert!(pinned("web", Ok("")).is_err());
+        let refusal = pinned("blog/web:1@sha256:a", Err("access denied")).unwrap_err();
+        assert!(refusal.contains("access denied") && refusal.contains("rswarm stack allow --image blog/web shop"));
+    }
+
+    #[test]
+    fn an_outage_of_the_registry_is_no_lack_of_rights() {
+        let mut spec = ServiceSpec::default();
+        spec.task.container.image = "web:1".into();
+        let answer = pb::ResolvedImage { warning: "503".into(), ..Default::default() }.encode_to_vec();
+        assert_eq!(pin("shop", &mut spec, Ok(answer)).unwrap_err().code(), tonic::Code::FailedPrecondition);
+    }
+}

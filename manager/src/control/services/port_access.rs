@@ -1,0 +1,238 @@
+//! Keeps the lists and sites of published ports through deploys, and tells users when a port opens.
+
+use std::sync::Arc;
+
+use rswarm_store::State;
+use rswarm_types::access::fields::joined;
+use rswarm_types::command::StackChange;
+use rswarm_types::edge::{domain, guards};
+use rswarm_types::node::NodeState;
+use rswarm_types::service::Service;
+use rswarm_types::spec::port_access::LeftAccess;
+use rswarm_types::spec::{EndpointSpec, NetworkDriver, PortAccess, PortConfig, ServiceSpec};
+use rswarm_types::validate::Violation;
+
+/// Gives each service of a deploy its present lists and sites, unless its file has some. A file that says nothing must
+/// not open a port that a user has closed, even if the sites have lost all their nodes.
+pub(in crate::control) fn inherit(state: &State, change: &mut StackChange) {
+    let chosen = change.project.as_ref().map(|project| &project.port_sites).filter(|sites| !sites.is_empty());
+    let of_stack = chosen.or(state.stack(&change.name).map(|stack| &stack.port_sites)).cloned().unwrap_or_default();
+    let drivers: Vec<_> = change.services.iter().map(|new| unfiltered_network(state, change, &new.spec)).collect();
+    let next: Vec<Arc<ServiceSpec>> = change.services.iter().map(|new| Arc::clone(&new.spec)).collect();
+    let drops = |service: &str, number: u16| match next.iter().find(|own| own.name == service) {
+        Some(own) => !own.endpoint.publishes(number),
+        None => change.prune,
+    };
+    for (new, driver) in change.services.iter_mut().zip(drivers) {
+        let (mut access, former) =
+            (new.spec.endpoint.access.clone(), former_access(state, &change.name, &new.spec, &drops));
+        if access.allow.is_empty() {
+            access.allow = former.allow;
+        }
+        if access.sites.is_empty() {
+            access.sites = former.sites;
+        }
+        let is_reachable = !new.spec.endpoint.ports.is_empty()
+            || domain::labels(&new.spec.labels).next().is_some()
+            || rswarm_types::edge::enables_traefik(&new.spec);
+        if access.sites.is_empty() && is_reachable && driver.is_none() {
+            access.sites.clone_from(&of_stack);
+        }
+        if new.spec.is_one_off() {
+            access.keep_only(&new.spec.endpoint.ports);
+        }
+        if access != new.spec.endpoint.access {
+            Arc::make_mut(&mut new.spec).endpoint.access = access;
+        }
+    }
+}
+
+/// Gives a single new service of a stack the lists and sites that its ports have had.
+pub(in crate::control) fn inherit_alone(state: &State, spec: &mut ServiceSpec) {
+    if let Some(stack) = spec.stack().filter(|_| spec.endpoint.access.is_empty()) {
+        spec.endpoint.access = former_access(state, stack, spec, &|_, _| false);
+    }
+}
+
+/// Returns the lists and sites that a service's ports and domains have had so far, in this service or in another one of
+/// the stack. If that is unsure, a port stays closed. `drops` tells whether the deploy takes a port from a service.
+fn former_access(state: &State, stack: &str, spec: &ServiceSpec, drops: &dyn Fn(&str, u16) -> bool) -> PortAccess {
+    let name = spec.one_off.as_ref().map_or(&spec.name, |job| &job.service);
+    let old = state.service_named(name).map(|old| &old.spec.endpoint);
+    // Returns this service's ports with the lists of other ports that have the same targets.
+    let renumbered = |other: &EndpointSpec| {
+        let mut own = EndpointSpec { access: other.access.clone(), ..spec.endpoint.clone() };
+        own.renumber_lists(&other.ports);
+        own
+    };
+    // The user may have removed the list of a port that the service has already.
+    let mut arriving =
+        old.map_or_else(|| EndpointSpec { access: PortAccess::default(), ..spec.endpoint.clone() }, renumbered);
+    arriving.ports.retain(|port| old.is_none_or(|old| !old.publishes(port.published)));
+    let others = state.services_labelled_with_stack(stack).filter(|other| !other.removing && other.spec.name != *name);
+    let others = others.filter(|other| !other.spec.endpoint.access.is_empty()).map(|other| LeftAccess::of(&other.spec));
+    let left = state.stack(stack).into_iter().flat_map(|record| record.left_ports.iter().rev().cloned());
+    let known = state.service_named(name).map(|old| LeftAccess::of(&old.spec).domains).unwrap_or_default();
+    let domains: Vec<String> = LeftAccess::of(spec).domains.into_iter().filter(|own| !known.contains(own)).collect();
+    for (mut other, is_left) in others.map(|other| (other, false)).chain(left.map(|other| (other, true))) {
+        arriving.take_over_ports_of(&other.endpoint);
+        // A port that is gone may have come back with another number.
+        let is_gone =
+            |port: &PortConfig| if is_left { other.service == *name } else { drops(&other.service, port.published) };
+        other.endpoint.ports = other.endpoint.ports.iter().copied().filter(is_gone).collect();
+        let mut same = renumbered(&other.endpoint);
+        same.ports.retain(|port| other.endpoint.ports.iter().any(|was| was.target == port.target));
+        arriving.take_over_ports_of(&same);
+        if arriving.access.sites.is_empty() && other.domains.iter().any(|own| domains.contains(own)) {
+            arriving.access.sites = other.endpoint.access.sites;
+        }
+    }
+    if !spec.endpoint.ports.is_empty() {
+        arriving.access.keep_only(&spec.endpoint.ports);
+    }
+    arriving.access
+}
+
+/// Like [`State::unfiltered_network`], also for the networks that a deploy creates.
+pub(in crate::control) fn unfiltered_network(
+    state: &State,
+    change: &StackChange,
+    spec: &ServiceSpec,
+) -> Option<NetworkDriver> {
+    let joined = change.networks.iter().filter(|new| spec.task.networks.iter().any(|own| own.target == new.spec.name));
+    joined.map(|new| new.spec.driver).find(|driver| driver.bypasses_port_lists()).or(state.unfiltered_network(spec))
+}
+
+/// Refuses lists and sites for a service on a network with this driver, because they would protect nothing.
+pub(in crate::control) fn violation(spec: &ServiceSpec, driver: Option<NetworkDriver>) -> Option<Violation> {
+    let driver = driver.filter(|_| !spec.endpoint.access.is_empty())?;
+    let message = format!(
+        "clients reach service {} directly on its {driver} network, so lists and sites have no effect; use a \
+         firewall. To remove them: rswarm service update --port-allow-rm all --port-site '' {0}",
+        spec.name
+    );
+    Some(Violation { field: "port-allow".into(), message })
+}
+
+/// Returns a warning for each service whose list stays although its file has none.
+pub(in crate::control) fn kept(state: &State, change: &StackChange) -> Vec<String> {
+    let silent = change.services.iter().filter(|new| new.spec.endpoint.access.allow.is_empty());
+    let present = silent.filter_map(|new| state.service_named(&new.spec.name));
+    let warning = |old: &Arc<Service>| {
+        let (name, PortAccess { allow, .. }) = (&old.spec.name, &old.spec.endpoint.access);
+        (!allow.is_empty()).then(|| {
+            format!(
+                "service {name} keeps its list of clients, which its file lacks: {}\n         \
+                 to remove it: rswarm service update --port-allow-rm all {name}",
+                joined(allow)
+            )
+        })
+    };
+    present.filter_map(warning).collect()
+}
+
+/// Warns if a change leaves public names on a public address outside the sites of their service.
+fn names_beyond_sites(before: &State, after: &State, service: &Service) -> Option<String> {
+    let known = before.service(service.id).map(|old| guards::names_beyond_sites(&old.spec)).unwrap_or_default();
+    let mut new = guards::names_beyond_sites(&service.spec);
+    new.retain(|one| !known.contains(one));
+    if new.is_empty() {
+        return None;
+    }
+    let (edge, access) = (&after.cluster()?.spec.edge, &service.spec.endpoint.access);
+    let mut far = after.nodes().filter(|node| edge.selects(node) && !access.opens_at(&node.site));
+    let address = far.find_map(|node| node.public_addresses().next())?;
+    let (name, new) = (&service.spec.name, crate::diagnose::shorten(&new));
+    Some(format!(
+        "service {name}: its sites do not cover public names, so everyone reaches {new} on {address}\n         \
+         to limit that, give the domain the option allow="
+    ))
+}
+
+/// Returns whether a stack runs without any port or domain, so that nobody has chosen their sites yet.
+pub(in crate::control) fn is_unpublished(state: &State, stack: &str) -> bool {
+    let is_closed =
+        |own: &Arc<Service>| own.spec.endpoint.ports.is_empty() && domain::labels(&own.spec.labels).next().is_none();
+    state.stack(stack).is_some_and(|record| record.port_sites.is_empty() && record.left_ports.is_empty())
+        && state.users_of_data(stack).next().is_some()
+        && state.users_of_data(stack).all(is_closed)
+}
+
+/// Returns a warning for each port that a change has opened further, or has opened to the internet without a list.
+pub(in crate::control) fn warnings(before: &State, after: &State, service: &Service) -> Vec<String> {
+    let (name, endpoint) = (&service.spec.name, &service.spec.endpoint);
+    let old = before.service(service.id);
+    let mut all = Vec::from_iter(names_beyond_sites(before, after, service));
+    if old.is_some_and(|old| old.spec.endpoint == *endpoint) {
+        return all;
+    }
+    let was = old.map(|old| before.port_reach(old)).unwrap_or_default();
+    for now in after.port_reach(service) {
+        let is_widened =
+            |number| old.is_some_and(|old| old.spec.endpoint.is_widened_by(endpoint, number, after.port_allow()));
+        let narrower =
+            was.iter().find(|was| was.ports.iter().any(|port| now.ports.contains(port) && is_widened(port.published)));
+        let is_new = now.ports.iter().any(|port| was.iter().all(|was| !was.ports.contains(port)));
+        if let Some(was) = narrower {
+            all.push(format!("service {name}: {now}; before, it was {}", was.audience()));
+        } else if is_new && now.is_public_without_list() && !service.spec.is_one_off() {
+            all.push(format!("service {name}: {now}\n         to limit that: {}", now.remedy(service)));
+        } else if !now.unknown_sites.is_empty() || is_new && !now.public.is_empty() {
+            all.push(format!("service {name}: {now}"));
+        }
+    }
+    let is_narrowed = |old: &Arc<Service>| {
+        old.ports.iter().any(|port| endpoint.is_widened_by(&old.spec.endpoint, port.published, after.port_allow()))
+    };
+    if old.is_some_and(is_narrowed) {
+        let away: Vec<String> =
+            after.nodes().filter(|node| node.status.state == NodeState::Down).map(|node| node.display_name()).collect();
+        all.extend((!away.is_empty()).then(|| {
+            let away = crate::diagnose::shorten(&away);
+            format!("service {name}: nodes that are down admit the former clients until they reach a manager: {away}")
+        }));
+    }
+    let has_new_list =
+        old.is_none_or(|old| old.spec.endpoint.access.allow.is_empty()) && !endpoint.access.allow.is_empty();
+    if has_new_list && domain::labels(&service.spec.labels).next().is_some() {
+        all.push(format!(
+            "service {name}: its list of clients does not cover its domains; they have the option allow="
+        ));
+    } else if has_new_list && endpoint.ports.is_empty() {
+        all.push(format!("service {name} publishes no port, so its list of clients has no effect yet"));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::ServiceId;
+    use rswarm_types::command::{Body, StackService};
+    use rswarm_types::parse::parse_publish;
+    use rswarm_types::spec::STACK_LABEL;
+    use rswarm_types::stack::{ProjectFacts, StackEdit, StackVerb};
+
+    use super::*;
+    use crate::orchestrate::harness::{Lab, MANAGER, replicated};
+
+    #[test]
+    fn a_deploy_keeps_the_ports_of_a_lost_site_closed() {
+        let (mut lab, mut spec) = (Lab::new(1), replicated("shop_web", 1));
+        spec.labels.insert(STACK_LABEL.into(), "shop".into());
+        spec.endpoint.ports = parse_publish("8080:80").unwrap();
+        let services = vec![StackService { id: ServiceId(50), spec: Arc::new(spec), auth: Default::default() }];
+        let project = Some(ProjectFacts { port_sites: vec!["attic".into()], ..ProjectFacts::default() });
+        let mut next = StackChange { name: "shop".into(), services, ..StackChange::default() };
+        let mut first = StackChange { project, ..next.clone() };
+        inherit(&lab.state, &mut first);
+        lab.run(Body::DeployStack(Box::new(first))).unwrap();
+        let edit =
+            StackEdit { stack: "shop".into(), verb: StackVerb::SetHome, node: Some(MANAGER), ..StackEdit::default() };
+        lab.run(Body::EditStack(edit)).unwrap();
+
+        inherit(&lab.state, &mut next);
+        assert_eq!(next.services[0].spec.endpoint.access.sites, ["attic"]);
+        let found = crate::troubles::all(&lab.state, rswarm_types::TimestampMs(lab.now));
+        assert!(found.iter().any(|one| one.problem.contains("only at attic, where no node is")));
+    }
+}

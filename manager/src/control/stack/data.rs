@@ -1,0 +1,37 @@
+//! API calls that list the data of a stack, and change its record.
+
+use rswarm_api::{Wire, pb, status};
+use rswarm_types::Refusal;
+use rswarm_types::access::AccessRole;
+use rswarm_types::command::Body;
+use rswarm_types::stack::StackEdit;
+use tonic::{Request, Status};
+
+use crate::control::{ControlService, refuse};
+use crate::volumes::{removed, stack_list};
+
+impl ControlService {
+    pub(in crate::control) async fn stack_data(&self, request: Request<pb::Ref>) -> Result<pb::StackDataView, Status> {
+        let (permit, name) = (self.permit(&request, "GetStackData")?, request.into_inner().name);
+        permit.require("stack.data", AccessRole::Deployer, Some(&name))?;
+        let state = self.read().await?.state.with_records();
+        let stack = state.stack(&name).ok_or_else(|| refuse(Refusal::not_found("stack", &name)))?;
+        let home = stack.home.and_then(|id| state.host_of(id)).map(|id| state.node_name(id)).unwrap_or_default();
+        let removed = removed::of_stack(&state, stack).into_iter().map(Wire::to_pb).collect();
+        Ok(pb::StackDataView { record: Some(stack.to_pb()), rows: stack_list::rows(&state, stack), home, removed })
+    }
+
+    pub(in crate::control) async fn change_record(
+        &self,
+        request: Request<pb::StackEdit>,
+    ) -> Result<pb::StackAnswer, Status> {
+        let ask = self.ask("EditStack", &request)?;
+        let edit = StackEdit::from_pb(request.into_inner()).map_err(status::from_wire)?;
+        match edit.verb.switches_services() {
+            true => ask.permit.require("stack.update", AccessRole::Deployer, Some(&edit.stack))?,
+            false => ask.permit.require("stack.update", AccessRole::Admin, None)?,
+        }
+        let (version, _, warnings) = self.change_services(ask, |_| Ok(Body::EditStack(edit))).await?;
+        Ok(pb::StackAnswer { warnings, version, ..Default::default() })
+    }
+}

@@ -1,0 +1,253 @@
+//! API calls for stacks. A deployment is a single log entry, so that it succeeds or fails as a whole.
+
+pub(super) mod compose;
+pub(super) mod data;
+pub(super) mod history;
+pub(super) mod payloads;
+pub(super) mod source;
+pub(super) mod volumes;
+pub(super) mod webhook;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rswarm_api::Encoded as _;
+use rswarm_api::{Wire, pb, status};
+use rswarm_store::{State, rules};
+use rswarm_types::access::AccessRole;
+use rswarm_types::command::{Answer, Body, StackChange};
+use rswarm_types::limits::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX};
+use rswarm_types::source::SOURCE_BYTES_MAX;
+use rswarm_types::spec::{PortConfig, PublishMode, STACK_LABEL, SubnetSpec};
+use rswarm_types::stack::StackRecord;
+use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, settings, validate};
+use tonic::{Request, Status};
+
+use super::access::authorize::Permit;
+use super::review::{Review, Subject, check_commit};
+use super::services::{port_access, prepare};
+use super::{ControlService, refuse, unexpected};
+use crate::environment::Environment;
+use crate::volumes::requests::try_out;
+
+impl ControlService {
+    pub(super) async fn deploy(&self, request: Request<pb::StackChange>) -> Result<pb::StackAnswer, Status> {
+        let ask = self.ask("DeployStack", &request)?;
+        let mut change = self.receive(&ask.permit, request.into_inner()).await?;
+        let before = self.core.consensus.local().state;
+        let (token, is_admin) = (ask.permit.author.token, ask.permit.rights.is_admin());
+        let unprotected = volumes::unprotected(&before, &change);
+        let environment = self.core.consensus.environment();
+        let asked = change.clone();
+        let answer = self.change_services(ask, move |state| {
+            let follow = state.follow(&change.name).filter(|own| own.is_deployed_with(token));
+            let is_unattended = follow.is_some_and(|own| !own.is_asked());
+            resolve(state, &mut change, environment, is_unattended)?;
+            if follow.is_some_and(|own| !state.has_commit_consent(own)) {
+                check_commit(state, &change, is_admin).map_err(refuse)?;
+            }
+            Ok(Body::DeployStack(Box::new(change)))
+        });
+        let (version, answer, of_nodes) = answer.await?;
+        let review = Review::of(&before, &self.state_at(version).await, Subject::Deploy(&asked, token));
+        let (warnings, notes) = ([of_nodes, review.warnings()].concat(), review.notes());
+        Ok(pb::StackAnswer { warnings, notes, version, unprotected, ..stack_answer(answer)? })
+    }
+
+    /// Reads a deploy, limits it to the caller's rights, and waits for the objects that it needs.
+    async fn receive(&self, permit: &Permit, request: pb::StackChange) -> Result<StackChange, Status> {
+        let mut change = read(request)?;
+        self.confine_stack(permit, &mut change).await?;
+        if let Some(project) = &mut change.project {
+            project.vanished.retain(|stack| permit.sees_values(Some(stack)));
+        }
+        self.check_external_volumes(&change).await?;
+        self.await_removals(subnets(&change)).await;
+        Ok(change)
+    }
+
+    /// Deploys the stack to a copy of the state, and returns the differences.
+    pub(super) async fn plan_stack_change(&self, request: Request<pb::StackChange>) -> Result<pb::StackPlan, Status> {
+        let permit = self.permit(&request, "PlanStack")?;
+        let mut change = self.receive(&permit, request.into_inner()).await?;
+        let before = self.read().await?.state;
+        let asked = change.clone();
+        resolve(&before, &mut change, self.core.consensus.environment(), false)?;
+        let subject = Subject::Deploy(&asked, permit.author.token);
+        self.plan_of(&permit, &before, &asked.name, Body::DeployStack(Box::new(change)), subject).await
+    }
+
+    /// Applies a command for the stack `name` to a copy of the state, and returns the differences.
+    pub(super) async fn plan_of(
+        &self,
+        permit: &Permit,
+        before: &State,
+        name: &str,
+        body: Body,
+        subject: Subject<'_>,
+    ) -> Result<pb::StackPlan, Status> {
+        let body = self.admit_change(before, body)?;
+        let (basis, wall) = (before.stack_basis(name), self.core.consensus.wall());
+        let mut after = before.clone();
+        let mut applied = try_out(&mut after, body.clone(), wall);
+        let Answer::Stack(outcomes) = applied.result.map_err(refuse)? else {
+            return Err(Status::internal("unexpected answer to a stack change"));
+        };
+        permit.check_plan(before, &after, wall, &body)?;
+        let review = Review::of(before, &after, subject);
+        // A new version of a secret or config also changes the services of other stacks that may use it.
+        let service_of = |id: ServiceId| after.service(id).or(before.service(id));
+        let stack_of = |id: ServiceId| service_of(id).and_then(|service| rules::stack_of_service(service));
+        applied.changed.services.retain(|id| permit.sees_values(stack_of(*id)));
+        let shown = |state: &State, id| {
+            let service = state.service(id).filter(|service| !service.removing)?;
+            Some(pb::Service { registry_auth: String::new(), ..service.to_pb() })
+        };
+        let services = applied.changed.services.iter().map(|id| pb::PlannedService {
+            before: shown(before, *id),
+            after: shown(&after, *id),
+            effects: None,
+            left_databases: review.questions(*id),
+        });
+        let services =
+            crate::preview::with_effects(services.collect(), before, &after, self.core.consensus.now()).await?;
+        let volumes = volumes::planned(before, &after);
+        let (stack, warnings) = (planned_record(before, &after, name), review.warnings());
+        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services, warnings, volumes, stack, basis, restores: 0 })
+    }
+
+    pub(super) async fn drop_stack(&self, request: Request<pb::Ref>) -> Result<pb::StackAnswer, Status> {
+        let ask = self.ask("RemoveStack", &request)?;
+        let name = request.into_inner().name;
+        if !ask.permit.sees(Some(&name)) {
+            return Err(refuse(Refusal::not_found("stack", &name)));
+        }
+        ask.permit.require("stack.remove", AccessRole::Deployer, Some(&name))?;
+        stack_answer(self.change(ask, |_| Ok(Body::RemoveStack { name })).await?)
+    }
+}
+
+/// Returns the settings of a stack that differ between two states.
+fn planned_record(before: &State, after: &State, name: &str) -> Option<pb::PlannedStack> {
+    let list = |state: &State| settings::of_stack(state.stack(name).unwrap_or(&StackRecord::default()), settings::ALL);
+    let changes = list(before).differences(list(after));
+    (!changes.is_empty()).then(|| pb::PlannedStack { name: name.to_owned(), changes: changes.to_pb() })
+}
+
+/// Returns the subnets that the stack's networks request.
+fn subnets(change: &StackChange) -> Vec<SubnetSpec> {
+    change.networks.iter().flat_map(|network| network.spec.ipam.subnets.clone()).collect()
+}
+
+/// Reads a request, and checks everything that does not depend on the state.
+fn read(mut request: pb::StackChange) -> Result<StackChange, Status> {
+    // A stack that fits into a log entry only without its files is deployed without them.
+    let (size, own) = (request.size(), request.source.as_ref().map(prost::Message::encoded_len));
+    request.source.take_if(|_| size > BATCH_BYTES_MAX || own > Some(2 * SOURCE_BYTES_MAX));
+    let change: StackChange = Wire::from_pb(request).map_err(status::from_wire)?;
+    check_bound(&change)?;
+    let of_payloads = change.payloads.iter().flat_map(|p| validate::payload(&p.spec, &p.content));
+    let violations: Vec<_> =
+        change.networks.iter().flat_map(|n| validate::network_spec(&n.spec)).chain(of_payloads).collect();
+    if violations.is_empty() { Ok(change) } else { Err(refuse(Refusal::Invalid(violations))) }
+}
+
+/// Returns an error if two services of the stack publish the same port of the routing mesh. The error says how to solve
+/// this.
+fn check_ports(state: &State, change: &StackChange) -> Result<(), Refusal> {
+    let of_mesh = |port: &&PortConfig| port.mode == PublishMode::Ingress && port.published != 0;
+    let place = |port: &PortConfig| (port.published, port.protocol, port.address);
+    let mut owners = BTreeMap::new();
+    for service in state.users_of_data(&change.name).filter(|own| !change.prune && !change.lists(&own.spec.name)) {
+        let is_left = !change.services.iter().any(|listed| listed.spec.name == service.spec.name);
+        let ports = service.ports.iter().filter(|_| is_left).filter(of_mesh);
+        owners.extend(ports.map(|port| (place(port), (service.spec.name.as_str(), true))));
+    }
+    for service in &change.services {
+        let name = service.spec.name.as_str();
+        for port in service.spec.endpoint.ports.iter().filter(of_mesh) {
+            let taken =
+                format!("port {}/{} of service {name} is already published by service", port.published, port.protocol);
+            match owners.insert(place(port), (name, false)) {
+                Some((other, true)) => {
+                    return Err(Refusal::Conflict(format!(
+                        "{taken} {other}, which is in the stack but no longer in the file\n       \
+                         remove such services at the same time: rswarm stack deploy --prune"
+                    )));
+                }
+                Some((other, false)) if other != name => {
+                    return Err(Refusal::Conflict(format!(
+                        "{taken} {other} in the same file; change one of the ports"
+                    )));
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Gives every object an id, and replaces the names of networks with their ids.
+fn resolve(
+    state: &State,
+    change: &mut StackChange,
+    environment: &Environment,
+    is_unattended: bool,
+) -> Result<(), Status> {
+    check_ports(state, change).map_err(refuse)?;
+    change.source.take_if(|_| state.level() < rswarm_types::level::SOURCES_LEVEL);
+    let is_replaced = |service: &rswarm_types::service::Service| {
+        service.spec.labels.get(STACK_LABEL) == Some(&change.name)
+            && (change.prune || change.services.iter().any(|listed| listed.spec.name == service.spec.name))
+    };
+    super::services::port_capacity::check(state, change.services.iter().map(|s| &*s.spec), &is_replaced)
+        .map_err(refuse)?;
+    port_access::inherit(state, change);
+    let unfiltered = |spec| port_access::violation(spec, port_access::unfiltered_network(state, change, spec));
+    if let Some(violation) = change.services.iter().find_map(|new| unfiltered(&new.spec)) {
+        return Err(refuse(Refusal::Invalid(vec![violation])));
+    }
+    let mut own = BTreeMap::new();
+    for network in &mut change.networks {
+        // An existing network keeps its id, and the deployment does not change it.
+        network.id = match state.find_network(&network.spec.name) {
+            Ok(existing) if existing.spec.name == network.spec.name => existing.id,
+            _ => NetworkId(environment.random()),
+        };
+        own.insert(network.spec.name.clone(), network.id.to_string());
+    }
+    payloads::mark_shared(state, change);
+    for payload in &mut change.payloads {
+        payload.id = PayloadId(environment.random());
+    }
+    for service in &mut change.services {
+        service.id = ServiceId(environment.random());
+        let spec = service.spec.as_ref().clone();
+        let spec = prepare(state, spec, &|name| own.get(name).cloned(), &change.payloads)?;
+        service.spec = Arc::new(spec);
+    }
+    let state = &state.with_records();
+    compose::keep_originals(state, change);
+    compose::restart_ended(state, change, is_unattended);
+    volumes::check(state, change).map_err(refuse)
+}
+
+fn check_bound(change: &StackChange) -> Result<(), Status> {
+    let objects = change.networks.len() + change.services.len() + change.payloads.len();
+    let bytes = change.to_pb().size();
+    if objects > BATCH_CHANGES_MAX || bytes > BATCH_BYTES_MAX {
+        let text = format!(
+            "the stack has {objects} objects in {bytes} bytes; the limit is \
+             {BATCH_CHANGES_MAX} objects in {BATCH_BYTES_MAX} bytes; split it into several stacks"
+        );
+        return Err(refuse(Refusal::invalid("stack", text)));
+    }
+    Ok(())
+}
+
+pub(super) fn stack_answer(answer: Answer) -> Result<pb::StackAnswer, Status> {
+    match answer {
+        Answer::Stack(outcomes) => Ok(pb::StackAnswer { outcomes: outcomes.to_pb(), ..Default::default() }),
+        other => Err(unexpected(&other)),
+    }
+}

@@ -1,0 +1,153 @@
+//! What a deployment means for the stack's volumes. Pure.
+
+use std::collections::BTreeSet;
+
+use rswarm_api::{Wire, pb};
+use rswarm_store::State;
+use rswarm_types::command::{Body, StackChange};
+use rswarm_types::level::VOLUMES_LEVEL;
+use rswarm_types::sort::CollectExt;
+use rswarm_types::spec::{Role, ServiceSpec};
+use rswarm_types::stack::NO_BACKUP;
+use rswarm_types::task::Slot;
+use rswarm_types::volume::Writers;
+use rswarm_types::{Refusal, TimestampMs};
+
+use crate::volumes::{requests, usage};
+
+/// Checks that the cluster can honour the settings of the stack's volumes.
+pub(in crate::control) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> {
+    let violations: Vec<_> = change.volumes.iter().flat_map(|policy| requests::violations(state, policy)).collect();
+    if !violations.is_empty() {
+        return Err(Refusal::Invalid(violations));
+    }
+    let says_none = change.backup == NO_BACKUP || !change.without_backup.is_empty();
+    if says_none && state.backup_target(NO_BACKUP).is_some() {
+        return Err(Refusal::invalid(
+            "backup \"none\"",
+            "a target has this name; to use it, write backup: {target: none} in each volume",
+        ));
+    }
+    let copied = change.volumes.iter().filter(|policy| {
+        policy.settings.backup.is_some()
+            || policy.settings.standby.is_some()
+            || policy.settings.writers == Some(Writers::One)
+    });
+    let new: Vec<&String> =
+        copied.map(|policy| &policy.name).filter(|name| state.group_of_volume(name).is_none()).collect();
+    if new.is_empty() {
+        return Ok(());
+    }
+    let mut after = state.clone().without_logs();
+    requests::try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result?;
+    new.into_iter().try_for_each(|name| match usage::unmanaged(&after, name) {
+        Ok(_) => Ok(()),
+        Err(why) => Err(Refusal::Conflict(format!(
+            "volume {name} cannot have backups or standby copies, or a single writer: {why}"
+        ))),
+    })
+}
+
+/// Refuses a deployer's service whose data is on a manager, now that its tasks must run on workers.
+pub(in crate::control) fn check_off_managers(state: &State, stack: &str, spec: &ServiceSpec) -> Result<(), Refusal> {
+    let id = state.find_service(&spec.name).map(|service| service.id).unwrap_or_default();
+    let slots: BTreeSet<Slot> =
+        state.tasks_of_service(id).map(|task| task.slot).chain([Slot::Number(1)]).collect_tree();
+    for slot in slots.into_iter().filter(|_| !spec.mode.is_global()) {
+        let home = state.data_home(id, slot, spec).and_then(|(home, _)| state.node(home));
+        if let Some(node) = home.filter(|node| node.membership.role == Role::Manager) {
+            let other = match spec.located_volumes(id, slot).first() {
+                Some((volume, _)) => format!("move the data: rswarm volume move {volume} WORKER"),
+                None => "copy the data to a worker, and then add the constraint node.role==worker".to_owned(),
+            };
+            return Err(Refusal::Conflict(format!(
+                "service {} has its data on the manager {}, but a deployer's tasks must run on workers\n       \
+                 an admin can let it stay: rswarm stack allow --managers {stack}\n       or {other}",
+                spec.name,
+                node.display_name(),
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the volumes without a backup that the stack's services begin to write. Later deployments do not repeat them.
+pub(in crate::control) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
+    let has_target = match state.stack(&change.name) {
+        _ if !change.backup.is_empty() => true,
+        Some(stack) => !stack.backup.is_empty(),
+        None => state.backup_targets().any(|target| target.is_default),
+    };
+    if state.level() < VOLUMES_LEVEL || has_target {
+        return Vec::new();
+    }
+    let is_known = |name: &String| {
+        state.services_near(&[name]).iter().any(|own| own.spec.named_volumes().any(|mount| mount.source == *name))
+    };
+    let has_backup = |name: &str| {
+        let listed = change.volumes.iter().find(|policy| policy.name == name);
+        listed.or(state.volume_policy(name).map(AsRef::as_ref)).is_some_and(|policy| policy.settings.backup.is_some())
+    };
+    // Each node has its own volume for a global service, and those cannot be managed.
+    let services = change.services.iter().filter(|service| !service.spec.mode.is_global());
+    let mut names = BTreeSet::new();
+    for service in services {
+        for mount in service.spec.named_volumes().filter(|mount| mount.is_plain_volume() && !mount.read_only) {
+            let name = &mount.source;
+            if is_known(name) || has_backup(name) || change.without_backup.contains(name) {
+                continue;
+            }
+            let [first, last] = [1, service.spec.tasks_at_most().max(1)].map(|slot| {
+                service.spec.volume_name(mount, service.id, Slot::Number(slot)).unwrap_or_else(|| name.clone())
+            });
+            names.insert(if first == last { first } else { format!("{first} to {last}") });
+        }
+    }
+    names.into_iter().collect()
+}
+
+/// Returns the settings of volumes that differ between two states.
+pub(in crate::control) fn planned(before: &State, after: &State) -> Vec<pb::PlannedVolume> {
+    let names: BTreeSet<&String> =
+        before.volume_policies().chain(after.volume_policies()).map(|own| &own.name).collect_tree();
+    let settings = |state: &State, name: &str| {
+        state.volume_policy(name).filter(|policy| policy.name == name).map(|policy| policy.settings.to_pb())
+    };
+    let all = names.into_iter().map(|name| pb::PlannedVolume {
+        name: name.clone(),
+        before: settings(before, name),
+        after: settings(after, name),
+    });
+    all.filter(|volume| volume.before != volume.after).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::ServiceId;
+    use rswarm_types::command::StackService;
+    use rswarm_types::service::RegistryAuth;
+
+    use super::*;
+    use crate::orchestrate::harness::{Lab, database};
+
+    #[test]
+    fn a_volume_without_a_backup_is_mentioned_only_before_its_first_use() {
+        let mut lab = Lab::new(1);
+        let service = StackService { id: ServiceId(50), spec: database(1).into(), auth: RegistryAuth::default() };
+        let change = StackChange { services: vec![service], ..StackChange::default() };
+        assert_eq!(unprotected(&lab.state, &change), ["pgdata"]);
+        lab.create(50, database(1));
+        assert!(unprotected(&lab.state, &change).is_empty());
+    }
+
+    #[test]
+    fn the_volumes_of_slots_are_mentioned_by_their_names() {
+        for (replicas, expected) in [(1, "pgdata-1"), (3, "pgdata-1 to pgdata-3")] {
+            let mut spec = database(replicas);
+            spec.task.container.mounts[0].source = "pgdata-{{.Task.Slot}}".into();
+            let service = StackService { id: ServiceId(50), spec: spec.into(), auth: RegistryAuth::default() };
+            let change = StackChange { services: vec![service], ..StackChange::default() };
+            assert_eq!(unprotected(&Lab::new(1).state, &change), [expected]);
+        }
+    }
+}
