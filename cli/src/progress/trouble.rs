@@ -99,7 +99,8 @@ pub(super) fn gated(tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
 
 /// Returns a problem if the service's tasks wait for its dependencies.
 pub(super) fn blocked(view: &ServiceView, tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
-    let task = tasks.iter().find(|task| task.is_live() && task.stop_reason() == StopReason::WaitsForServices)?;
+    let kinds = [StopReason::WaitsForServices, StopReason::UpdateWaitsForServices];
+    let task = tasks.iter().find(|task| task.is_live() && kinds.contains(&task.stop_reason()))?;
     let awaited: Vec<_> =
         view.service.spec.depends_on.iter().filter(|on| lists_unmet(&task.desired_reason, on)).collect();
     awaited.first()?;

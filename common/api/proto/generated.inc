@@ -3718,6 +3718,8 @@ pub struct StackChange {
     pub others: ::prost::alloc::vec::Vec<ListedService>,
     #[prost(message, optional, tag = "6007")]
     pub takeover: ::core::option::Option<TakeoverFacts>,
+    #[prost(string, repeated, tag = "7000")]
+    pub port_sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `StackChange`.
 pub mod stack_change {
@@ -6632,6 +6634,7 @@ pub enum StopReason {
     WaitsForImage = 10,
     StoppedByUser = 11,
     RestartedByUser = 12,
+    UpdateWaitsForServices = 13,
 }
 impl StopReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -6653,6 +6656,7 @@ impl StopReason {
             Self::WaitsForImage => "STOP_REASON_WAITS_FOR_IMAGE",
             Self::StoppedByUser => "STOP_REASON_STOPPED_BY_USER",
             Self::RestartedByUser => "STOP_REASON_RESTARTED_BY_USER",
+            Self::UpdateWaitsForServices => "STOP_REASON_UPDATE_WAITS_FOR_SERVICES",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6671,6 +6675,7 @@ impl StopReason {
             "STOP_REASON_WAITS_FOR_IMAGE" => Some(Self::WaitsForImage),
             "STOP_REASON_STOPPED_BY_USER" => Some(Self::StoppedByUser),
             "STOP_REASON_RESTARTED_BY_USER" => Some(Self::RestartedByUser),
+            "STOP_REASON_UPDATE_WAITS_FOR_SERVICES" => Some(Self::UpdateWaitsForServices),
             _ => None,
         }
     }
@@ -11757,14 +11762,14 @@ pub struct Finding {
     #[prost(string, tag = "4700")]
     pub object: ::prost::alloc::string::String,
 }
-/// volumes: a summary of the managed volumes; empty = there are none.
-/// alerts: where alerts go; empty = they are turned off, or the caller may not see the whole cluster.
 /// With names, the answer has only the lasting problems of these services. Managers before 0.7.0 ignore the names.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TroublesRequest {
     #[prost(string, repeated, tag = "7000")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// volumes: a summary of the managed volumes; empty = there are none.
+/// alerts: where alerts go; empty = they are turned off, or the caller may not see the whole cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TroubleList {
     #[prost(message, repeated, tag = "1")]
@@ -11784,6 +11789,23 @@ pub struct NotifyTest {
 }
 /// basis: identifies the state of the stack; see `StackChange.basis`.
 /// restores: for a rollback, the number of the deploy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackPlan {
+    #[prost(message, repeated, tag = "1")]
+    pub outcomes: ::prost::alloc::vec::Vec<StackOutcome>,
+    #[prost(message, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<PlannedService>,
+    #[prost(string, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "1510")]
+    pub volumes: ::prost::alloc::vec::Vec<PlannedVolume>,
+    #[prost(string, tag = "1600")]
+    pub basis: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "1740")]
+    pub restores: u64,
+    #[prost(message, optional, tag = "7000")]
+    pub stack: ::core::option::Option<PlannedStack>,
+}
 /// Between the leader and the confined process that deploys a commit. Both run the same program.
 /// root: the checkout. folder: the project's folder in it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11814,23 +11836,6 @@ pub mod commit_outcome {
         #[prost(message, tag = "3")]
         Refused(super::Empty),
     }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct StackPlan {
-    #[prost(message, repeated, tag = "1")]
-    pub outcomes: ::prost::alloc::vec::Vec<StackOutcome>,
-    #[prost(message, repeated, tag = "2")]
-    pub services: ::prost::alloc::vec::Vec<PlannedService>,
-    #[prost(string, repeated, tag = "3")]
-    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(message, repeated, tag = "1510")]
-    pub volumes: ::prost::alloc::vec::Vec<PlannedVolume>,
-    #[prost(string, tag = "1600")]
-    pub basis: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "1740")]
-    pub restores: u64,
-    #[prost(message, optional, tag = "7000")]
-    pub stack: ::core::option::Option<PlannedStack>,
 }
 /// The changed settings of a stack's record. Absent if there are none.
 #[derive(Clone, PartialEq, ::prost::Message)]

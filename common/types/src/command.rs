@@ -332,9 +332,18 @@ pub struct StackChange {
     pub others: Vec<crate::stack::ListedService>,
     /// Present if the services come from Docker on the same host, with their data.
     pub takeover: Option<crate::stack::TakeoverFacts>,
+    /// Like [`crate::stack::ProjectFacts::port_sites`], for files that come from no folder.
+    pub port_sites: Vec<String>,
 }
 
 impl StackChange {
+    /// Returns the sites that the user has just chosen for the stack's ports.
+    #[must_use]
+    pub fn chosen_sites(&self) -> Option<&Vec<String>> {
+        Some(self.project.as_ref().map_or(&self.port_sites, |project| &project.port_sites))
+            .filter(|sites| !sites.is_empty())
+    }
+
     /// Returns whether the change starts a one-off job. Its files may differ from those of the stack's deploys.
     #[must_use]
     pub fn is_run(&self) -> bool {

@@ -50,6 +50,8 @@ pub const LINKS_LEVEL: u32 = 7;
 pub const SETTINGS_LEVEL: u32 = 7;
 /// Feature level at which tasks record the kind of their error, and of the reason for their stop.
 pub const KINDS_LEVEL: u32 = 7;
+/// Feature level at which an uploaded project can choose the sites of its ports.
+pub const UPLOAD_SITES_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.
@@ -393,8 +395,10 @@ impl StackChange {
             starting,
             others,
             takeover,
+            port_sites,
         } = self;
         let of_others = match payloads.is_empty() {
+            _ if !port_sites.is_empty() => UPLOAD_SITES_LEVEL,
             _ if *starting != crate::stack::Starting::Keep || !others.is_empty() => COMMANDS_LEVEL,
             _ if project.is_some() || takeover.is_some() || !accept_data.is_empty() => RECORD_LEVEL,
             _ if !backup.is_empty() || !without_backup.is_empty() => RECORD_LEVEL,

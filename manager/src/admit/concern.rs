@@ -39,7 +39,7 @@ pub(crate) enum Code {
     SharedPayload,
     /// The project was renamed, or writes the folder of another one.
     Project,
-    /// A port opens further, or its list has no effect.
+    /// A port opens further, or its list has no effect. The clients ask about other sites, in `deploy/public_ports.rs`.
     Ports,
     /// Deployers lose the stack, or their stack limits a new service.
     Roles,

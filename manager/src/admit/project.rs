@@ -99,7 +99,8 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
         }
         // The database's own folder may have another name too.
         let has_one = |state: &State, stack: &str| state.members(stack).iter().any(|own| has_database(&own.spec));
-        if is_renamed && !project.is_named && has_one(before, &old.name) && has_one(after, &new.name) {
+        let is_moved = is_renamed && origin.is_same_folder(&project.origin);
+        if is_moved && !project.is_named && has_one(before, &old.name) && has_one(after, &new.name) {
             return Err(still_running(&old.name, "the project's data"));
         }
     }

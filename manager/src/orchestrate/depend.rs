@@ -38,7 +38,11 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<Reason> {
 pub(crate) fn remark(state: &State, task: &Task) -> Option<Reason> {
     let service = state.service(task.service).filter(|_| task.is_live())?;
     let waits = unmet(state, service)?;
-    Some(if task.spec_version == service.spec_version { waits } else { waits.kind.with(format!("its update {waits}")) })
+    Some(if task.spec_version == service.spec_version {
+        waits
+    } else {
+        StopReason::UpdateWaitsForServices.with(format!("its update {waits}"))
+    })
 }
 
 fn present_tasks<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Task> {

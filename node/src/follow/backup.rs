@@ -19,7 +19,13 @@ pub async fn back_up(daemon: &Daemon, consensus: &Consensus, volume: &str) -> Re
         let action = Some(Action::Backup(Plain {}));
         let request = pb::ChangeVolumeRequest { name: volume.to_owned(), action, ..Default::default() };
         // The schedule may have just started a backup. The request then fails, and that one is new enough.
-        let asked = api.change(request, |mut c, r| c.change_volume(r)).await;
+        let ask = || api.change(request.clone(), |mut c, r| c.change_volume(r));
+        let mut asked = ask().await;
+        for _ in 1..rswarm_client::STALE_TRIES {
+            if asked.as_ref().is_err_and(|status| status.code() == tonic::Code::Aborted) {
+                asked = ask().await;
+            }
+        }
         match last_result(consensus, volume).await?.filter(|last| Some(last) != before.as_ref()) {
             Some(last) if last.error.is_empty() => Ok(()),
             Some(last) => Err(last.error),

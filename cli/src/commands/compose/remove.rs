@@ -25,10 +25,6 @@ use crate::render::cluster_volume::ClusterVolume;
 use crate::watch::{self, Look};
 
 pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Result<()> {
-    watch::within(args.limit.wait_timeout, take_down(client, project, args)).await
-}
-
-async fn take_down(client: &Client, project: &Project, args: &DownFlags) -> Result<()> {
     if args.volumes {
         project.check_owns_stack(client).await?;
     }
@@ -69,9 +65,11 @@ async fn take_down(client: &Client, project: &Project, args: &DownFlags) -> Resu
 }
 
 /// Stops dependents first, while their dependencies still have their names and secrets.
+///
+/// The time limit covers only this step, so a command that has given up has removed nothing, and can be repeated.
 async fn stop_in_order(client: &Client, project: &Project, services: &[&Service], args: &DownFlags) -> Result<()> {
     let order = args.timeout.order();
-    if order.grace.is_none() {
+    if order.grace.is_none() && args.limit.wait_timeout.is_none() {
         let has_order = services.iter().any(|service| !service.spec.depends_on.is_empty());
         // Older clusters stop all services at once.
         if !has_order || check_nodes(client, COMMANDS_LEVEL).await.is_err() {
@@ -79,7 +77,7 @@ async fn stop_in_order(client: &Client, project: &Project, services: &[&Service]
         }
     }
     switch(client, project, StackVerb::Stop, services, &order).await?;
-    match until_stopped(client, services).await {
+    match watch::within(args.limit.wait_timeout, until_stopped(client, services)).await {
         // The removal reports the tasks on nodes that are down.
         Err(Error::Conflict(_) | Error::Several(_)) => Ok(()),
         stopped => stopped,

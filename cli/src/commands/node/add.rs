@@ -359,6 +359,8 @@ async fn diagnose(cluster: &Client, added: &[(NodeId, String)]) -> Result<()> {
             let failure = "the nodes are in the cluster, but have faults\n       fix them, and then run: rswarm doctor";
             return if is_healthy { Ok(Look::Done(())) } else { Err(Error::Failed(failure.into())) };
         }
+        // Each look makes all nodes work.
+        tokio::time::sleep(Duration::from_secs(1)).await;
         Ok(Look::Pending("checking the nodes".into()))
     };
     watch::finish(None, look).await

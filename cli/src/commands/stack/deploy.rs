@@ -158,7 +158,9 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
     for folder in folders {
         // The plan comes first, so that a refused deploy copies no folder.
         client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
-        data::convert(client, &name, folder, wait).await?;
+        data::convert(client, &name, folder, wait)
+            .await
+            .inspect_err(|_| note("nothing is deployed yet; repeat this command to go on\n"))?;
     }
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));

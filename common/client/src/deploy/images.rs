@@ -216,7 +216,9 @@ impl<'a> Settling<'a> {
         let all: Vec<&ServiceSpec> = stack.services.iter().collect();
         let is_running = |spec: &ServiceSpec| self.candidates(spec, &[]).running.is_some();
         let always_pulls = stack.pulls.get(&spec.task.container.image) == Some(&Pull::Always);
-        (self.lookup == Lookup::Unfollowed || self.lookup == Lookup::Policy && always_pulls)
+        // A schedule that only notifies leaves the installation to `up`.
+        let is_installed = || spec.updated_by(&all).is_some_and(ServiceSpec::updates_itself);
+        (self.lookup == Lookup::Unfollowed || self.lookup == Lookup::Policy && always_pulls && is_installed())
             && !self.refreshed.contains(&spec.task.container.image)
             && !spec.labels.contains_key(BUILT_LABEL)
             && is_running(spec)

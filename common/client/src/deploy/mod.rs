@@ -185,6 +185,7 @@ pub fn request(
         backup: options.backup.clone().unwrap_or_else(|| stack.backup.clone()),
         without_backup: stack.without_backup.clone(),
         looked_up: Vec::new(),
+        port_sites: Vec::new(),
         starting: options.starting.to_pb(),
         others: Vec::new(),
         takeover: options.takeover.to_pb(),
@@ -255,7 +256,7 @@ impl<C: Caller> Preparation<'_, C> {
         let built = self.caller.build(&mut stack, &present).await.map_err(Reason::Caller)?;
         // A typed `--pull always` also overrides `auto_update`, which `pull_policy: always` does not.
         let (is_unattended, mut refreshed) = (options.is_unattended, options.refreshed.clone());
-        if options.pull == Some(Pull::Always) && self.lookup(meaning) == Lookup::Policy && !is_unattended {
+        if options.pull == Some(Pull::Always) && self.lookup(meaning) == Lookup::Policy {
             refreshed.extend(stack.pulls.keys().cloned());
         }
         let settling =
@@ -285,7 +286,7 @@ impl<C: Caller> Preparation<'_, C> {
         } else {
             self.notes.extend(questions.drain(..).map(|question| format!("warning: {question}")));
         }
-        let public_ports = if options.can_ask { PublicPorts::find(daemon, &stack).await? } else { None };
+        let public_ports = if options.can_ask { PublicPorts::find(daemon, &stack, &change).await? } else { None };
         let notes = std::mem::take(&mut self.notes);
         Ok(Prepared { change, notes, questions, public_ports, hidden, has_builds: !stack.builds.is_empty() })
     }

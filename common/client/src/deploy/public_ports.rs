@@ -2,6 +2,7 @@
 
 use rswarm_api::pb;
 use rswarm_stack::Stack;
+use rswarm_types::level::UPLOAD_SITES_LEVEL;
 use rswarm_types::spec::{PortConfig, ServiceSpec};
 use tonic::Status;
 
@@ -15,37 +16,31 @@ pub struct PublicPorts {
     pub question: String,
     /// The site of the project's home.
     site: String,
-    /// The services whose ports would open.
-    services: Vec<String>,
 }
 
 impl PublicPorts {
-    pub(super) async fn find(daemon: &Daemon, stack: &Stack) -> Result<Option<Self>, Status> {
-        let open = stack.services.iter().filter(|spec| spec.is_compose() && is_open(spec));
-        let services: Vec<String> = open.map(|spec| spec.name.clone()).collect();
-        if services.is_empty() {
+    pub(super) async fn find(daemon: &Daemon, stack: &Stack, change: &pb::StackChange) -> Result<Option<Self>, Status> {
+        if !stack.services.iter().any(|spec| spec.is_compose() && is_open(spec)) {
             return Ok(None);
         }
         let pb::StackHome { site, far_addresses, .. } =
             daemon.read(reference(&stack.name), |mut c, r| c.get_stack_home(r)).await?;
+        // Older clusters can keep the answer only with the facts of a folder.
+        if far_addresses.is_empty()
+            || change.project.is_none() && daemon.check_levels(&[UPLOAD_SITES_LEVEL]).await.is_err()
+        {
+            return Ok(None);
+        }
         let named = far_addresses[..far_addresses.len().min(NAMED_MAX)].join(", ");
         let question = format!(
             "This project runs at site {site}. Open its ports to the internet at other sites too, such as on {named}?"
         );
-        Ok((!far_addresses.is_empty()).then_some(Self { question, site, services }))
+        Ok(Some(Self { question, site }))
     }
 
-    /// Limits the ports to the project's own site. The stack keeps the answer of a deploy from a folder. Otherwise, its
-    /// services keep it.
+    /// Limits the ports to the project's own site. The stack's record keeps that for later services.
     pub fn decline(self, change: &mut pb::StackChange) {
-        if let Some(project) = &mut change.project {
-            project.port_sites = vec![self.site];
-            return;
-        }
-        let specs = change.services.iter_mut().filter_map(|service| service.spec.as_mut());
-        for spec in specs.filter(|spec| self.services.contains(&spec.name)) {
-            spec.endpoint.get_or_insert_default().access.get_or_insert_default().sites = vec![self.site.clone()];
-        }
+        *change.project.as_mut().map_or(&mut change.port_sites, |project| &mut project.port_sites) = vec![self.site];
     }
 }
 
@@ -58,7 +53,6 @@ fn is_open(spec: &ServiceSpec) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rswarm_api::Wire as _;
     use rswarm_types::spec::PublishMode;
 
     use super::*;
@@ -70,17 +64,5 @@ mod tests {
         assert!(is_open(&spec));
         spec.endpoint.ports[0].address = Some([127, 0, 0, 1].into());
         assert!(!is_open(&spec));
-    }
-
-    #[test]
-    fn the_services_of_an_upload_keep_the_answer() {
-        let services = ["web", "db"].map(|name| ServiceSpec { name: name.into(), ..ServiceSpec::default() }).into();
-        let stack = Stack { services, ..Stack::default() };
-        let mut change = crate::deploy::request(&stack, &Default::default(), |_| Ok(String::new())).unwrap();
-        PublicPorts { question: String::new(), site: "attic".into(), services: vec!["web".into()] }
-            .decline(&mut change);
-        let sites =
-            |own: pb::StackService| ServiceSpec::from_pb(own.spec.unwrap()).unwrap().endpoint.access.sites.concat();
-        assert_eq!(Vec::from_iter(change.services.into_iter().map(sites)), ["attic", ""]);
     }
 }

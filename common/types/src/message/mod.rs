@@ -161,8 +161,10 @@ pub enum StopReason {
     NodeUnavailable,
     /// The task stays on a lost node, because its volumes are there.
     WaitsForData,
-    /// The task or its replacement has unmet dependencies.
+    /// The task has unmet dependencies.
     WaitsForServices,
+    /// The task's replacement has unmet dependencies.
+    UpdateWaitsForServices,
     /// The task or its replacement does not start until the user acts.
     Held,
     WaitsForBackup,
@@ -213,7 +215,8 @@ impl StopReason {
             _ if reason.ends_with(WAITS_FOR_DATA) => Self::WaitsForData,
             _ if reason.contains(IS_DRAINED) => Self::NodeDrained,
             _ if reason.starts_with(FOR_NODE) => Self::NodeUnavailable,
-            _ if reason.contains(WAITS_FOR_SERVICES) => Self::WaitsForServices,
+            _ if reason.starts_with(WAITS_FOR_SERVICES) => Self::WaitsForServices,
+            _ if reason.contains(WAITS_FOR_SERVICES) => Self::UpdateWaitsForServices,
             _ => Self::Other,
         }
     }

@@ -61,7 +61,7 @@ fn released_stop_reasons_keep_their_meaning() {
         ("node n2 is down", StopReason::NodeUnavailable),
         ("node n2 is down; waiting forever for it, since its data is there", StopReason::WaitsForData),
         ("waits for db (service_healthy)", StopReason::WaitsForServices),
-        ("its update waits for db (service_healthy)", StopReason::WaitsForServices),
+        ("its update waits for db (service_healthy)", StopReason::UpdateWaitsForServices),
         ("the service was scaled down", StopReason::Other),
         ("", StopReason::Other),
     ] {

@@ -56,6 +56,8 @@ fn a_commit_cannot_end_or_narrow_the_backups_from_a_stacks_target() {
         assert!(said.contains(wanted), "{wanted}: {said}");
         assert!(warnings(&lab, &change).contains(wanted), "a person gets a warning: {wanted}");
     }
+    run(&mut lab, with_paths(vec!["dump".into()]));
+    assert!(objection(&lab, &shop(|_| {})).contains("drops the backup settings of volume pgdata"));
 }
 
 #[test]

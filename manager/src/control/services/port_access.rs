@@ -15,7 +15,7 @@ use rswarm_types::validate::Violation;
 /// Gives each service of a deploy its present lists and sites, unless its file has some. A file that says nothing must
 /// not open a port that a user has closed, even if the sites have lost all their nodes.
 pub(in crate::control) fn inherit(state: &State, change: &mut StackChange) {
-    let chosen = change.project.as_ref().map(|project| &project.port_sites).filter(|sites| !sites.is_empty());
+    let chosen = change.chosen_sites();
     let of_stack = chosen.or(state.stack(&change.name).map(|stack| &stack.port_sites)).cloned().unwrap_or_default();
     let drivers: Vec<_> = change.services.iter().map(|new| unfiltered_network(state, change, &new.spec)).collect();
     let next: Vec<Arc<ServiceSpec>> = change.services.iter().map(|new| Arc::clone(&new.spec)).collect();
@@ -234,5 +234,22 @@ mod tests {
         assert_eq!(next.services[0].spec.endpoint.access.sites, ["attic"]);
         let found = crate::troubles::all(&lab.state, rswarm_types::TimestampMs(lab.now));
         assert!(found.iter().any(|one| one.problem.contains("only at attic, where no node is")));
+    }
+
+    #[test]
+    fn a_later_service_gets_the_sites_that_an_upload_has_chosen() {
+        let mut lab = Lab::new(1);
+        let upload = |name: &str, port: &str| {
+            let mut spec = replicated(name, 1);
+            spec.labels.insert(STACK_LABEL.into(), "shop".into());
+            spec.endpoint.ports = parse_publish(port).unwrap();
+            let services = vec![StackService { id: ServiceId(50), spec: Arc::new(spec), auth: Default::default() }];
+            StackChange { name: "shop".into(), services, ..StackChange::default() }
+        };
+        let first = StackChange { port_sites: vec!["attic".into()], ..upload("shop_web", "8080:80") };
+        lab.run(Body::DeployStack(Box::new(first))).unwrap();
+        let mut next = upload("shop_db", "5432:5432");
+        inherit(&lab.state, &mut next);
+        assert_eq!(next.services[0].spec.endpoint.access.sites, ["attic"]);
     }
 }

@@ -48,10 +48,10 @@ impl Draft {
             stack.stays_together |= self.state.stack(&stack.name).is_none();
             stack.meaning = Meaning::Compose;
         }
+        if let Some(sites) = change.chosen_sites() {
+            stack.port_sites.clone_from(sites);
+        }
         if let Some(project) = &change.project {
-            if !project.port_sites.is_empty() {
-                stack.port_sites.clone_from(&project.port_sites);
-            }
             // A deploy from another copy, as in CI, must not hide a later rename of the folder with the data.
             let is_copy = stack.origin.as_ref().is_some_and(|old| !old.is_same_folder(&project.origin));
             if !is_copy || relocates || stack.folders.iter().all(|folder| !folder.is_written) {

@@ -16,7 +16,7 @@ unit_enums! {
     StopReason {
         Other = 0, Replaced = 1, Volume = 2, VolumeDrained = 3, NodeDrained = 4,
         NodeUnavailable = 5, WaitsForData = 6, WaitsForServices = 7, Held = 8, WaitsForBackup = 9,
-        WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12
+        WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12, UpdateWaitsForServices = 13
     }
     TaskFailure {
         Other = 0, Exit = 1, HostRestarted = 2, Unhealthy = 3, Held = 4
