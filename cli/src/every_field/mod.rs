@@ -76,14 +76,12 @@ fn the_wire_keeps_every_field() {
 
 #[test]
 fn an_update_by_dockers_client_keeps_every_field() {
-    check(&[], |Change { field, after, .. }| {
-        let lost = rswarm_docker_api::service_spec(json(after), Some(after)).map(|mut sent| {
+    check(&[], |Change { after, .. }| {
+        rswarm_docker_api::service_spec(json(after), Some(after)).is_ok_and(|mut sent| {
             // The managers choose the version of a secret.
             sent.task.container.files[0].version = after.task.container.files[0].version;
-            plan(after, &sent)
-        });
-        eprintln!("{field}: {lost:?}");
-        lost.is_ok_and(|lost| lost.is_empty())
+            plan(after, &sent).is_empty()
+        })
     });
 }
 

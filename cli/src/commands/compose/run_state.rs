@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use rswarm_api::pb;
 use rswarm_api::pb::enter_message::{Message, Nothing};
 use rswarm_api::pb::enter_order::What;
