@@ -89,7 +89,7 @@ pub async fn run(client: &Client, job: Job, label: &str, progress: &RefCell<Prog
             Some(Output::Instruction(_) | Output::Channel(_)) | None => {}
         }
     }
-    Err(Error::Failed("the daemon ended the build without a result".into()))
+    Err(Error::Passing("the daemon ended the build without a result".into()))
 }
 
 /// Makes the caches that the node has written to folders available under their tags.

@@ -64,7 +64,8 @@ async fn find(
             Err(error) if reference.digest().is_some() || matches!(error, NewestError::NoManager { .. }) => {
                 log.note(&format!("warning: {}", chain(&error)));
             }
-            Err(error) => return Err(Failure::new(chain(&error))),
+            // The node with the image is down, or the copy broke off.
+            Err(error) => return Err(Failure::passing(chain(&error))),
         }
         if is_asked && let Some(image) = one_of_several(build, full, &name.platform).await? {
             return Ok(image);

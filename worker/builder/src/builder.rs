@@ -165,7 +165,7 @@ impl Builder {
             // A dropped build stops its containers and removes its temporary files.
             let ended = tokio::select! {
                 biased;
-                () = shared.config.stop.cancelled() => Err(Failure { is_passing: true, ..Failure::new("the build was cancelled, because the daemon stops") }.into()),
+                () = shared.config.stop.cancelled() => Err(Failure::passing("the build was cancelled, because the daemon stops").into()),
                 () = client.gone() => Err(Failure::cancelled().into()),
                 ended = work => ended,
             };

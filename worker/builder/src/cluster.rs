@@ -215,7 +215,9 @@ impl Cluster {
     pub async fn copy_image(&self, images: &ImageStore, node: &Node, digest: &str, log: &StepLog) -> Result<String> {
         let source = OneNode { cluster: self.clone(), node: node.clone(), image: digest.to_owned() };
         let image = images.copy_from(&source, digest, |progress| base_image::report(log, progress)).await;
-        let failed = |error| Failure::from(error).during(format!("cannot copy the image from node {}", node.name));
+        let failed = |error| {
+            Failure::passing(format!("cannot copy the image from node {}: {}", node.name, Failure::from(error)))
+        };
         Ok(image.map_err(failed)?.id.to_string())
     }
 }

@@ -16,7 +16,7 @@ pub struct Failure {
     pub command: String,
     /// Whether the request or the Dockerfile is not valid.
     pub is_invalid: bool,
-    /// Whether a registry was unreachable or busy, so that the same build may succeed later.
+    /// Whether a registry or a node was unreachable or busy, so that the same build may succeed later.
     pub is_passing: bool,
 }
 
@@ -36,6 +36,10 @@ impl Failure {
 
     pub fn invalid(message: impl Into<String>) -> Self {
         Self { is_invalid: true, ..Self::new(message) }
+    }
+
+    pub fn passing(message: impl Into<String>) -> Self {
+        Self { is_passing: true, ..Self::new(message) }
     }
 
     pub fn cancelled() -> Self {
