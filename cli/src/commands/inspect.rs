@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use rswarm_api::{Wire, pb};
 use rswarm_client::lists::networks_of;
+use rswarm_types::TaskId;
+use rswarm_types::id::SHORT_ID_LENGTH;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::task::Task;
 
@@ -28,6 +30,13 @@ enum Kind {
     Config,
 }
 
+impl Kind {
+    /// Returns whether only the managers know objects of this kind.
+    fn is_of_cluster(self) -> bool {
+        matches!(self, Self::Service | Self::Task | Self::Node | Self::Secret | Self::Config)
+    }
+}
+
 const KINDS: [(&str, Kind); 9] = [
     ("container", Kind::Container),
     ("image", Kind::Image),
@@ -43,6 +52,8 @@ const KINDS: [(&str, Kind); 9] = [
 /// Maximum time to wait for the managers' data about a container of this node. After that, `inspect` shows the
 /// container without it.
 const TASK_PATIENCE: Duration = Duration::from_secs(1);
+/// Maximum time to look for a name after a word has matched the beginning of an id. After that, it means the id.
+const NAME_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Returns the kinds that `--type` allows.
 fn wanted(kind: Option<&str>) -> Result<Vec<Kind>> {
@@ -90,16 +101,50 @@ pub async fn containers(client: &Client, args: InspectContainers) -> Result<()> 
     run(client, Inspect { format, size, names, kind: Some("container".into()) }).await
 }
 
-/// Returns the first object with this name, in the order of `kinds`.
+/// Returns the first object with this name, in the order of `kinds`. A whole name wins over the beginning of an id.
 async fn find(client: &Client, name: &str, kinds: &[Kind]) -> Result<Json> {
+    let (first, later) = first_match(client, name, kinds).await?;
+    if !is_only_id_prefix(&first, name) {
+        return Ok(first);
+    }
+    let named = async {
+        for kind in later {
+            match one(client, name, *kind, true).await {
+                Ok(json) if !is_only_id_prefix(&json, name) => return Some(json),
+                Err(Error::NoManager(_)) if kind.is_of_cluster() => break,
+                // The user already has an answer, so other errors only mean that this kind has no better one.
+                Ok(_) | Err(_) => {}
+            }
+        }
+        None
+    };
+    Ok(tokio::time::timeout(NAME_PATIENCE, named).await.ok().flatten().unwrap_or(first))
+}
+
+/// Returns whether a word begins an object's id, and is not its name. Nobody means a name by a whole short id.
+fn is_only_id_prefix(object: &Json, word: &str) -> bool {
+    let Json::Object(object) = object else { return false };
+    let text = |path: &str| match object.printed(path) {
+        Some(Json::Text(text)) => text.trim_start_matches('/').trim_start_matches("sha256:"),
+        _ => "",
+    };
+    let is_tag = |tag: &Json| *tag == Json::from(format!("{word}:latest"));
+    let is_named = ["Name", "Spec/Name", "Description/Hostname"].map(text).contains(&word)
+        || matches!(object.get("RepoTags"), Some(Json::List(tags)) if tags.iter().any(is_tag));
+    // A container also answers to the beginning of its id in Docker's form.
+    let begins = |id: &str| id.starts_with(word) || id.parse().is_ok_and(|id: TaskId| id.starts_with(word));
+    word.len() < SHORT_ID_LENGTH && !is_named && ["Id", "ID"].map(text).into_iter().any(begins)
+}
+
+/// Returns the first object that a name or the beginning of an id matches, and the kinds that were not tried.
+async fn first_match<'k>(client: &Client, name: &str, kinds: &'k [Kind]) -> Result<(Json, &'k [Kind])> {
     let (mut problem, mut is_alone) = (None, false);
-    for kind in kinds {
-        let is_of_cluster = matches!(kind, Kind::Service | Kind::Task | Kind::Node | Kind::Secret | Kind::Config);
-        if is_alone && is_of_cluster {
+    for (at, kind) in kinds.iter().enumerate() {
+        if is_alone && kind.is_of_cluster() {
             continue;
         }
         match one(client, name, *kind, kinds.len() > 1).await {
-            Ok(json) => return Ok(json),
+            Ok(json) => return Ok((json, &kinds[at + 1..])),
             Err(Error::NotFound(why)) if kinds.len() == 1 => return Err(Error::NotFound(why)),
             Err(Error::NotFound(_)) => {}
             // Only admins inspect images, which must not turn "not found" into a refusal for other roles.

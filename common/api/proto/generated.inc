@@ -11525,6 +11525,7 @@ pub struct ServiceList {
 /// Empty fields match everything.
 /// attachments_of: returns the standalone containers on this network instead of tasks.
 /// filter, from: since 0.4.0; see ListNodesRequest.
+/// container: returns the standalone containers with this name instead of tasks. Managers before 0.7.0 ignore it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTasksRequest {
     #[prost(string, tag = "1")]
@@ -11539,6 +11540,8 @@ pub struct ListTasksRequest {
     pub filter: ::core::option::Option<TaskFilter>,
     #[prost(bytes = "bytes", optional, tag = "6")]
     pub from: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(string, tag = "7000")]
+    pub container: ::prost::alloc::string::String,
 }
 /// A task must match one value of each list that is not empty, and all labels of its service's spec.
 /// name_prefixes: of `service.slot.id`. desired_states: in Docker's words.

@@ -79,7 +79,7 @@ impl LocalApi {
     /// Returns the worker in which to look for a container. "Not found" lets clients ask the managers instead.
     async fn worker_for(&self, name: &str) -> Result<Worker, Status> {
         let worker = self.worker().await?;
-        if self.means_a_service(&worker, name).await {
+        if self.is_name_elsewhere(&worker, name).await {
             return Err(refused(&CallError::NotFound(name.to_owned())));
         }
         Ok(worker)
@@ -262,7 +262,7 @@ impl LocalApi {
             return Err(Status::invalid_argument(text));
         }
         let missing = || Status::not_found(format!("No such container: {name}"));
-        if self.means_a_service(worker, name).await {
+        if self.is_name_elsewhere(worker, name).await {
             return Err(missing());
         }
         let id = worker.find(name).await.map_err(|error| match error {

@@ -45,9 +45,9 @@ impl LocalApi {
         Daemon::new(rswarm_client::socket_channel(&self.daemon.settings.run_dir.join("rswarm.sock")))
     }
 
-    /// Returns whether a word such as "db" happens to begin an id here, but is the whole name of a service or of its
+    /// Returns whether a word such as "db" happens to begin an id here, but is the whole name of a service or of a
     /// container on another node. If no manager tells, the word means the id, so that containers need no cluster.
-    pub(super) async fn means_a_service(&self, worker: &Worker, text: &str) -> bool {
+    pub(super) async fn is_name_elsewhere(&self, worker: &Worker, text: &str) -> bool {
         if text.len() >= SHORT_ID_LENGTH || !worker.only_begins_an_id(text).await {
             return false;
         }
@@ -56,6 +56,15 @@ impl LocalApi {
         let Ok(Some(services)) = look_up(text, listing).await else { return false };
         let mut specs = services.iter().map(|view| &view.service.spec);
         specs.any(|spec| spec.name == text || (spec.is_compose() && spec.container_name(Slot::Number(1)) == text))
+            || self.is_standalone_name(text).await
+    }
+
+    /// Returns whether the managers know a standalone container with this name.
+    async fn is_standalone_name(&self, name: &str) -> bool {
+        // Managers of 0.6.0 take the name for a service, and so do not send all tasks.
+        let request = pb::ListTasksRequest { container: name.into(), service: name.into(), ..Default::default() };
+        let Ok(Some(list)) = look_up(name, self.managers().control().list_tasks(request)).await else { return false };
+        list.tasks.into_iter().any(|task| Task::from_pb(task).is_ok_and(|task| task.spec.name == name))
     }
 
     /// Returns `None` for other containers, and for one-off jobs, which are never replaced.

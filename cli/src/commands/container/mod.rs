@@ -515,10 +515,14 @@ pub(super) async fn not_here<T>(client: &Client, name: &str, instead: &str, answ
         ))
     };
     let looking = async {
-        if let Some(found) = elsewhere.await {
+        let service = service_named(client, name).await.ok().map(|view| view.service.spec.name.clone());
+        // A service's whole name wins over the beginning of a task's id.
+        if service.as_deref() != Some(name)
+            && let Some(found) = elsewhere.await
+        {
             return Some(found);
         }
-        let service = service_named(client, name).await.ok()?.service.spec.name.clone();
+        let service = service?;
         Some(format!("{service} is a service, not a container\n       try: {}", instead.replace("NAME", &service)))
     };
     let found = tokio::time::timeout(LOOK_PATIENCE, looking).await.ok().flatten();

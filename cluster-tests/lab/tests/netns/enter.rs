@@ -134,7 +134,7 @@ fn a_container_on_a_terminal_outlives_the_daemon() {
 }
 
 #[test]
-fn a_services_name_wins_over_the_beginning_of_a_containers_id() {
+fn a_whole_name_wins_over_the_beginning_of_an_id() {
     let cluster = Cluster::new(1, 1);
     let id = cluster.run(&format!("run --detach --env WHO=stranger {BUSYBOX} sleep 1000"));
     let who = |name: &str| cluster.run(&format!("exec {name} sh -c 'echo $WHO'"));
@@ -143,10 +143,24 @@ fn a_services_name_wins_over_the_beginning_of_a_containers_id() {
         cluster
             .create(&format!("--name {name} --constraint node.hostname=={node} --env WHO={node} {BUSYBOX} sleep 1000"));
         assert_eq!(who(name).trim(), node);
+        assert_eq!(cluster.run(&format!("inspect --format {{{{.Spec.Name}}}} {name}")).trim(), name);
         assert!(!rswarm(cluster.manager(), &format!("run --rm --pid container:{name} {BUSYBOX} true")).is_success());
         for command in ["kill", "rm --force"] {
             rswarm(cluster.manager(), &format!("{command} {name}"));
             assert_eq!(who(&id[..8]), "stranger\n", "after {command}");
         }
+    }
+
+    let far = &id[..9];
+    cluster.run("network create --driver overlay --attachable shared");
+    must(cluster.host("w1"), &format!("run --detach --name {far} --network shared --env WHO=far {BUSYBOX} sleep 1000"));
+    assert_eq!(who(far), "far\n");
+
+    let image = cluster.run(&format!("image inspect --format {{{{.Id}}}} {BUSYBOX}"));
+    for start in [&id[..10], &image["sha256:".len()..][..10]] {
+        let is_volume = || cluster.run(&format!("inspect {start}")).contains("Mountpoint");
+        assert!(!is_volume());
+        cluster.run(&format!("volume create {start}"));
+        assert!(is_volume(), "{start}");
     }
 }

@@ -25,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::ControlService;
+use super::access::authorize::Permit;
 use super::access::visible::stack_of_task;
 use merge::{Item, Merge, Order};
 use tap::Tap;
@@ -37,6 +38,18 @@ const TAP_QUEUE: usize = 1;
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
 
 pub(super) type LogStream = BoxStream<'static, Result<pb::StreamData, Status>>;
+
+/// Returns the service or task that a name means, and its stack. A container's name wins over the beginning of an id.
+fn target_named<'a>(permit: &Permit, state: &'a State, name: &str) -> Result<(Target, Option<&'a str>), Status> {
+    let task = || permit.task(state, name).map(|task| (Target::Task(task.id), stack_of_task(state, task)));
+    let service = match permit.service(state, name) {
+        Ok(service) => service,
+        Err(error) => return task().map_err(|_| error),
+    };
+    let is_container = service.spec.name != name && service.id.to_string() != name && state.find_slot(name).is_some();
+    let container = if is_container { task().ok() } else { None };
+    Ok(container.unwrap_or((Target::Service(service.id), rules::stack_of_service(service))))
+}
 
 /// Returns whether the task may have produced output. Tasks that exit immediately are never seen in the state
 /// `Running`, so the state alone is not enough.
@@ -109,13 +122,7 @@ impl ControlService {
         let wanted = request.into_inner();
         log::filter(&wanted.grep).map(drop).map_err(|why| Status::invalid_argument(format!("invalid grep: {why}")))?;
         let state = self.read().await?.state;
-        let (target, stack) = match permit.service(&state, &wanted.name) {
-            Ok(service) => (Target::Service(service.id), rules::stack_of_service(service)),
-            Err(error) => {
-                let task = permit.task(&state, &wanted.name).map_err(|_| error)?;
-                (Target::Task(task.id), stack_of_task(&state, task))
-            }
-        };
+        let (target, stack) = target_named(&permit, &state, &wanted.name)?;
         if wanted.with_details {
             // Details may contain the values of variables.
             permit.require("service.logs with --details", AccessRole::Deployer, stack)?;
@@ -343,9 +350,26 @@ fn removed(node: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use rswarm_types::spec::{COMPOSE_LABEL, ComposeService};
     use rswarm_types::task::TaskStatus;
 
     use super::*;
+    use crate::orchestrate::harness::{Lab, replicated};
+
+    #[test]
+    fn a_containers_name_wins_over_the_beginning_of_a_services_id() {
+        let (mut lab, mut db) = (Lab::new(1), replicated("shop_db", 1));
+        let stranger = ServiceId(u128::MAX / 3);
+        let name = &stranger.to_string()[..4];
+        lab.create(stranger.0, replicated("stranger", 1));
+        let target = |lab: &Lab| target_named(&Permit::with(&["admin"]), &lab.state, name).unwrap().0;
+        assert!(matches!(target(&lab), Target::Service(id) if id == stranger));
+        db.labels.insert(COMPOSE_LABEL.into(), NodeId(1).to_string());
+        db.compose = Some(ComposeService { container_name: name.into(), ..ComposeService::default() });
+        lab.create(50, db);
+        lab.settle();
+        assert!(matches!(target(&lab), Target::Task(id) if id == lab.running(ServiceId(50))[0].id));
+    }
 
     #[test]
     fn a_task_that_ended_before_it_was_seen_to_run_has_lines_and_one_that_never_started_has_none() {

@@ -194,6 +194,8 @@ pub(in crate::control) fn selected<'a>(
         let network = permit.network(state, &wanted.attachments_of)?.id;
         let places = from.rest_of(state, ServiceId::NONE);
         Box::new(places.filter(move |task| task.attachments.iter().any(|place| place.network == network)))
+    } else if !wanted.container.is_empty() {
+        Box::new(from.rest_of(state, ServiceId::NONE).filter(move |task| task.spec.name == wanted.container))
     } else if !wanted.service.is_empty() {
         from.rest_of(state, permit.service(state, &wanted.service)?.id)
     } else if !wanted.node.is_empty() {
@@ -216,9 +218,8 @@ pub(in crate::control) fn selected<'a>(
             let shown = permit.shown_task(state, task);
             labels.iter().all(|text| has_label(text, &shown.spec.labels))
         };
-        // Standalone containers are stored as tasks without a service. Only include them if the client asked for a
-        // network's attachments.
-        (!wanted.attachments_of.is_empty() || !task.is_attachment())
+        // Standalone containers are stored as tasks without a service. Only include them if the client asked for them.
+        (!wanted.attachments_of.is_empty() || !wanted.container.is_empty() || !task.is_attachment())
             && filter.matches(task)
             && permit.sees_task(state, task)
             && (labels.is_empty() || *has_labels.entry(Arc::as_ptr(&task.spec)).or_insert_with(check))
