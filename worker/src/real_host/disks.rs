@@ -31,7 +31,9 @@ impl RealHost {
             }
             check_listed_disks(folder.clone()).await.map_err(|why| PrepareError::Waiting(told(why)))?;
             if !mount.read_only && task.spec.may_have_database_in(mount) {
-                check_disks_of_database(folder.clone()).await.map_err(|why| PrepareError::Failed(told(why)))?;
+                let failed = |why| PrepareError::Failed(told(why));
+                check_disks_of_database(folder.clone()).await.map_err(failed)?;
+                self.check_restarted_database(task, folder.clone()).await.map_err(failed)?;
             }
             // The managers forbid creating a folder that has had data. A job may find its last output deleted.
             let must_exist = !mount.bind.project_path.is_empty() && !mount.bind.create_source && !mount.read_only;
@@ -58,6 +60,20 @@ impl RealHost {
             recorded.map_err(|error| format!("cannot record the disk of {}: {error}", mount.source))?;
         }
         Ok(())
+    }
+
+    /// Fails if a standalone database that has run before would start empty because its disk is missing.
+    ///
+    /// Only a service can give up a disk. A new container and a folder with files therefore pass.
+    async fn check_restarted_database(&self, task: &AssignedTask, folder: PathBuf) -> Result<(), String> {
+        if !task.is_standalone() || self.containers().get(&task.id).is_none() {
+            return Ok(());
+        }
+        let Err(why) = self.check_used_disk(folder.clone()).await else { return Ok(()) };
+        match blocking(move || disks::entries(&folder)).await {
+            Ok(Ok(files)) if !files.is_empty() => Ok(()),
+            _ => Err(format!("{why}, or if it is gone for good, create the container again")),
+        }
     }
 
     async fn check_used_disk(&self, folder: PathBuf) -> Result<(), String> {
@@ -139,8 +155,8 @@ async fn check_listed_disks(folder: PathBuf) -> Result<(), String> {
     }
 }
 
-/// Fails if a database lacks a listed disk, also after the boot. No record covers a disk inside its folder, or a
-/// standalone container.
+/// Fails if a database lacks a listed disk, also after the boot. No record covers a disk inside its folder, or one that
+/// only 0.5.0 has used.
 async fn check_disks_of_database(folder: PathBuf) -> Result<(), String> {
     let listed = blocking(move || Ok::<_, std::io::Error>((disks::missing()?, disks::resolve(&folder))));
     let (missing, folder) = listed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;

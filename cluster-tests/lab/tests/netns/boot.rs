@@ -6,7 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster, HTTPD, must, refused, rswarm, start};
-use rswarm_lab::{Host, docker, image};
+use rswarm_lab::{Host, docker, image, until};
+use rswarm_types::limits::BOOT_WAIT_MS;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -260,4 +261,27 @@ fn an_empty_mount_point_passes_neither_for_the_data_folder_nor_for_a_containers_
     sh(m1, &format!("cd {root}; umount -n --lazy data; mount -n --bind --read-only /usr/share data"));
     start_daemon();
     cluster.until("the daemon waits", || rswarm(m1, "init").stderr.contains("data-disks.json"));
+}
+
+#[test]
+fn no_database_starts_again_without_the_disk_that_it_has_used() {
+    let (cluster, folder) = (Cluster::new(1, 0), tempfile::tempdir().unwrap());
+    let (m1, root) = (cluster.host("m1"), folder.path().display());
+    sh(m1, &format!("cd {root}; mkdir disk tank; mount -n --bind disk tank"));
+    let database = format!("--env PGDATA=/p --mount type=bind,src={root}/tank,dst=/p {BUSYBOX} touch /p/row");
+    cluster.run(&format!("run --name old {database}"));
+    sh(m1, &format!("umount -n --lazy {root}/tank"));
+
+    cluster.create(&format!("--detach --name each --mode global {database}"));
+    cluster.until("the global task waits", || cluster.run("service ps --no-trunc each").contains("is not mounted"));
+    cluster.run("service rm each");
+    // The hosts share this machine's uptime. During a boot, all standalone containers wait.
+    let boot = Duration::from_millis(BOOT_WAIT_MS);
+    let uptime = || Duration::from_secs(text("/proc/uptime").split('.').next().unwrap().parse().unwrap());
+    until("the boot is over", boot, || uptime() >= boot).unwrap();
+    refused(m1, "start old").says(4, &["tank is not mounted", "create the container again"]);
+    assert!(!folder.path().join("tank/row").exists());
+
+    cluster.run(&format!("run --name new {database}"));
+    cluster.run("start --attach new");
 }

@@ -169,11 +169,12 @@ impl ServiceSpec {
     }
 
     /// Returns whether a task comes back to the data of a mount. A job may write to another backup disk each time,
-    /// and interchangeable replicas may use a scratch disk that each boot formats.
+    /// and interchangeable replicas may use a scratch disk that each boot formats, unless they are databases.
     #[must_use]
     pub fn needs_same_disk(&self, mount: &Mount) -> bool {
         let is_interchangeable = (self.mode.is_global() || self.tasks_at_most() > 1) && self.asked_wait().is_none();
-        !self.mode.is_job() && !is_interchangeable || self.is_one_off() && self.may_have_database_in(mount)
+        let is_service = !self.mode.is_job();
+        is_service && !is_interchangeable || (is_service || self.is_one_off()) && self.may_have_database_in(mount)
     }
 
     /// Returns whether two tasks on one node would write to the same files.
