@@ -202,11 +202,15 @@ impl Manager {
         &self.core
     }
 
+    /// Returns the control API, for calls inside the daemon.
+    pub fn control_service(&self) -> ControlService {
+        ControlService::new(self.core.clone(), self.peers.clone(), self.node)
+    }
+
     /// Returns the control API, for the daemon's local socket.
     pub fn control(&self) -> Routes {
-        let service = ControlService::new(self.core.clone(), self.peers.clone(), self.node);
         Routes::new(
-            pb::control_api_server::ControlApiServer::new(service)
+            pb::control_api_server::ControlApiServer::new(self.control_service())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(usize::MAX),
         )

@@ -179,6 +179,11 @@ impl Checker<'_> {
                 }
             }
         }
+        let manager = self.daemon.membership.view().manager().map(|own| own.control_service());
+        let update = ImageReport { updates: true, ..report.clone() };
+        let checked = manager.ok_or("this node is no manager any more")?.check_automatic_update(update).await;
+        // A disk may be mounted again soon.
+        checked.inspect_err(|_| self.has_passing_error = true)?;
         let volumes: BTreeSet<String> = changed.iter().flat_map(|own| backed_up_volumes(&state, own)).collect();
         for volume in volumes {
             let saved = back_up(self.daemon, self.consensus, &volume).await;

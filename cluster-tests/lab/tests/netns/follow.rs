@@ -248,6 +248,11 @@ fn a_service_follows_its_tag(ops: &Ops) {
     );
     ops.sh("echo sesame | rswarm login --stack app -u ci --password-stdin $SERVER:5000; rswarm stack deploy -q -c app.yml app");
     ops.shows("rswarm stack diff -c app.yml other", "could not be accessed");
+    // The successor of this project's task would wait for the folder, so the task must stay.
+    ops.sh("mkdir tidy; echo sesame | rswarm login --stack tidy -u ci --password-stdin $SERVER:5000");
+    let keys = format!("{QUICK}, volumes: ['./cache:/cache'], x-rswarm: {{auto_update: '* * * * *'}}");
+    ops.write("tidy/compose.yml", &format!("services: {{web: {{image: '${{SERVER}}:5000/app', {keys}}}}}"));
+    ops.sh("cd tidy; rswarm up -q; rm -r cache");
     push("bad", "false");
     ops.shows("rswarm service inspect app_web", "rollback_completed");
     ops.shows("rswarm status", "app_shy: its tag has a newer image");
@@ -255,6 +260,9 @@ fn a_service_follows_its_tag(ops: &Ops) {
     push("two", "sleep 999");
     ops.shows("rswarm exec app_web env", "V=two");
     ops.shows("rswarm exec app_shy env", "V=one");
+    ops.shows("rswarm status", "tidy/cache is missing on node");
+    ops.sh("rswarm exec tidy_web env | grep V=one; cd tidy; rswarm up -q --pull always");
+    ops.shows("rswarm exec tidy_web env", "V=two");
 }
 
 fn a_new_leader_rolls_a_bad_commit_back_once(ops: &Ops) {

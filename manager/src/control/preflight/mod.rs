@@ -12,13 +12,14 @@ use rswarm_api::pb;
 use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_store::State;
 use rswarm_types::command::Body;
+use rswarm_types::follow::ImageReport;
 use rswarm_types::level::{self, PREFLIGHT_LEVEL};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::StackVerb;
 use rswarm_types::task::Slot;
-use rswarm_types::{NodeId, Refusal};
+use rswarm_types::{NodeId, Refusal, ServiceId};
 use tonic::Status;
 
 use super::access::authorize::Permit;
@@ -53,8 +54,15 @@ struct Trial<'a> {
     /// The values of `--accept-data`.
     accepted: &'a [String],
     is_admin: bool,
-    /// The command deploys a commit that no user has agreed to.
+    /// The command is an automatic update, or deploys a commit that no user has agreed to.
     is_unattended: bool,
+}
+
+/// The orders that change one node's paths, and the warnings that tell the user.
+#[derive(Default)]
+struct NodePlan {
+    changes: Vec<pb::PathOrder>,
+    warnings: Vec<String>,
 }
 
 impl ControlService {
@@ -74,9 +82,7 @@ impl ControlService {
             }
             let (names, accepted) = named_in(&after, body);
             let named = names.into_iter().filter_map(|name| Some(after.service_named(name)?.id));
-            let ids: BTreeSet<_> = named.chain(applied.changed.services.iter().copied()).collect();
-            let services: Vec<&Service> =
-                ids.iter().filter_map(|id| Some(&**after.service(*id)?)).filter(|own| !own.removing).collect();
+            let services = present(&after, named.chain(applied.changed.services.iter().copied()).collect());
             let is_unattended = before
                 .follows()
                 .any(|own| own.is_deployed_with(permit.author.token) && !before.has_commit_consent(own));
@@ -87,40 +93,66 @@ impl ControlService {
             for warning in images {
                 warnings.extend(warning?);
             }
-            let starts = paths::starts(&trial, &services);
-            for of_node in join_all(starts.iter().map(|(node, starts)| self.prepare_node(&trial, *node, starts))).await
-            {
-                warnings.extend(of_node?);
-            }
+            warnings.extend(self.prepare_paths(&trial, &services).await?);
             Ok(warnings.into_iter().collect())
         })
     }
 
-    /// Reads a node's facts, and changes its folders and records unless a path refuses the command.
-    async fn prepare_node(&self, trial: &Trial<'_>, node: NodeId, starts: &[Start<'_>]) -> Result<Vec<String>, Status> {
-        let name = trial.before.node_name(node);
-        let order = async |paths| {
-            let order = pb::UpkeepOrder { verb: Verb::PreparePaths.into(), paths, ..Default::default() };
-            self.order_upkeep(node, order, NODE_TIMEOUT).await
+    /// Checks that an automatic update stops no task whose successor would wait for a folder or a disk.
+    ///
+    /// # Errors
+    /// Returns the reason why the old version must keep running.
+    pub fn check_automatic_update(&self, report: ImageReport) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let before = self.core.consensus.local().state;
+            let mut after = before.clone();
+            let applied = try_out(&mut after, Body::ReportImage(Box::new(report)), self.core.consensus.wall());
+            let services = present(&after, applied.changed.services.iter().copied().collect());
+            let trial = Trial { before: &before, after: &after, accepted: &[], is_admin: false, is_unattended: true };
+            self.prepare_paths(&trial, &services).await.map(drop).map_err(|status| status.message().to_owned())
+        })
+    }
+
+    /// Changes the nodes' folders and records, and returns the warnings. A refusal by one node leaves all unchanged.
+    async fn prepare_paths(&self, trial: &Trial<'_>, services: &[&Service]) -> Result<Vec<String>, Status> {
+        let starts = paths::starts(trial, services);
+        let plans = join_all(starts.iter().map(|(node, starts)| self.plan_node(trial, *node, starts))).await;
+        let plans = plans.into_iter().collect::<Result<Vec<NodePlan>, Status>>()?;
+        let carry_out = async |(node, NodePlan { changes, warnings }): (&NodeId, NodePlan)| {
+            if changes.is_empty() {
+                return warnings;
+            }
+            let changed = self.order_paths(*node, changes).await;
+            changed.map_or_else(|why| vec![unprepared(trial, *node, &why)], |_| warnings)
         };
-        let failed = |why: String| Ok(vec![format!("cannot prepare the folders on node {name}: {why}")]);
-        let facts = match order(starts.iter().map(|start| start.order.clone()).collect()).await {
-            Ok(answer) => answer.paths,
+        Ok(join_all(starts.keys().zip(plans).map(carry_out)).await.concat())
+    }
+
+    /// Reads a node's facts, and decides what changes there.
+    async fn plan_node(&self, trial: &Trial<'_>, node: NodeId, starts: &[Start<'_>]) -> Result<NodePlan, Status> {
+        let (name, mut plan) = (trial.before.node_name(node), NodePlan::default());
+        let facts = match self.order_paths(node, starts.iter().map(|start| start.order.clone()).collect()).await {
+            Ok(facts) => facts,
             Err(why) if starts.iter().any(Start::is_abandoned) => {
                 let problem =
                     format!("cannot tell whether the project's earlier folder is on a missing disk of node {name}");
                 return Err(Status::failed_precondition(format!("{problem}: {why}; try again")));
             }
-            Err(why) => return failed(why),
+            // The leader tries an unattended change again.
+            Err(why) if trial.is_unattended && starts.iter().any(|start| start.cannot_wait) => {
+                return Err(Status::failed_precondition(unprepared(trial, node, &why)));
+            }
+            Err(why) => return Ok(NodePlan { warnings: vec![unprepared(trial, node, &why)], ..plan }),
         };
-        let (mut changes, mut warnings) = (Vec::new(), Vec::new());
         for (start, facts) in starts.iter().zip(&facts) {
-            changes.extend(start.decide(trial, &name, facts, &mut warnings).map_err(refuse)?);
+            plan.changes.extend(start.decide(trial, &name, facts, &mut plan.warnings).map_err(refuse)?);
         }
-        if changes.is_empty() {
-            return Ok(warnings);
-        }
-        order(changes).await.map_or_else(failed, |_| Ok(warnings))
+        Ok(plan)
+    }
+
+    async fn order_paths(&self, node: NodeId, paths: Vec<pb::PathOrder>) -> Result<Vec<pb::PathFacts>, String> {
+        let order = pb::UpkeepOrder { verb: Verb::PreparePaths.into(), paths, ..Default::default() };
+        self.order_upkeep(node, order, NODE_TIMEOUT).await.map(|answer| answer.paths)
     }
 
     /// Warns if a new image has moved a `VOLUME`, or refuses the commit.
@@ -174,6 +206,15 @@ impl ControlService {
         }
         answer
     }
+}
+
+fn unprepared(trial: &Trial<'_>, node: NodeId, why: &str) -> String {
+    format!("cannot prepare the folders on node {}: {why}", trial.before.node_name(node))
+}
+
+/// Returns those of the services that are not being removed.
+fn present(state: &State, ids: BTreeSet<ServiceId>) -> Vec<&Service> {
+    ids.into_iter().filter_map(|id| Some(&**state.service(id)?)).filter(|own| !own.removing).collect()
 }
 
 /// Returns the services that a command names, even if it leaves them unchanged, and its values of `--accept-data`.

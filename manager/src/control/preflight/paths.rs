@@ -26,7 +26,7 @@ pub(super) struct Start<'a> {
     is_changed: bool,
     /// The new task cannot just wait for the path: the command stops a running one, runs a one-off job, or leaves the
     /// path for a copy.
-    cannot_wait: bool,
+    pub cannot_wait: bool,
 }
 
 /// Returns the paths of the tasks that a command starts, by their nodes.
@@ -134,10 +134,11 @@ impl Start<'_> {
                 order.creates = true;
                 warnings.push(format!("{problem}, and starts empty"));
             } else if self.cannot_wait {
-                return refusal(
-                    &problem,
-                    &format!("put it back, or start empty: rswarm stack sync {}", spec.stack().unwrap_or_default()),
-                );
+                let stack = spec.stack().unwrap_or_default();
+                let is_followed = trial.before.follows().any(|follow| follow.stack == stack);
+                let typed =
+                    if is_followed { format!("rswarm stack sync {stack}") } else { "rswarm up --pull always".into() };
+                return refusal(&problem, &format!("put it back, or start empty: {typed}"));
             }
         }
         Ok((order != self.order).then_some(order))
