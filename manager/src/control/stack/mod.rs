@@ -17,6 +17,7 @@ use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body, StackChange};
 use rswarm_types::limits::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX};
+use rswarm_types::payload::PayloadSpec;
 use rswarm_types::source::SOURCE_BYTES_MAX;
 use rswarm_types::spec::{PortConfig, PublishMode, STACK_LABEL, SubnetSpec};
 use rswarm_types::stack::StackRecord;
@@ -127,11 +128,25 @@ impl ControlService {
     }
 }
 
-/// Returns the settings of a stack that differ between two states.
+/// Returns the settings of a stack, and of its secrets and configs, that differ between two states.
 fn planned_record(before: &State, after: &State, name: &str) -> Option<pb::PlannedStack> {
     let list = |state: &State| settings::of_stack(state.stack(name).unwrap_or(&StackRecord::default()), settings::ALL);
-    let changes = list(before).differences(list(after));
+    let mut changes = list(before).differences(list(after));
+    changes.extend(after.payloads().filter_map(|new| changed_labels(&before.payload(new.id)?.spec, &new.spec)));
     (!changes.is_empty()).then(|| pb::PlannedStack { name: name.to_owned(), changes: changes.to_pb() })
+}
+
+/// Compares the labels of a secret or config. A deploy changes them without a new version, so no outcome names them.
+fn changed_labels(old: &PayloadSpec, new: &PayloadSpec) -> Option<settings::Difference> {
+    let only_in = |one: &PayloadSpec, other: &PayloadSpec| {
+        let own = one.labels.iter().filter(|(key, value)| other.labels.get(*key) != Some(value));
+        own.map(|(key, value)| format!("{key}={value}")).collect()
+    };
+    (old.labels != new.labels).then(|| settings::Difference {
+        field: format!("Labels of {} {}", new.kind, new.name),
+        before: only_in(old, new),
+        after: only_in(new, old),
+    })
 }
 
 /// Returns the subnets that the stack's networks request.
@@ -249,5 +264,31 @@ pub(super) fn stack_answer(answer: Answer) -> Result<pb::StackAnswer, Status> {
     match answer {
         Answer::Stack(outcomes) => Ok(pb::StackAnswer { outcomes: outcomes.to_pb(), ..Default::default() }),
         other => Err(unexpected(&other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::command::NewPayload;
+    use rswarm_types::payload::Content;
+
+    use super::*;
+    use crate::orchestrate::harness::Lab;
+
+    #[test]
+    fn a_plan_shows_the_changed_labels_of_a_secret() {
+        let mut lab = Lab::new(1);
+        let mut deploy = |owner: &str| {
+            let labels = [(STACK_LABEL.into(), "shop".into()), ("owner".into(), owner.into())].into();
+            let spec = PayloadSpec { name: "shop_key".into(), labels, ..PayloadSpec::default() };
+            let payloads =
+                vec![NewPayload { id: PayloadId(1), spec, content: Content { bytes: [1].into(), is_template: false } }];
+            let (before, change) =
+                (lab.state.clone(), StackChange { name: "shop".into(), payloads, ..Default::default() });
+            lab.run(Body::DeployStack(Box::new(change))).unwrap();
+            planned_record(&before, &lab.state, "shop").map(|planned| planned.changes[0].after.concat())
+        };
+        deploy("ops");
+        assert_eq!((deploy("ops"), deploy("dev")), (None, Some("owner=dev".into())));
     }
 }
