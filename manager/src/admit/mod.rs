@@ -53,8 +53,11 @@ pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Re
                 check_unsettled(&after, &body)?;
             }
             let changed = applied.changed.services.iter().filter_map(|id| after.service(*id));
+            // Servers come first, so that a refusal names the database, and not a tool with the same image.
+            let (servers, others): (Vec<_>, Vec<_>) =
+                changed.filter(|service| !service.removing).partition(|service| service.spec.is_database_server());
             let mut returned = Vec::new();
-            for service in changed.filter(|service| !service.removing) {
+            for service in servers.into_iter().chain(others) {
                 let admission = Admission { before: &before, after: &after, body: &body, service };
                 admission.check(now)?;
                 returned.extend(admission.returned_paths());

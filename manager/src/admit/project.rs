@@ -43,6 +43,12 @@ fn has_data(state: &State, stack: &StackRecord) -> bool {
     !state.data_of_stack(&stack.name).is_empty() || !stack.folders.is_empty()
 }
 
+/// Returns whether a stack has services or volumes. Without them, a user who deletes its folder has removed all of it.
+fn outlives_folder(state: &State, stack: &StackRecord) -> bool {
+    let mut paths = state.data_of_stack(&stack.name).into_iter().flat_map(|data| &data.paths);
+    !state.members(&stack.name).is_empty() || paths.any(|path| !state.volumes_behind(path).is_empty())
+}
+
 /// Returns the warnings about a project's name and folders.
 pub(crate) fn warnings(before: &State, after: &State, change: &StackChange) -> Vec<String> {
     let folders = misplaced_folders(before, after, change).into_iter();
@@ -59,7 +65,8 @@ pub(super) fn renamed(before: &State, after: &State, change: &StackChange) -> Op
     candidates.find_map(|old| {
         let origin = old.origin.as_ref()?;
         // A folder loses its identity when it moves to another file system.
-        let is_it = origin.is_same_folder(&project.origin) || after.stack(&change.name).is_some_and(|new| is_same_project(old, new));
+        let is_alike = after.stack(&change.name).is_some_and(|new| is_same_project(old, new));
+        let is_it = origin.is_same_folder(&project.origin) || is_alike && outlives_folder(before, old);
         is_it.then(|| format!(
             "this project looks like stack {0}, whose folder {1} is gone; to go on with that stack and its data, use -p {0}, or add `name: {0}` to the file",
             old.name, origin.folder

@@ -355,3 +355,47 @@ fn a_new_mount_around_a_converted_folder_is_refused_only_within_its_project() {
     lab.run(deploy(&with("/srv/shop", "/all"), &[])).unwrap();
     assert!(admits(&lab, deploy(&with("/srv/shop", "/all"), &[])));
 }
+
+/// Deploys services as a project in `/srv/NAME`, with ids from `first` on. The folders of `vanished` are gone.
+fn project_in(name: &str, specs: &[ServiceSpec], first: u128, vanished: &[&str]) -> StackChange {
+    use rswarm_types::stack::{ProjectFacts, ProjectOrigin};
+    let listed = |(spec, id): (&ServiceSpec, u128)| {
+        let mut spec = ServiceSpec { name: spec.name.replace("shop", name), ..spec.clone() };
+        spec.labels.insert(STACK_LABEL.into(), name.into());
+        StackService { id: ServiceId(id), spec: Arc::new(spec), auth: Default::default() }
+    };
+    let origin = ProjectOrigin { folder: format!("/srv/{name}"), ..ProjectOrigin::default() };
+    let vanished = vanished.iter().map(|stack| (*stack).into()).collect();
+    let project = Some(ProjectFacts { origin, vanished, ..ProjectFacts::default() });
+    let services = specs.iter().zip(first..).map(listed).collect();
+    StackChange { name: name.into(), services, project, ..StackChange::default() }
+}
+
+#[test]
+fn the_refusal_of_a_second_database_names_the_server_and_not_its_tool() {
+    let mut specs = [service("dump", "/mnt/dumps", "/dumps"), service("db", "/mnt/db", PATH)];
+    specs[0].task.container.command = vec!["sh".into()];
+    specs.iter_mut().for_each(|spec| spec.task.container.image = "postgres:16".into());
+    let mut lab = Lab::new(1);
+    force(&mut lab, Body::DeployStack(Box::new(project_in("shop", &specs, 50, &[]))));
+    let second = Body::DeployStack(Box::new(project_in("other", &specs, 60, &[])));
+    let refusal = admit(&lab.state, second, TimestampMs(lab.now)).unwrap_err().to_string();
+    assert!(refusal.contains("service other_db"), "{refusal}");
+}
+
+#[test]
+fn a_new_project_is_not_taken_for_one_that_is_gone_with_all_its_data() {
+    let mut db = service("db", "/srv/shop/data", "/data");
+    db.task.container.mounts[0].bind.project_path = "./data".into();
+    let mut lab = Lab::new(1);
+    force(&mut lab, Body::DeployStack(Box::new(project_in("shop", &[db], 50, &[]))));
+    let new = project_in("wiki", &[service("db", "wiki_rows", "/data")], 60, &["shop"]);
+    let is_taken_for_shop = |lab: &Lab| {
+        let mut after = lab.state.clone();
+        try_out(&mut after, Body::DeployStack(Box::new(new.clone())), TimestampMs(0)).result.unwrap();
+        project::renamed(&lab.state, &after, &new).is_some()
+    };
+    assert!(is_taken_for_shop(&lab));
+    force(&mut lab, Body::RemoveStack { name: "shop".into() });
+    assert!(lab.state.stack("shop").is_some() && !is_taken_for_shop(&lab));
+}
