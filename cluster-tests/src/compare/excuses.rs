@@ -42,6 +42,11 @@ const INTENDED: &[Excuse] = &[
         effect: Allows(&[Kind::Finding]),
         applies: |it| it.has_left_volume(),
     },
+    Excuse {
+        name: "Repeated crashes",
+        effect: Allows(&[Kind::Finding]),
+        applies: |it| it.earlier.iter().filter(|step| *step == "crash").count() >= 3,
+    },
 ];
 
 /// Faults of rswarm that are not repaired yet.
