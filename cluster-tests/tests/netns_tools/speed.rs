@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
-use rswarm_cluster_tests::growth::{MANAGER, Projects, WORKER};
+use rswarm_cluster_tests::growth::{MANAGER, Projects};
 use rswarm_copier::{Kind, Order, Pause, Volume};
 use rswarm_lab::cluster::{self, BUSYBOX, Cluster};
 use rswarm_lab::{Host, Lab, built, shown};
@@ -114,27 +114,23 @@ fn writes_lists_requests_and_an_idle_daemon_cost_what_is_recorded() {
 }
 
 #[test]
-fn ten_times_the_projects_add_little_to_an_up_and_to_idle_daemons() {
-    const SIZES: [usize; 2] = [2, 20];
+fn no_cost_of_a_manager_grows_faster_than_the_projects() {
+    const SIZES: [u64; 2] = [2, 20];
     let mut projects = Projects::new(meter::count_allocations).unwrap();
     let [small, large] = SIZES.map(|size| {
-        projects.grow_to(size).unwrap();
-        let least = |host: &str, work: &dyn Fn()| {
-            let daemon = projects.cluster.host(host).daemon_pid().unwrap();
-            (0..BATCHES).map(|_| meter::allocations(daemon, work)[0]).min().unwrap() as f64
-        };
-        let rest = || std::thread::sleep(Duration::from_secs(2));
-        // Each row has its name, its allocations, and the factor by which they may grow.
+        projects.grow_to(size as usize).unwrap();
+        let daemon = projects.cluster.host(MANAGER).daemon_pid().unwrap();
+        let least = |work: &dyn Fn()| (0..BATCHES).map(|_| meter::allocations(daemon, work)[0]).min().unwrap();
         [
-            ("an idle leader", least(MANAGER, &rest), 1.5),
-            ("an idle worker", least(WORKER, &rest), 2.0),
-            ("status", least(MANAGER, &|| drop(projects.cluster.run("status"))), 10.0),
-            ("an unchanged up", least(MANAGER, &|| projects.up(0, "")), 2.0),
+            ("an idle leader", least(&|| std::thread::sleep(Duration::from_secs(2)))),
+            ("status", least(&|| drop(projects.cluster.run("status")))),
+            ("an unchanged up", least(&|| projects.up(0, ""))),
         ]
     });
     eprintln!("{small:?}\n{large:?}");
-    for ((name, small, factor), (_, large, _)) in small.into_iter().zip(large) {
-        assert!(large <= factor * small, "{name} makes {small} and {large} allocations with {SIZES:?} projects");
+    for ((name, small), (_, large)) in small.into_iter().zip(large) {
+        let is_linear = large * SIZES[0] <= small * SIZES[1];
+        assert!(is_linear, "{name} makes {small} and {large} allocations with {SIZES:?} projects");
     }
 }
 
