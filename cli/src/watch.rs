@@ -1,4 +1,4 @@
-//! The one way in which commands wait for the cluster: with an optional limit, and a text for [`crate::patience`].
+//! Commands wait for the cluster with these functions. Each takes an optional limit, and tells [`crate::patience`] what is pending.
 
 use std::time::Duration;
 
