@@ -80,9 +80,10 @@ pub(crate) fn held(
     let named = (orders.node.level >= DATA_LEVEL).then(|| host.named_volumes())??;
     let mut all: BTreeMap<_, _> = named.into_iter().map(|one| (one.name.clone(), (one, BTreeSet::new()))).collect();
     let live = orders.tasks.iter().filter(|task| task.desired == DesiredState::Running);
+    let mut of_images = BTreeMap::new();
     for task in live.filter(|task| task.spec.writes_data()) {
         let container = &task.spec.task.container;
-        for path in host.image_volumes(&container.image) {
+        for path in &*of_images.entry(&container.image).or_insert_with(|| host.image_volumes(&container.image)) {
             let above = container.mounts.iter().filter(|mount| Path::new(&path).starts_with(&mount.target));
             let is_covered = |mount: &&Mount| {
                 mount.is_named_volume() && !mount.read_only && Path::new(&mount.target) != Path::new(&path)
@@ -91,15 +92,16 @@ pub(crate) fn held(
             if let Some((_, covered)) =
                 mount.and_then(|mount| all.get_mut(&task.spec.volume_name(mount, task.service, task.slot)?))
             {
-                covered.insert(path);
+                covered.insert(path.clone());
             }
         }
     }
+    let exclusive: BTreeSet<&String> = orders.volumes.iter().flat_map(|group| &group.exclusive).collect();
     let held = |(name, (volume, covered)): (String, (HeldVolume, BTreeSet<String>))| {
         let writes =
             |task: &&AssignedTask| task.spec.named_volumes().any(|mount| mount.source == name && !mount.read_only);
         let own = orders.tasks.iter().filter(|task| task.is_standalone() && runs(task));
-        let is_exclusive = orders.volumes.iter().any(|group| group.exclusive.contains(&name));
+        let is_exclusive = exclusive.contains(&name);
         let containers =
             if is_exclusive { own.filter(writes).map(|task| task.spec.name.clone()).collect() } else { Vec::new() };
         HeldVolume { containers, covered: covered.into_iter().collect(), ..volume }

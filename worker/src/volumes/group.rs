@@ -56,6 +56,15 @@ impl LeaseState {
         }
     }
 
+    /// Returns whether the host has carried out a wish that needs no renewal.
+    pub fn is_settled(&self) -> bool {
+        match self.wish {
+            LeaseWish::Renew(_) => false,
+            LeaseWish::End => matches!(self.answer, Some(Ok(_))),
+            LeaseWish::Leave => true,
+        }
+    }
+
     /// Returns whether a container that starts at this uptime would run.
     pub fn allows_start(&self, uptime: Duration) -> bool {
         match (self.wish, &self.answer) {

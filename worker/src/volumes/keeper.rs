@@ -53,6 +53,12 @@ pub(crate) struct Keeper {
     readings: (u64, u64),
     read_at: Instant,
     groups: BTreeMap<GroupId, Group>,
+    /// The groups that each round tends. All others rest until their orders or folders change, or a job is due.
+    active: BTreeSet<GroupId>,
+    /// The times at which resting groups have a job.
+    alarms: BTreeSet<(Instant, GroupId)>,
+    /// The orders or the disk have changed since the last round.
+    has_news: bool,
     reports: Reports,
     open: BTreeMap<GroupId, EntryId>,
     /// The last value for [`VolumeHost::set_claimed`].
@@ -79,6 +85,9 @@ impl Keeper {
             readings: (0, 0),
             read_at: now,
             groups: BTreeMap::new(),
+            active: BTreeSet::new(),
+            alarms: BTreeSet::new(),
+            has_news: true,
             reports: Reports::new(),
             open: BTreeMap::new(),
             claimed: None,
@@ -97,7 +106,7 @@ impl Keeper {
         let (mut orders, mut leases) = (channels.orders.subscribe(), channels.leases.subscribe());
         let mut clock = channels.clock.subscribe();
         loop {
-            self.orders.clone_from(&orders.borrow_and_update());
+            self.take_orders(orders.borrow_and_update().clone());
             let lacks_clock = clock.borrow_and_update().is_none();
             self.act();
             // Every branch is cancel-safe: channels, a join set, a timer and `next_offer`.
@@ -126,36 +135,73 @@ impl Keeper {
         }
     }
 
+    fn take_orders(&mut self, orders: Option<Orders>) {
+        let general = |orders: &Orders| (orders.cluster, orders.level, orders.era);
+        match self.orders.as_ref().zip(orders.as_ref()).filter(|(old, new)| general(old) == general(new)) {
+            Some((old, new)) => {
+                for change in new.volumes.changes(&old.volumes) {
+                    self.active.extend(change.after().or(change.before()).map(|volume| volume.group.id));
+                    self.has_news = true;
+                }
+            }
+            None => {
+                self.active.extend(orders.iter().flat_map(|orders| orders.volumes.iter()).map(|one| one.group.id));
+                self.activate_all();
+            }
+        }
+        self.orders = orders;
+    }
+
+    fn activate_all(&mut self) {
+        self.active.extend(self.holdings.keys().chain(self.groups.keys()));
+        self.has_news = true;
+    }
+
+    fn active_groups(&self) -> impl Iterator<Item = &Group> {
+        self.active.iter().filter_map(|id| self.groups.get(id))
+    }
+
     fn act(&mut self) {
         let now = Instant::now();
         (self.wake_at, self.awaits_users) = (now + DISK_PERIOD, false);
+        while self.alarms.first().is_some_and(|(at, _)| *at <= now) {
+            self.active.extend(self.alarms.pop_first().map(|(_, id)| id));
+        }
         if now >= self.look_at {
             self.look_at = now + PROGRESS_PERIOD;
             self.groups.values_mut().flat_map(|group| group.runs.values_mut()).for_each(Run::look);
         }
         if let Some(orders) = self.orders.clone() {
-            self.claim(&orders);
-            let mut ids: BTreeSet<GroupId> = orders.volumes.iter().map(|volume| volume.group.id).collect_tree();
-            ids.extend(self.holdings.keys().chain(self.groups.keys()).copied());
+            if std::mem::take(&mut self.has_news) || self.active.iter().any(|id| orders.volumes.get(*id).is_none()) {
+                self.claim(&orders);
+            }
             let mut due = Vec::new();
-            for id in ids {
+            for id in std::mem::take(&mut self.active) {
                 // A group that is new in the orders may have been on the disk only since the last reading.
                 let new = || Group { needs_reading: self.readings.0 + 1, ..Group::default() };
-                let mut group = self.groups.remove(&id).unwrap_or_else(new);
-                let is_wanted = self.tend(&orders, id, &mut group, &mut due);
+                let (mut group, others_due) = (self.groups.remove(&id).unwrap_or_else(new), due.len());
+                let next = self.tend(&orders, id, &mut group, &mut due);
                 self.keep_lease(id, &mut group);
-                if is_wanted || group.lease.is_busy {
-                    self.groups.insert(id, group);
+                if next == Next::Tend || group.lease.is_busy || due.len() > others_due {
+                    self.active.insert(id);
+                } else if next == Next::Forget {
+                    continue;
                 }
+                self.groups.insert(id, group);
             }
             self.start_jobs(&orders, due);
         }
         self.ask_for_leases(now);
         self.read_disk(now);
-        if self.groups.values().any(Group::is_working) {
+        if self.active_groups().any(Group::is_working) {
             self.wake(self.look_at);
         }
-        publish(&self.shared.volumes.open, self.open.clone());
+        if let Some((at, _)) = self.alarms.first() {
+            self.wake(*at);
+        }
+        if *self.shared.volumes.open.borrow() != self.open {
+            self.shared.volumes.open.send_replace(self.open.clone());
+        }
         if *self.shared.volumes.reports.borrow() != self.reports {
             self.shared.volumes.reports.send_replace(self.reports.clone());
         }
@@ -194,23 +240,23 @@ impl Keeper {
         !group.is_changing && group.needs_reading <= self.readings.1
     }
 
-    /// Takes the next steps for a group, and adds its due jobs to `due`. Returns whether to remember the group.
+    /// Takes the next steps for a group, and adds its due jobs to `due`.
     fn tend(
         &mut self,
         orders: &Orders,
         id: GroupId,
         state: &mut Group,
         due: &mut Vec<(Instant, GroupId, Job)>,
-    ) -> bool {
+    ) -> Next {
         if !self.is_known(state) {
-            return true;
+            return Next::Tend;
         }
         let (record, now) = (orders.volumes.get(id).map(|volume| &volume.group), Instant::now());
         // The report lets other nodes delete their copies, so an earlier reading is not enough.
         let proves = record.filter(|record| record.awaits_proof()).map(|record| record.entry);
         if proves.is_some() && state.proves != proves {
             (state.proves, state.needs_reading) = (proves, self.readings.0 + 1);
-            return true;
+            return Next::Tend;
         }
         let holding = self.holdings.get(&id).cloned().unwrap_or_default();
         let unreadable = self.unreadable.clone().or_else(|| Some(holding.stuck.as_ref()?.problem.clone()));
@@ -243,7 +289,7 @@ impl Keeper {
             run.attempt.is_some() || plan.jobs.contains(job)
         });
         let problem = match self.change(id, state, &plan, record) {
-            Progression::Working => return true,
+            Progression::Working => return Next::Tend,
             Progression::Stuck(problem) => problem,
             Progression::Complete => {
                 let outdated =
@@ -258,11 +304,18 @@ impl Keeper {
                 let is_needed = record.is_some_and(|record| jobs::is_needed(*job, record, &holding));
                 match run.due.filter(|_| is_needed && run.attempt.is_none()) {
                     Some(at) if at <= now => due.push((at, id, *job)),
-                    Some(at) => self.wake(at),
+                    Some(at) => drop(self.alarms.insert((at, id))),
                     None => {}
                 }
             }
         }
+        // Containers, leases and retries change without any news for this loop.
+        let is_calm = problem.is_empty()
+            && record.is_some_and(|record| record.phase == Phase::Ready)
+            && plan.kills.is_empty()
+            && state.failure.is_none()
+            && state.lease.is_settled()
+            && !state.is_working();
         let is_named = record.is_some_and(|record| record.nodes().contains(&self.node));
         if is_named || holding != Holding::default() {
             let report = match record.filter(|_| problem.is_empty()) {
@@ -276,7 +329,11 @@ impl Keeper {
         } else {
             self.reports.remove(&id);
         }
-        record.is_some() || self.holdings.contains_key(&id) || state.is_working()
+        match record.is_some() || self.holdings.contains_key(&id) || state.is_working() {
+            true if is_calm => Next::Rest,
+            true => Next::Tend,
+            false => Next::Forget,
+        }
     }
 
     /// Returns the failure of a move or restore while a container that no manager would stop uses the volumes. The tasks
@@ -453,6 +510,7 @@ impl Keeper {
             (Ok(job), Some(mut state)) => {
                 let call = async move { offer.accept().await.map(|()| Achieved::Done) };
                 self.run_job(id, &mut state, job, call.boxed(), watch::channel(Progress::default()).1);
+                self.active.insert(id);
                 self.groups.insert(id, state);
             }
             (verdict, state) => {
@@ -544,7 +602,7 @@ impl Keeper {
     }
 
     fn ask_for_leases(&mut self, now: Instant) {
-        if !self.groups.values().any(|group| matches!(group.lease.wish, LeaseWish::Renew(_))) {
+        if !self.active_groups().any(|group| matches!(group.lease.wish, LeaseWish::Renew(_))) {
             return publish(&self.shared.volumes.asks, None);
         }
         if now >= self.ask_at {
@@ -560,7 +618,7 @@ impl Keeper {
         if begun > ended {
             return;
         }
-        if now < self.read_at && self.groups.values().all(|group| group.needs_reading <= ended) {
+        if now < self.read_at && self.active_groups().all(|group| group.needs_reading <= ended) {
             return self.wake(self.read_at);
         }
         (self.readings.0, self.read_at) = (begun + 1, now + DISK_PERIOD);
@@ -573,10 +631,17 @@ impl Keeper {
         let (now, next_reading) = (Instant::now(), self.readings.0 + 1);
         match ended {
             Ended::Read(result) => {
-                self.readings.1 = self.readings.0;
-                self.unreadable = result.as_ref().err().map(|why| format!("cannot read the marks of volumes: {why}"));
+                let is_first = std::mem::replace(&mut self.readings.1, self.readings.0) == 0;
+                let unreadable = result.as_ref().err().map(|why| format!("cannot read the marks of volumes: {why}"));
+                if std::mem::replace(&mut self.unreadable, unreadable) != self.unreadable || is_first {
+                    self.activate_all();
+                }
                 if let Ok(holdings) = result {
-                    self.holdings = holdings;
+                    let old = std::mem::replace(&mut self.holdings, holdings);
+                    for id in old.keys().chain(self.holdings.keys()).filter(|id| old.get(id) != self.holdings.get(id)) {
+                        self.active.insert(*id);
+                        self.has_news = true;
+                    }
                 }
             }
             Ended::Changed(id, result) => {
@@ -629,6 +694,15 @@ impl Keeper {
 fn is_replaced(orders: &Orders, holding: &Holding) -> bool {
     let names = holding.mark.as_ref().map_or(&[][..], |mark| &mark.volumes[..]);
     orders.volumes.iter().any(|other| other.group.volumes.iter().any(|name| names.contains(name)))
+}
+
+/// What happens with a group after its turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    /// The next round tends it again.
+    Tend,
+    Rest,
+    Forget,
 }
 
 /// How far a node is with the changes that its plan asks for.
