@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rswarm_types::volume::VolumeGroup;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::client::{Client, reference};
 use crate::errors::{Error, Result};
@@ -124,13 +124,11 @@ pub async fn patiently<T>(
 ) -> Result<T> {
     // Dropping the wait is harmless, because the cluster does the work.
     tokio::select! {
-        result = wait => result.map_err(|error| match error {
-            Error::NoManager(why) => Error::NoManager(format!("{why}\n       {continues}")),
-            other => other,
-        }),
-        () = sleep(limit.unwrap_or_default()), if limit.is_some() => {
-            Err(Error::Failed(format!("not finished within --timeout: {continues}")))
-        }
+        result = watch::at_most(limit, wait) => match result {
+            None => Err(Error::Failed(format!("not finished within --timeout: {continues}"))),
+            Some(Err(Error::NoManager(why))) => Err(Error::NoManager(format!("{why}\n       {continues}"))),
+            Some(result) => result,
+        },
         _ = tokio::signal::ctrl_c() => Err(Error::Ended { code: INTERRUPTED, why: format!("\n{continues}\n") }),
     }
 }

@@ -50,9 +50,14 @@ pub async fn finish<T>(limit: Option<Duration>, look: impl AsyncFnMut() -> Resul
 /// # Errors
 /// Returns the error of the work, or that of the limit.
 pub async fn within<T>(limit: Option<Duration>, work: impl Future<Output = Result<T>>) -> Result<T> {
+    at_most(limit, work).await.ok_or_else(|| late(limit.unwrap_or_default()))?
+}
+
+/// Like [`within`], but returns `None` at the limit.
+pub async fn at_most<T>(limit: Option<Duration>, work: impl Future<Output = T>) -> Option<T> {
     match limit {
-        Some(limit) => tokio::time::timeout(limit, work).await.map_err(|_| late(limit))?,
-        None => work.await,
+        Some(limit) => tokio::time::timeout(limit, work).await.ok(),
+        None => Some(work.await),
     }
 }
 
