@@ -77,6 +77,7 @@ pub fn everything(state: &State) -> Changed {
         routes: true,
         groups: state.volume_groups().map(|group| group.id).collect(),
         policies: true,
+        stacks: state.stacks().map(|stack| stack.name.clone()).collect(),
         access: true,
     }
 }

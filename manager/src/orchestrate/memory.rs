@@ -16,6 +16,7 @@ use super::agenda::Agenda;
 use super::budget::{self, Budget};
 use super::timers::Timers;
 use super::waitlist::{Waitlist, has_data};
+use crate::volumes::usage;
 
 /// Indexes, the scheduler's view of the cluster, and timers. They can be dropped at any time, and are then rebuilt.
 ///
@@ -89,11 +90,11 @@ pub(super) struct Known {
 }
 
 /// The parts of a group's record that matter to tasks. Most changes of a record are only reports about copies.
-type Gist = (EntryId, Option<NodeId>, bool, bool, usize, bool);
+type Gist = (Vec<String>, EntryId, Option<NodeId>, bool, bool, bool);
 
 fn gist(group: &VolumeGroup) -> Gist {
     let delays_split = group.volumes.len() > 1 && group.backup.running.is_some();
-    (group.entry, group.owner, group.may_start(), group.is_marked, group.volumes.len(), delays_split)
+    (group.volumes.clone(), group.entry, group.owner, group.may_start(), group.is_marked, delays_split)
 }
 
 /// Returns whether two records of a node lead to the same decisions. Most changes of a node, such as a new session or
@@ -264,29 +265,39 @@ impl Memory {
     }
 
     fn follow_volumes(&mut self, state: &State, changed: &Changed) {
-        let mut has_changes = changed.policies;
+        let mut volumes: Vec<String> = Vec::new();
         for id in &changed.groups {
             let new = state.volume_group(*id).map(|group| gist(group));
-            let old = match new {
-                Some(new) => self.groups.insert(*id, new),
+            let old = match &new {
+                Some(new) => self.groups.insert(*id, new.clone()),
                 None => self.groups.remove(id),
             };
-            has_changes |= old != new;
+            if old != new {
+                volumes.extend(old.into_iter().chain(new).flat_map(|gist| gist.0));
+            }
         }
         if !changed.groups.is_empty() {
             self.unplaced.retry_those_with_data();
         }
-        if !has_changes {
+        if volumes.is_empty() && !changed.concerns_volume_settings() {
             return;
         }
         // A move that has ended keeps no more room on its target.
         self.unplaced.retry_all();
-        self.with_data.iter().for_each(|service| self.agenda.add(*service, None));
+        // The search for volumes to manage runs whenever a service with data is due, and also finds those of no service.
+        let due = self.with_data.iter().take(if changed.policies { usize::MAX } else { 1 });
+        due.for_each(|service| self.agenda.add(*service, None));
+        let of_stacks = changed.stacks.iter().flat_map(|stack| state.groups_of_stack(stack));
+        volumes.extend(of_stacks.flat_map(|group| group.volumes.iter().cloned()));
+        let members = changed.stacks.iter().flat_map(|stack| state.users_of_data(stack));
+        members.chain(state.services_near(&volumes)).for_each(|service| self.agenda.add(service.id, None));
         // An old task may mount a volume that the service's current spec no longer has.
-        let nodes = changed.groups.iter().filter_map(|id| state.volume_group(*id)).flat_map(|group| group.nodes());
-        let tasks = nodes.flat_map(|node| state.tasks_on_node(node)).filter(|task| task.is_live());
-        let users = tasks.filter(|task| task.spec.volume_mounts().next().is_some());
-        users.for_each(|task| self.agenda.add(task.service, None));
+        let groups = changed.groups.iter().filter_map(|id| state.volume_group(*id));
+        let nodes: BTreeSet<NodeId> = groups.flat_map(|group| group.nodes()).collect();
+        let tasks = nodes.into_iter().flat_map(|node| state.tasks_on_node(node));
+        for task in tasks.filter(|task| task.is_live() && usage::has_other_mounts(state, task)) {
+            self.agenda.add(task.service, None);
+        }
     }
 
     fn note_node(&mut self, id: NodeId, node: Option<&Node>) {

@@ -36,9 +36,11 @@ pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoption
     let has_drain = |node: &NodeId| is_drained(state, *node);
     let (mut adoptions, mut seen) = (Adoptions::default(), BTreeSet::<String>::new());
     for (name, nodes) in survey.places() {
-        let is_candidate =
-            has_settings(state, name) || state.group_of_volume(name).is_some() || nodes.iter().any(has_drain);
-        if !is_candidate || seen.contains(name) {
+        // A group grows only through a volume that shares a task with an outside one.
+        if state.group_of_volume(name).is_some() && !survey.has_outside_link(name) || seen.contains(name) {
+            continue;
+        }
+        if !(state.group_of_volume(name).is_some() || has_settings(state, name) || nodes.iter().any(has_drain)) {
             continue;
         }
         let Ok((volumes, Some(owner))) = survey.group(name) else { continue };
@@ -100,11 +102,11 @@ fn left_by_jobs(state: &State, survey: &Survey<'_>, stack: &StackRecord) -> BTre
 /// assigned: the state then refuses to assign a second task to another node.
 pub(crate) fn first_used(state: &State, placed: &[(String, NodeId)], ids: &mut dyn FnMut() -> u128) -> Vec<Change> {
     let is_new = |name: &str| state.group_of_volume(name).is_none() && has_settings(state, name);
-    let mut new = placed.iter().filter(|(name, _)| is_new(name)).peekable();
-    if new.peek().is_none() {
+    let new: Vec<_> = placed.iter().filter(|(name, _)| is_new(name)).collect();
+    if new.is_empty() {
         return Vec::new();
     }
-    let survey = Survey::of(state);
+    let survey = Survey::around(state, new.iter().map(|(name, _)| name.clone()).collect());
     let (mut adoptions, mut seen) = (Adoptions::default(), BTreeSet::<String>::new());
     for (name, node) in new {
         if seen.insert(name.clone())

@@ -24,7 +24,9 @@ pub(crate) fn rows(state: &State, stack: &StackRecord) -> Vec<pb::StackDataRow> 
         Body::EditStack(StackEdit { stack: stack.name.clone(), verb, ..StackEdit::default() }),
         TimestampMs(0),
     );
-    let list = List { state: &state, survey: Survey::of(&state), stack };
+    let paths = state.data_of_stack(&stack.name).into_iter().flat_map(|data| &data.paths);
+    let survey = Survey::around(&state, paths.flat_map(|path| state.volumes_behind(path)).collect());
+    let list = List { state: &state, survey, stack };
     let mut rows: Vec<pb::StackDataRow> = Vec::new();
     for data in state.data_of_stack(&stack.name) {
         for row in data.paths.iter().flat_map(|path| list.of_path(data, path)) {

@@ -15,7 +15,7 @@ use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::VolumeGroup;
 use rswarm_types::{NodeId, TaskId};
 
-use super::usage::{self, Survey};
+use super::usage;
 
 /// Maximum number of unsuitable nodes that an error describes.
 const NODES_NAMED: usize = 3;
@@ -156,7 +156,7 @@ fn is_whole(state: &State, volumes: &[String]) -> Result<(), String> {
     if let Some(why) = services.filter(|service| !service.spec.is_at_home()).find_map(|service| fixed_data(service)) {
         return Err(why);
     }
-    let (all, _) = Survey::of(state).group(first)?;
+    let (all, _) = usage::unmanaged(state, first)?;
     match all.iter().find(|name| !volumes.contains(name)) {
         Some(other) => Err(format!("volume {other} shares a task with volume {first}, but is not in its group")),
         None => Ok(()),

@@ -42,7 +42,7 @@ pub(crate) fn services<'a>(state: &'a State, volumes: &[String]) -> Vec<&'a Arc<
 /// # Errors
 /// Returns the reason why the volume cannot be managed.
 pub(crate) fn unmanaged(state: &State, name: &str) -> Result<(Vec<String>, Option<NodeId>), String> {
-    Survey::of(state).group(name)
+    Survey::around(state, vec![name.to_owned()]).group(name)
 }
 
 /// Returns the names of all volumes that services mount and that are plain folders on a node.
@@ -72,6 +72,14 @@ pub(super) fn mounts(task: &Task, volumes: &[String]) -> bool {
     task.spec.volume_names(task.service, task.slot).iter().any(|name| volumes.contains(name))
 }
 
+/// Returns whether a task has other mounts than its service's current spec.
+pub(crate) fn has_other_mounts(state: &State, task: &Task) -> bool {
+    let differs = |spec: &Arc<ServiceSpec>| {
+        !Arc::ptr_eq(spec, &task.spec) && spec.task.container.mounts != task.spec.task.container.mounts
+    };
+    state.service(task.service).is_some_and(|service| differs(&service.spec))
+}
+
 /// Returns why the data of a mount cannot be managed, if the mount is not a plain folder with a name.
 pub(super) fn foreign(mount: &Mount) -> Option<String> {
     let (name, driver) = (&mount.source, &mount.volume.driver);
@@ -83,7 +91,7 @@ pub(super) fn foreign(mount: &Mount) -> Option<String> {
     }
 }
 
-/// The volumes of all services, with their nodes.
+/// The volumes of services, with their nodes.
 pub(super) struct Survey<'a> {
     state: &'a State,
     pub uses: Vec<Use<'a>>,
@@ -122,21 +130,46 @@ impl Known {
 impl<'a> Survey<'a> {
     pub fn of(state: &'a State) -> Self {
         let mut survey = Self { state, uses: Vec::new(), volumes: BTreeMap::new() };
-        let has_data = |spec: &ServiceSpec| spec.volume_mounts().chain(spec.data()).next().is_some();
-        for service in state.services().filter(|service| !service.removing && has_data(&service.spec)) {
-            let covered = covered(state, service);
-            for slot in slots(state, service).into_iter().chain(covered.iter().copied()).collect_tree::<BTreeSet<_>>() {
-                let is_covered = covered.contains(&slot);
-                survey.add(service, &service.spec, slot, is_covered);
-                // During an update, an old task may still use other volumes.
-                for task in state.tasks_of_slot(service.id, slot).filter(|task| task.is_live()) {
-                    if task.spec.task.container.mounts != service.spec.task.container.mounts {
-                        survey.add(service, &task.spec, slot, is_covered);
-                    }
+        state.services().for_each(|service| survey.add_service(service));
+        survey
+    }
+
+    /// Surveys only as many services as [`Self::group`] needs for these volumes.
+    pub fn around(state: &'a State, mut open: Vec<String>) -> Self {
+        let mut survey = Self { state, uses: Vec::new(), volumes: BTreeMap::new() };
+        // The index knows only current specs.
+        let old_tasks = state.tasks().filter(|task| task.is_live() && has_other_mounts(state, task));
+        let mut due: Vec<&Arc<Service>> = old_tasks.filter_map(|task| state.service(task.service)).collect();
+        let (mut services, mut volumes) = (BTreeSet::new(), BTreeSet::new());
+        while let Some(name) = open.pop() {
+            if !volumes.insert(name.clone()) {
+                continue;
+            }
+            due.extend(state.services_near(&[&name]));
+            due.drain(..).filter(|service| services.insert(service.id)).for_each(|service| survey.add_service(service));
+            let uses = survey.volumes.get(&name).into_iter().flat_map(|known| &known.uses);
+            open.extend(uses.flat_map(|at| &survey.uses[*at].linked).cloned());
+            open.extend(state.group_of_volume(&name).into_iter().flat_map(|group| &group.volumes).cloned());
+        }
+        survey
+    }
+
+    fn add_service(&mut self, service: &'a Service) {
+        let (state, spec) = (self.state, &service.spec);
+        if service.removing || spec.volume_mounts().chain(spec.data()).next().is_none() {
+            return;
+        }
+        let covered = covered(state, service);
+        for slot in slots(state, service).into_iter().chain(covered.iter().copied()).collect_tree::<BTreeSet<_>>() {
+            let is_covered = covered.contains(&slot);
+            self.add(service, spec, slot, is_covered);
+            // During an update, an old task may still use other volumes.
+            for task in state.tasks_of_slot(service.id, slot).filter(|task| task.is_live()) {
+                if has_other_mounts(state, task) {
+                    self.add(service, &task.spec, slot, is_covered);
                 }
             }
         }
-        survey
     }
 
     fn add(&mut self, service: &'a Service, spec: &'a ServiceSpec, slot: Slot, is_covered: bool) {
@@ -184,6 +217,12 @@ impl<'a> Survey<'a> {
     /// Returns the names of the volumes, with the nodes that have their data.
     pub fn places(&self) -> impl Iterator<Item = (&String, &BTreeSet<NodeId>)> {
         self.volumes.iter().map(|(name, known)| (name, known.places()))
+    }
+
+    /// Returns whether a task mounts this managed volume together with one that its group lacks.
+    pub fn has_outside_link(&self, name: &str) -> bool {
+        let Some((known, group)) = self.volumes.get(name).zip(self.state.group_of_volume(name)) else { return false };
+        known.uses.iter().flat_map(|at| &self.uses[*at].linked).any(|other| !group.volumes.contains(other))
     }
 
     /// Does the work of [`unmanaged`]. The result includes volumes that are already managed.

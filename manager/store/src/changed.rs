@@ -27,6 +27,8 @@ pub struct Changed {
     pub groups: BTreeSet<GroupId>,
     /// Whether the settings of a volume or a backup target were created, changed or removed.
     pub policies: bool,
+    /// Stacks whose data may have other settings now, or may need to be managed.
+    pub stacks: BTreeSet<String>,
     /// Whether a user, group, token or allowance was created, changed or removed. The audit log does not count.
     pub access: bool,
 }
@@ -42,8 +44,13 @@ impl Changed {
             && !self.payloads
             && !self.certificates
             && self.groups.is_empty()
-            && !self.policies
+            && !self.concerns_volume_settings()
             && !self.access
+    }
+
+    /// Returns whether the settings of any volume may have changed.
+    pub fn concerns_volume_settings(&self) -> bool {
+        self.policies || !self.stacks.is_empty()
     }
 
     /// Returns whether the routes or certificates of the edge may have changed.
@@ -65,6 +72,7 @@ impl Changed {
         self.routes |= other.routes;
         self.groups.extend(&other.groups);
         self.policies |= other.policies;
+        self.stacks.extend(other.stacks.iter().cloned());
         self.access |= other.access;
     }
 }

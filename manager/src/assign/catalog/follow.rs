@@ -225,7 +225,7 @@ impl Catalog {
 
     fn hint_at_volumes(&self, state: &State, changed: &Changed, hints: &mut BTreeMap<ReaderId, Hints>) {
         // The orders for a group also contain its settings, and the images of its services.
-        let concerns_all = changed.cluster || changed.policies || !changed.services.is_empty();
+        let concerns_all = changed.cluster || changed.concerns_volume_settings() || !changed.services.is_empty();
         if changed.groups.is_empty() && (!concerns_all || state.volume_groups().next().is_none()) {
             return;
         }
@@ -297,7 +297,8 @@ fn with_other_bans<'a>((old, new): (&State, &'a State), changed: &Changed) -> Ve
     };
     // A restore changes the record of a stack and its groups, but not its services.
     if changed.groups.is_empty() && !changed.policies {
-        changed.services.iter().filter_map(|id| new.service(*id)).filter(has_turned).collect()
+        let of_stacks = changed.stacks.iter().flat_map(|stack| new.users_of_data(stack));
+        changed.services.iter().filter_map(|id| new.service(*id)).chain(of_stacks).filter(has_turned).collect()
     } else {
         new.services().filter(has_turned).collect()
     }

@@ -178,7 +178,7 @@ impl State {
         if !never_refused {
             result = result.and_then(|answer| draft.check_domains(self).map(|()| answer));
         }
-        if author.is_some() && (draft.changed.policies || !draft.changed.services.is_empty()) {
+        if author.is_some() && (draft.changed.concerns_volume_settings() || !draft.changed.services.is_empty()) {
             result = result.and_then(|answer| draft.state.check_writers(self).map(|()| answer));
         }
         let is_kept = never_refused || result.is_ok();

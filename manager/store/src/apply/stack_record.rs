@@ -310,7 +310,7 @@ impl Draft {
 
     /// Lets the leader and the nodes read the settings of a stack's groups again.
     fn renew_groups(&mut self, stack: &str) {
-        self.changed.policies = true;
+        self.changed.stacks.insert(stack.to_owned());
         self.changed.groups.extend(self.state.groups_of_stack(stack).iter().map(|group| group.id));
     }
 

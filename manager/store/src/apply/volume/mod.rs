@@ -171,7 +171,9 @@ impl Draft {
     /// Starts or ends the schedules of the groups that get their backup target from a stack.
     pub(super) fn follow_stack_backup(&mut self, stack: &str) {
         // The leader may have to manage new data.
-        self.changed.policies |= self.state.stack(stack).is_some_and(|record| !record.backup.is_empty());
+        if self.state.stack(stack).is_some_and(|record| !record.backup.is_empty()) {
+            self.changed.stacks.insert(stack.to_owned());
+        }
         if self.state.groups.is_empty() {
             return;
         }
