@@ -3107,6 +3107,8 @@ pub struct NodeStatus {
     pub grace_at: u64,
     #[prost(bool, tag = "7000")]
     pub is_awaited: bool,
+    #[prost(bool, tag = "7001")]
+    pub is_left_behind: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Membership {
@@ -3234,6 +3236,8 @@ pub struct UpdateStatus {
     pub rejected: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, optional, tag = "6100")]
     pub placed: ::core::option::Option<u64>,
+    #[prost(enumeration = "UpdateResult", optional, tag = "7000")]
+    pub result: ::core::option::Option<i32>,
 }
 /// See `Trial` in common/types/src/service.rs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4780,6 +4784,8 @@ pub mod body {
         pub grace_until: u64,
         #[prost(bool, tag = "7000")]
         pub is_awaited: bool,
+        #[prost(bool, tag = "7001")]
+        pub is_left_behind: bool,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct SetMembership {
@@ -6614,6 +6620,32 @@ impl Priority {
             "PRIORITY_NORMAL" => Some(Self::Normal),
             "PRIORITY_LOW" => Some(Self::Low),
             "PRIORITY_HIGH" => Some(Self::High),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UpdateResult {
+    Other = 0,
+    RolledBack = 1,
+}
+impl UpdateResult {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Other => "UPDATE_RESULT_OTHER",
+            Self::RolledBack => "UPDATE_RESULT_ROLLED_BACK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UPDATE_RESULT_OTHER" => Some(Self::Other),
+            "UPDATE_RESULT_ROLLED_BACK" => Some(Self::RolledBack),
             _ => None,
         }
     }

@@ -154,6 +154,7 @@ pub enum Body {
         grace_until: TimestampMs,
         /// Sets [`crate::node::NodeStatus::is_awaited`]. Only a session clears it.
         is_awaited: bool,
+        is_left_behind: bool,
     },
     /// One step of a promotion or demotion.
     SetMembership {

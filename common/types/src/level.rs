@@ -48,7 +48,7 @@ pub const DROPPED_VOLUME_LEVEL: u32 = 7;
 pub const LINKS_LEVEL: u32 = 7;
 /// Feature level at which the audit log and the history of a stack name all changed settings.
 pub const SETTINGS_LEVEL: u32 = 7;
-/// Feature level at which tasks record the kind of their error, and of the reason for their stop.
+/// Feature level at which tasks, updates and nodes record the kinds of their messages.
 pub const KINDS_LEVEL: u32 = 7;
 /// Feature level at which an uploaded project can choose the sites of its ports.
 pub const UPLOAD_SITES_LEVEL: u32 = 7;
@@ -304,6 +304,7 @@ impl Body {
             Self::Init { cluster, .. } => cluster.feature_level.max(cluster.spec.needs_level()),
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
             Self::SetNodeState { is_awaited: true, .. } => AWAITED_LEVEL,
+            Self::SetNodeState { is_left_behind: true, .. } => KINDS_LEVEL,
             Self::SetAlerts(_) => ALERTS_LEVEL,
             Self::EditStack(_) => RECORD_LEVEL,
             Self::RecordPull(_) => TAGS_LEVEL,

@@ -221,6 +221,17 @@ pub struct NodeStatus {
     pub grace_at: TimestampMs,
     /// The node has not connected since the whole cluster booted, so it may just be slower than its managers.
     pub is_awaited: bool,
+    /// `false` below feature level 7. Read it with [`Self::was_left_behind`].
+    pub is_left_behind: bool,
+}
+
+impl NodeStatus {
+    /// Returns whether the node was a manager that was left out when the cluster was recreated. Nodes that had been
+    /// demoted before can return as workers, even if their certificate still says "manager".
+    pub fn was_left_behind(&self) -> bool {
+        // Older records have only the message.
+        self.is_left_behind || self.message == crate::message::MADE_ANEW
+    }
 }
 
 /// Progress of a node towards the role in its spec.

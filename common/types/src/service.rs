@@ -61,12 +61,20 @@ pub struct UpdateStatus {
     pub rejected: Vec<u64>,
     /// Number of slots that had a node before the update. `None` below feature level 6.
     pub placed: Option<u64>,
+    /// `None` below feature level 7. Read it with [`Self::is_automatic_rollback`].
+    pub result: Option<UpdateResult>,
 }
 
 impl UpdateStatus {
     /// Returns whether the managers have rolled the update back because it failed.
     pub fn is_automatic_rollback(&self) -> bool {
-        UpdateResult::of(&self.message) == UpdateResult::RolledBack
+        self.result.unwrap_or_else(|| UpdateResult::of_older(&self.message)) == UpdateResult::RolledBack
+    }
+
+    /// Returns the status after an event that takes the place of the reason for a rollback.
+    #[must_use]
+    pub fn after(&self, state: UpdateState, message: impl Into<String>) -> Self {
+        Self { state, message: message.into(), result: self.result.and(Some(UpdateResult::Other)), ..self.clone() }
     }
 
     /// Ends the trial of the canaries, so that the update replaces the old tasks. `now` is the cluster time.

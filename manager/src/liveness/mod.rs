@@ -339,7 +339,15 @@ pub fn missed_goodbyes(state: &State) -> Vec<Body> {
 }
 
 fn set_state(node: &Node, state: NodeState, message: String, grace_until: TimestampMs) -> Body {
-    Body::SetNodeState { node: node.id, epoch: node.session_epoch, state, message, grace_until, is_awaited: false }
+    Body::SetNodeState {
+        node: node.id,
+        epoch: node.session_epoch,
+        state,
+        message,
+        grace_until,
+        is_awaited: false,
+        is_left_behind: false,
+    }
 }
 
 fn after_goodbye(node: &Node, leaving: Leaving, now: TimestampMs) -> Option<Body> {

@@ -134,7 +134,16 @@ impl Lab {
     pub fn set_node_state(&mut self, node: NodeId, state: NodeState) {
         let epoch = self.node(node).session_epoch;
         let (message, grace_until) = ("silent".into(), TimestampMs(0));
-        self.run(Body::SetNodeState { node, epoch, state, message, grace_until, is_awaited: false }).expect("accepted");
+        self.run(Body::SetNodeState {
+            node,
+            epoch,
+            state,
+            message,
+            grace_until,
+            is_awaited: false,
+            is_left_behind: false,
+        })
+        .expect("accepted");
     }
 
     pub fn update_node(&mut self, node: NodeId, change: impl FnOnce(&mut NodeSpec)) {

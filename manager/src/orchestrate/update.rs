@@ -239,7 +239,7 @@ impl<'a> Rollout<'a> {
         }
         let (state, word) =
             if self.is_rollback { (UpdateState::RollbackPaused, "rollback") } else { (UpdateState::Paused, "update") };
-        self.set_status(p, UpdateStatus { state, message: format!("{word} paused {reason}"), ..status.clone() });
+        self.set_status(p, status.after(state, format!("{word} paused {reason}")));
     }
 
     /// Replaces as many outdated slots as the update allows now. Returns whether there are more outdated slots that
@@ -408,17 +408,17 @@ impl<'a> Rollout<'a> {
         } else {
             (UpdateState::Completed, "update")
         };
-        let mut message = match self.failed.len() {
+        let mut ended = match self.failed.len() {
             // Keep the reason for the rollback, because users want to know it.
-            0 if status.is_automatic_rollback() => status.message.clone(),
-            0 => format!("{word} completed"),
-            failed => format!("{word} completed, {failed} of {} tasks failed", slots.len()),
+            0 if status.is_automatic_rollback() => UpdateStatus { state, ..status.clone() },
+            0 => status.after(state, format!("{word} completed")),
+            failed => status.after(state, format!("{word} completed, {failed} of {} tasks failed", slots.len())),
         };
         if let Some(trial) = &status.trial {
-            message = format!("{message}; the canaries were promoted: {}", trial.evidence());
+            ended.message = format!("{}; the canaries were promoted: {}", ended.message, trial.evidence());
         }
         let completed_at = wall(status, slots, p.now);
-        Some(UpdateStatus { state, message, last_slot, completed_at, ..status.clone() })
+        Some(UpdateStatus { last_slot, completed_at, ..ended })
     }
 
     /// Returns when the slot's first task of the new version started, or when its last one ended for good.

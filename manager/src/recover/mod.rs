@@ -145,8 +145,17 @@ impl Saved {
                 continue;
             };
             let (epoch, message) = (node.session_epoch, message.to_owned());
+            let is_left_behind = was_manager && self.state.level() >= rswarm_types::level::KINDS_LEVEL;
             self.apply(
-                Body::SetNodeState { node: node.id, epoch, state, message, grace_until, is_awaited: false },
+                Body::SetNodeState {
+                    node: node.id,
+                    epoch,
+                    state,
+                    message,
+                    grace_until,
+                    is_awaited: false,
+                    is_left_behind,
+                },
                 wall,
             )?;
         }

@@ -13,7 +13,6 @@ use rswarm_api::identity::Identity;
 use rswarm_raft::MemberId as RaftMember;
 use rswarm_types::NodeId;
 use rswarm_types::cluster::Cluster;
-use rswarm_types::message::MADE_ANEW;
 use rswarm_types::node::Node;
 use rswarm_types::spec::Role;
 
@@ -47,7 +46,7 @@ fn era_of(who: &Identity) -> u64 {
 
 /// Returns whether the node was a manager of an earlier era that was left out when the cluster was recreated.
 fn is_left_behind(snapshot: &Snapshot, who: &Identity) -> bool {
-    let is_noted = |node: &Arc<Node>| node.membership.role != Role::Manager && node.status.message == MADE_ANEW;
+    let is_noted = |node: &Arc<Node>| node.membership.role != Role::Manager && node.status.was_left_behind();
     who.role == Role::Manager
         && snapshot.state.cluster().is_some_and(|cluster| era_of(who) < cluster.era)
         && snapshot.state.node(who.node).is_some_and(is_noted)

@@ -103,6 +103,7 @@ mod tests {
             message: String::new(),
             grace_until,
             is_awaited: false,
+            is_left_behind: false,
         })
         .expect("down");
         assert_eq!(trouble(&lab.state).expect("it waits").nodes, [node.display_name()]);

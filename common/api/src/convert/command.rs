@@ -128,9 +128,10 @@ impl Wire for Body {
             Self::SetEdgeVersion { node, version } => {
                 Pb::SetEdgeVersion(m::SetEdgeVersion { node: node.to_pb(), version: *version })
             }
-            Self::SetNodeState { node, epoch, state, message, grace_until, is_awaited } => {
+            Self::SetNodeState { node, epoch, state, message, grace_until, is_awaited, is_left_behind } => {
                 Pb::SetNodeState(m::SetNodeState {
                     is_awaited: *is_awaited,
+                    is_left_behind: *is_left_behind,
                     node: node.to_pb(),
                     epoch: *epoch,
                     state: state.to_pb(),
@@ -259,6 +260,7 @@ impl Wire for Body {
             Pb::SetEdgeVersion(m) => Self::SetEdgeVersion { node: Wire::from_pb(m.node)?, version: m.version },
             Pb::SetNodeState(m) => Self::SetNodeState {
                 is_awaited: m.is_awaited,
+                is_left_behind: m.is_left_behind,
                 node: Wire::from_pb(m.node)?,
                 epoch: m.epoch,
                 state: Wire::from_pb(m.state)?,

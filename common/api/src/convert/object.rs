@@ -3,7 +3,7 @@
 use rswarm_types::TaskId;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, Meta, RootCa, RootChange, UnlockKey};
 use rswarm_types::host_network::HostNetwork;
-use rswarm_types::message::{StopReason, TaskFailure};
+use rswarm_types::message::{StopReason, TaskFailure, UpdateResult};
 use rswarm_types::network::{Addresses, LocalNetwork, Network, SubnetBlock};
 use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
@@ -29,6 +29,7 @@ wire_enum!(StopReason {
     NodeUnavailable = 5, WaitsForData = 6, WaitsForServices = 7, Held = 8, WaitsForBackup = 9,
     WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12, UpdateWaitsForServices = 13
 });
+wire_enum!(UpdateResult { Other = 0, RolledBack = 1 });
 wire_enum!(TaskFailure {
     Other = 0, Exit = 1, HostRestarted = 2, Unhealthy = 3, Held = 4
 });
@@ -55,7 +56,7 @@ wire_struct!(PortProblem => pb::PortProblem { port, protocol, reason });
 wire_struct!(GenericResource => pb::GenericResource { kind, count, names });
 wire_struct!(HeldImage => pb::HeldImage { names, digest, is_local, namings; platform });
 wire_struct!(Naming => pb::Naming { name, at, is_local, is_untrusted });
-wire_struct!(NodeStatus => pb::NodeStatus { state, message, address, since, grace_until, grace_at, is_awaited });
+wire_struct!(NodeStatus => pb::NodeStatus { state, message, address, since, grace_until, grace_at, is_awaited, is_left_behind });
 wire_enum!(PathState { Direct = 0, Relayed = 1, Unreachable = 2 });
 wire_struct!(SitePath => pb::SitePath { site, state });
 wire_struct!(SiteProbe => pb::SiteProbe { state, round_trip_us, mtu });
@@ -95,7 +96,7 @@ wire_struct!(SlotFailure => pb::SlotFailure { at; slot });
 wire_struct!(Tally => pb::Tally { requests, errors });
 wire_struct!(Trial => pb::Trial { is_promoted, since, counted_at, unanswered_at_start; canaries, old });
 wire_struct!(UpdateStatus => pb::UpdateStatus {
-    state, message, started, last_slot, started_at, completed_at, failures, trial, rejected, placed
+    state, message, started, last_slot, started_at, completed_at, failures, trial, rejected, placed, result
 });
 wire_struct!(Rebalance => pb::Rebalance { started, limit, moved, is_over, message });
 wire_struct!(Revision => pb::Revision { number, replaced_at, was_up, author; spec });

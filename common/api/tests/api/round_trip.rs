@@ -460,6 +460,7 @@ fn commands_survive() {
             message: "m".into(),
             grace_until: TimestampMs(3),
             is_awaited: true,
+            is_left_behind: true,
         },
         Body::Report {
             node: NodeId(1),
@@ -496,6 +497,7 @@ fn commands_survive() {
                     state: UpdateState::RollbackPaused,
                     trial: Some(rswarm_types::service::Trial { is_promoted: true, ..Default::default() }),
                     rejected: vec![3],
+                    result: Some(rswarm_types::message::UpdateResult::RolledBack),
                     ..Default::default()
                 },
             },

@@ -252,8 +252,8 @@ pub enum UpdateResult {
 }
 
 impl UpdateResult {
-    /// Classifies the message of an update's status.
-    pub fn of(message: &str) -> Self {
+    /// Classifies a message that was recorded below feature level 7, without its result.
+    pub(crate) fn of_older(message: &str) -> Self {
         if message.starts_with(ROLLED_BACK) { Self::RolledBack } else { Self::Other }
     }
 }
@@ -283,8 +283,7 @@ pub fn before_rollback_refusal(text: &str) -> Option<&str> {
     text.split_once(ROLLBACK_REFUSED).map(|(start, _)| start)
 }
 
-/// The status message of each manager that was left out when the cluster was recreated. Nodes that had been demoted
-/// before do not get this message, and can return as workers even if their certificate still says "manager".
+/// The message of [`crate::node::NodeStatus::was_left_behind`].
 pub const MADE_ANEW: &str = "the cluster was made anew without this manager";
 
 /// The words before the services that use a secret or config.

@@ -71,9 +71,9 @@ fn released_stop_reasons_keep_their_meaning() {
 
 #[test]
 fn released_messages_of_updates_keep_their_meaning() {
-    assert_eq!(UpdateResult::of("update rolled back with deploy 2 of its stack: x"), UpdateResult::RolledBack);
+    assert_eq!(UpdateResult::of_older("update rolled back with deploy 2 of its stack: x"), UpdateResult::RolledBack);
     let refused = "update paused x; it cannot be rolled back: y";
-    assert_eq!(UpdateResult::of(refused), UpdateResult::Other);
+    assert_eq!(UpdateResult::of_older(refused), UpdateResult::Other);
     assert_eq!(before_rollback_refusal(refused), Some("update paused x"));
     assert_eq!(before_rollback_refusal("update completed"), None);
     let paused = "update paused due to failure or early termination of task 0000000000000000000000001";

@@ -271,8 +271,8 @@ impl Draft {
             Body::DescribeNode { node, description } => self.describe_node(*node, description),
             Body::SetSite(change) => self.set_site(change),
             Body::SetEdgeVersion { node, version } => self.set_edge_version(*node, *version),
-            Body::SetNodeState { node, epoch, state, message, grace_until, is_awaited } => {
-                self.set_node_state(*node, *epoch, *state, message, *grace_until, *is_awaited)
+            Body::SetNodeState { node, epoch, state, message, grace_until, is_awaited, is_left_behind } => {
+                self.set_node_state(*node, *epoch, *state, message, *grace_until, (*is_awaited, *is_left_behind))
             }
             Body::SetMembership { node, role, member, is_voter } => {
                 self.set_membership(*node, *role, *member, *is_voter)

@@ -195,7 +195,7 @@ impl Draft {
         }
         node.status.state = NodeState::Ready;
         node.status.message.clear();
-        (node.status.grace_until, node.status.is_awaited) = (TimestampMs(0), false);
+        (node.status.grace_until, node.status.is_awaited, node.status.is_left_behind) = (TimestampMs(0), false, false);
         node.status.address = session.address;
         // A manager with a new address, such as a restored one, is no longer where other sites saw it.
         if node
@@ -286,13 +286,14 @@ impl Draft {
         state: NodeState,
         message: &str,
         grace_until: TimestampMs,
-        is_awaited: bool,
+        (is_awaited, is_left_behind): (bool, bool),
     ) -> Result<Answer, Refusal> {
         let node = self.node(id)?;
         if node.session_epoch != epoch {
             return Ok(Answer::Done);
         }
-        let mut status = NodeStatus { state, message: message.into(), grace_until, ..node.status.clone() };
+        let mut status =
+            NodeStatus { state, message: message.into(), grace_until, is_left_behind, ..node.status.clone() };
         status.is_awaited |= is_awaited;
         if node.status.state != state {
             status.since = self.at;

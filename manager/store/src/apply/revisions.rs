@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::service::Rollback;
 use rswarm_types::level::{ALERTS_LEVEL, ROLLBACK_LEVEL};
 use rswarm_types::limits::REVISIONS_KEPT;
 use rswarm_types::message::{ROLLBACK_REFUSED, ROLLED_BACK};
@@ -181,7 +182,7 @@ impl Draft {
             && status.state == UpdateState::RollbackCompleted
             && status.is_automatic_rollback()
         {
-            status.message = "rollback completed".into();
+            *status = status.after(status.state, "rollback completed");
             self.put_service(service);
         }
         Ok(())
@@ -194,7 +195,9 @@ impl Draft {
         let Some(status) = status.filter(|_| service.meta.version == version) else { return };
         let before = self.state.clone();
         let outcome = match last_good(&service) {
-            Some(spec) => self.change_service(id, &spec, None, Some(&format!("{ROLLED_BACK} {reason}"))),
+            Some(spec) => {
+                self.change_service(id, &spec, None, Some(Rollback::Automatic(&format!("{ROLLED_BACK} {reason}"))))
+            }
             None => Err(Refusal::Conflict("no former spec is known".into())),
         };
         self.keep_guards(&before);

@@ -77,6 +77,13 @@ fn with_number(mut spec: Arc<ServiceSpec>, current: Option<&ServiceSpec>) -> Arc
     spec
 }
 
+/// Who returns a service to an earlier spec, with the message for its status.
+#[derive(Clone, Copy)]
+pub(super) enum Rollback<'a> {
+    Requested(&'a str),
+    Automatic(&'a str),
+}
+
 impl Draft {
     pub(super) fn create_service(
         &mut self,
@@ -149,7 +156,7 @@ impl Draft {
                 // Clients send the login for the image that they know, which is the current one.
                 let (of_current, auth) = if self.state.level() >= TEAMS_LEVEL { (auth, None) } else { (None, auth) };
                 self.set_login(id, of_current, &service.spec)?;
-                self.change_or_resume(id, &spec, auth, Some("manually requested rollback"))?
+                self.change_or_resume(id, &spec, auth, Some(Rollback::Requested("manually requested rollback")))?
             }
         };
         if !is_changed && self.state.level() >= 2 {
@@ -169,7 +176,7 @@ impl Draft {
         id: ServiceId,
         spec: &Arc<ServiceSpec>,
         auth: Option<&RegistryAuth>,
-        rollback: Option<&str>,
+        rollback: Option<Rollback<'_>>,
     ) -> Result<bool, Refusal> {
         // A version that was resumed first would no longer count as failed.
         if self.state.level() < ROLLBACK_LEVEL {
@@ -213,22 +220,21 @@ impl Draft {
             _ => return Ok(()),
         };
         // Failures before the pause no longer count.
-        let (started, failures) = (self.at, Vec::new());
-        let status = UpdateStatus { state, message: message.into(), started, failures, ..status.clone() };
+        let status = UpdateStatus { started: self.at, failures: Vec::new(), ..status.after(state, message) };
         self.put_service(Service { update: Some(status), ..service });
         Ok(())
     }
 
     /// Changes the service's spec, and returns whether it differs from the current one. `rollback` is set if this
-    /// returns to an earlier spec, and contains the reason.
+    /// returns to an earlier spec.
     pub(super) fn change_service(
         &mut self,
         id: ServiceId,
         spec: &Arc<ServiceSpec>,
         auth: Option<&RegistryAuth>,
-        rollback: Option<&str>,
+        rollback: Option<Rollback<'_>>,
     ) -> Result<bool, Refusal> {
-        if rollback.map(UpdateResult::of) != Some(UpdateResult::RolledBack) {
+        if !matches!(rollback, Some(Rollback::Automatic(_))) {
             self.accept_rollback(id)?;
         }
         if rollback.is_some() {
@@ -386,10 +392,11 @@ impl Draft {
         (self.state.level() >= rswarm_types::level::PRESSURE_LEVEL).then_some(count)
     }
 
-    fn started_update(&self, id: ServiceId, rollback: Option<&str>, rejected: Vec<u64>) -> UpdateStatus {
-        let (state, message) = match rollback {
-            Some(reason) => (UpdateState::RollbackStarted, reason),
-            None => (UpdateState::Updating, "update in progress"),
+    fn started_update(&self, id: ServiceId, rollback: Option<Rollback<'_>>, rejected: Vec<u64>) -> UpdateStatus {
+        let (state, message, result) = match rollback {
+            Some(Rollback::Automatic(reason)) => (UpdateState::RollbackStarted, reason, UpdateResult::RolledBack),
+            Some(Rollback::Requested(reason)) => (UpdateState::RollbackStarted, reason, UpdateResult::Other),
+            None => (UpdateState::Updating, "update in progress", UpdateResult::Other),
         };
         UpdateStatus {
             state,
@@ -402,6 +409,7 @@ impl Draft {
             trial: None,
             rejected,
             placed: self.placed_slots(id),
+            result: (self.state.level() >= rswarm_types::level::KINDS_LEVEL).then_some(result),
         }
     }
 

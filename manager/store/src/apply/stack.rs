@@ -76,7 +76,7 @@ impl Draft {
     pub(super) fn change_stack(
         &mut self,
         stack: &StackChange,
-        rollback: Option<&str>,
+        rollback: Option<super::service::Rollback<'_>>,
     ) -> Result<Vec<StackOutcome>, Refusal> {
         let mut outcomes = Vec::new();
         if stack.prune {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::service::Rollback;
 use rswarm_types::access::audit::printable;
 use rswarm_types::command::{Answer, NetworkSpecWithId, StackChange, StackOutcome, StackService};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin, StackRollback};
@@ -37,7 +38,8 @@ impl Draft {
         };
         let is_rejection = *to == 0 && self.state.deploys_of(name).pop().is_some_and(is_open);
         let target = if is_rejection { self.with_later_changes(target) } else { Deploy::clone(target) };
-        let outcomes = self.restore_entry(&target, &format!("rollback of the stack to deploy {}", target.number))?;
+        let reason = format!("rollback of the stack to deploy {}", target.number);
+        let outcomes = self.restore_entry(&target, Rollback::Requested(&reason))?;
         for spec in target.specs() {
             self.accept_data(&spec.name, accept_data, false);
             self.follow_rollback(&spec.name);
@@ -67,9 +69,10 @@ impl Draft {
         }
         let (failure, before, changed) = (printable(failure), self.state.clone(), self.changed.clone());
         self.state.put_deploy(ended(DeployState::RolledBack, failure.clone()));
+        let reason = format!("{ROLLED_BACK} with deploy {number} of its stack: {failure}");
         let result = match before.deploy(stack, deploy.restores).map(|target| self.with_later_changes(target)) {
             Some(target) => self
-                .restore_entry(&target, &format!("{ROLLED_BACK} with deploy {number} of its stack: {failure}"))
+                .restore_entry(&target, Rollback::Automatic(&reason))
                 .map(|_| self.keep_guards(&before))
                 .and_then(|()| self.check_domains(&before))
                 // Services that rolled themselves back meanwhile are no state that anybody wants to return to.
@@ -116,7 +119,7 @@ impl Draft {
     }
 
     /// Gives the stack exactly the services of an entry. `reason` becomes the message of their updates.
-    fn restore_entry(&mut self, target: &Deploy, reason: &str) -> Result<Vec<StackOutcome>, Refusal> {
+    fn restore_entry(&mut self, target: &Deploy, rollback: Rollback<'_>) -> Result<Vec<StackOutcome>, Refusal> {
         let mut change = StackChange { name: target.stack.clone(), prune: true, ..StackChange::default() };
         let networks = self.restored_networks(target, &mut change)?;
         let (present, mut outcomes) = (self.services_of_stack(&target.stack), Vec::new());
@@ -152,7 +155,7 @@ impl Draft {
             }
             self.put_stack(stack);
         }
-        outcomes.extend(self.change_stack(&change, Some(reason))?);
+        outcomes.extend(self.change_stack(&change, Some(rollback))?);
         Ok(outcomes)
     }
 

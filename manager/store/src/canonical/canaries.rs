@@ -22,8 +22,19 @@ impl Canonical for CanaryTasks {
 
 impl Canonical for UpdateStatus {
     fn write(&self, out: &mut Vec<u8>) {
-        let Self { state, message, started, last_slot, started_at, completed_at, failures, trial, rejected, placed } =
-            self;
+        let Self {
+            state,
+            message,
+            started,
+            last_slot,
+            started_at,
+            completed_at,
+            failures,
+            trial,
+            rejected,
+            placed,
+            result,
+        } = self;
         state.write(out);
         message.write(out);
         [started, last_slot, started_at, completed_at].into_iter().for_each(|time| time.write(out));
@@ -37,6 +48,10 @@ impl Canonical for UpdateStatus {
         if let Some(placed) = placed {
             "placed".write(out);
             placed.write(out);
+        }
+        if let Some(result) = result {
+            "result".write(out);
+            (*result == rswarm_types::message::UpdateResult::RolledBack).write(out);
         }
     }
 }

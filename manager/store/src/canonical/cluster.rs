@@ -64,7 +64,7 @@ records! {
     GenericResource { kind, count, names }
     HeldImage { names, digest, platform, is_local, namings }
     Naming { name, at, is_local, is_untrusted }
-    NodeStatus { state, message, address, since, grace_until, grace_at;; is_awaited }
+    NodeStatus { state, message, address, since, grace_until, grace_at;; is_awaited, is_left_behind }
     Membership { role, member, is_voter, raft_lost }
     Node {
         id, meta, spec, description, status, membership, number, ingress, admitted, session_epoch, boot_id, key_hash;

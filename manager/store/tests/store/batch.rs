@@ -36,7 +36,15 @@ fn each_body_is_applied_or_refused_by_itself() {
         open(opens, "boot", FEATURE_LEVEL),
         open(too_old, "boot", 3),
         Body::Report { node: reports, epoch: epoch(reports), statuses },
-        Body::SetNodeState { node: falls, epoch: epoch(falls), state, message, grace_until, is_awaited: false },
+        Body::SetNodeState {
+            node: falls,
+            epoch: epoch(falls),
+            state,
+            message,
+            grace_until,
+            is_awaited: false,
+            is_left_behind: false,
+        },
     ];
     let results = results(&mut cell, bodies);
     assert!(matches!(results[0], Err(Refusal::NotFound { .. })), "{results:?}");

@@ -131,8 +131,16 @@ fn an_attachment_is_removed_with_its_node_and_ignores_status_reports() {
     cell.run(Body::Report { node, epoch, statuses: vec![(BOX, failed)] }).unwrap();
     assert_eq!(cell.state.task(BOX).unwrap().status.state, TaskState::Running);
     let (state, message) = (NodeState::Down, String::new());
-    cell.run(Body::SetNodeState { node, epoch, state, message, grace_until: TimestampMs(0), is_awaited: false })
-        .unwrap();
+    cell.run(Body::SetNodeState {
+        node,
+        epoch,
+        state,
+        message,
+        grace_until: TimestampMs(0),
+        is_awaited: false,
+        is_left_behind: false,
+    })
+    .unwrap();
     assert_eq!(addresses(&cell).len(), 1, "it comes back with its address");
     cell.run(Body::RemoveNode { node, force: true }).unwrap();
     assert!(cell.state.task(BOX).is_none());

@@ -185,6 +185,7 @@ fn a_state_change_for_an_older_session_is_ignored_and_the_grace_period_is_stored
         message: "m".into(),
         grace_until: TimestampMs(grace),
         is_awaited: false,
+        is_left_behind: false,
     };
     cell.run(set(old, NodeState::Down, 0)).expect("accepted");
     assert_eq!(cell.state.node(node).expect("it exists").status.state, NodeState::Ready);

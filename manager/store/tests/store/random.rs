@@ -120,6 +120,7 @@ fn body(state: &State, step: &Step) -> Body {
             message: "m".into(),
             grace_until: TimestampMs(u64::from(c)),
             is_awaited: false,
+            is_left_behind: false,
         },
         4 => Body::RemoveNode { node, force: c % 2 == 0 },
         5 => Body::SetMembership {

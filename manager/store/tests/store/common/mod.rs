@@ -241,6 +241,7 @@ impl Cell {
             message: "silent".into(),
             grace_until: TimestampMs(0),
             is_awaited: false,
+            is_left_behind: false,
         })
         .expect("accepted");
     }
