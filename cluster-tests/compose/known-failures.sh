@@ -5,5 +5,3 @@ docker compose up -d
 echo '{"services":{"web":{"image":"$REGISTRY/web:1","restart":"unless-stopped","environment":["NAME=$COMPOSE_PROJECT_NAME-web"],"volumes":[]}},"volumes":{}}' > compose.yaml
 docker compose up -d
 docker compose top
-docker rm -f shop-web-1
-docker compose up -d

@@ -2,14 +2,20 @@
 //!
 //! Every node may ask, so the answers contain names and states, but no specs.
 
+use std::sync::Arc;
+
 use rswarm_api::{Wire, WireError, pb};
 use rswarm_store::State;
 use rswarm_types::service::Service;
-use rswarm_types::spec::{Control, Role};
+use rswarm_types::site::is_public;
+use rswarm_types::spec::{Control, PublishMode, Role};
 use rswarm_types::stack::Meaning;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, ServiceId, TaskId};
+
+/// Maximum number of services in the warning about open ports.
+const OPEN_SERVICES_MAX: usize = 20;
 
 pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Result<pb::LookupReply, WireError> {
     let mut reply = pb::LookupReply::default();
@@ -30,6 +36,12 @@ pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Resul
             task.image.clear();
         }
     }
+    if request.asks_for_ports {
+        reply.open_ports = open_ports(state);
+        reply.is_public = state.node(asker).is_some_and(|node| {
+            node.public().into_iter().chain(node.data_path()).chain(node.description.addresses.clone()).any(is_public)
+        });
+    }
     for volume in request.volumes {
         if let Some(node) = other_node_with(state, &volume, asker) {
             reply.elsewhere.insert(volume, state.node_name(node));
@@ -41,6 +53,32 @@ pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Resul
         }
     }
     Ok(reply)
+}
+
+/// Names the ports of projects that have no list and no site, with the commands that limit them.
+fn open_ports(state: &State) -> String {
+    let is_open = |service: &&Arc<Service>| {
+        let spec = &service.spec;
+        spec.is_compose() && !service.removing && spec.endpoint.access.is_empty() && state.port_allow().is_empty()
+    };
+    let line = |service: &Arc<Service>| {
+        let everywhere =
+            service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && port.address.is_none());
+        let ports: Vec<String> = everywhere.map(|port| format!("{}/{}", port.published, port.protocol)).collect();
+        let home = state.stack_of(&service.spec).and_then(|stack| state.node(state.host_of(stack.home?)?));
+        let site = home.map(|node| node.site.as_str()).filter(|site| !site.is_empty()).unwrap_or("SITE");
+        let (named, name) = (crate::diagnose::shorten(&ports), &service.spec.name);
+        (!ports.is_empty()).then(|| format!("\n  {named}: rswarm service update --port-site {site} {name}"))
+    };
+    let lines: Vec<String> = state.services().filter(is_open).filter_map(line).collect();
+    let more = lines.len().checked_sub(OPEN_SERVICES_MAX + 1).map(|more| format!("\n  and {} more services", more + 1));
+    let shown: String = lines.iter().take(OPEN_SERVICES_MAX).cloned().chain(more).collect();
+    match shown.as_str() {
+        "" => shown,
+        _ => format!(
+            "these ports of projects open on every node, also on one with a public address; to limit them:{shown}"
+        ),
+    }
 }
 
 /// Returns at least one row for a service with Compose's meaning. One that is being removed may still write its data.
@@ -55,7 +93,7 @@ fn project_tasks(state: &State, service: &Service) -> Vec<pb::ProjectTask> {
 }
 
 fn find_task(state: &State, id: TaskId) -> Option<pb::ProjectTask> {
-    let task = state.task(id);
+    let task = state.find_task(&id.to_string()).ok().map(|task| state.latest_run(task));
     let service = state.service(task.map_or(ServiceId(id.0), |task| task.service))?;
     if !service.spec.is_compose() {
         return None;
@@ -81,7 +119,7 @@ fn service_row(service: &Service) -> pb::ProjectTask {
 
 fn task_row(state: &State, service: &Service, task: &Task) -> pb::ProjectTask {
     pb::ProjectTask {
-        id: task.id.to_pb(),
+        id: task.container().to_pb(),
         name: task.name(),
         number: if let Slot::Number(number) = task.slot { number } else { 1 },
         image: task.spec.task.container.image.clone(),
@@ -112,7 +150,10 @@ fn has_ended(state: &State, service: ServiceId, slot: &str, asker: NodeId) -> bo
         // A service that was scaled down may get the slot again.
         return service.spec.mode.is_job();
     }
-    tasks.any(|task| task.is_live() && task.has_run() && task.node != Some(asker))
+    // After a failover, the home and the stand-in's node each keep their own files.
+    let is_elsewhere = |task: &Task| task.is_live() && task.has_run() && task.node != Some(asker);
+    let may_return = state.level() >= rswarm_types::level::HOME_LEVEL && state.preferred_home(&service.spec).is_some();
+    !may_return && tasks.any(|task| is_elsewhere(task))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::describe;
 use crate::files::NodeFile;
 use crate::kernel;
 use crate::membership::MembershipError;
-use crate::membership::resume::Identity;
+use crate::membership::resume::{Identity, current_addresses};
 
 /// The worker of a node in a cluster.
 pub struct RunningWorker {
@@ -71,11 +71,13 @@ impl RunningWorker {
     }
 }
 
-/// The worker of a node without managers, because it is in no cluster or locked.
+/// The worker of a node without managers, because it is in no cluster, is locked, or has no address.
 pub struct OwnWorker {
     pub worker: Worker,
     /// Address whose interface connects the container networks to the outside.
     pub address: IpAddr,
+    /// The node's address in its cluster is missing, so the networks reach no other node.
+    pub lacks_address: bool,
 }
 
 impl OwnWorker {
@@ -87,15 +89,22 @@ impl OwnWorker {
     pub async fn start(daemon: &Daemon, file: Option<NodeFile>, is_first: bool) -> Result<Self, MembershipError> {
         kernel::ensure()?;
         let address = own_address(&local_addresses());
-        let (advertise, data_path) = match &file {
-            Some(file) => (file.advertise, file.data_path),
+        let in_cluster = file.as_ref().map(|file| (file.advertise, data_path_now(daemon, file)));
+        let (advertise, data_path) = match in_cluster {
+            Some((advertise, data_path)) => (advertise, data_path.unwrap_or(Ipv4Addr::LOCALHOST.into())),
             None => (SocketAddr::new(address, CONTROL_PORT), address),
         };
         let mut config = config(daemon, None, advertise, data_path, is_first);
         config.shut_out = file.and_then(|file| file.node.parse().ok());
         let (worker, _) = Worker::start(config).await?;
-        Ok(Self { worker, address })
+        Ok(Self { worker, address, lacks_address: matches!(in_cluster, Some((_, None))) })
     }
+}
+
+/// Returns the address for a node's VXLAN packets, or `None` if the host has lost it and has no replacement.
+pub fn data_path_now(daemon: &Daemon, file: &NodeFile) -> Option<IpAddr> {
+    let stored = local_addresses().into_iter().map(|local| local.address).find(|address| *address == file.data_path);
+    stored.or_else(|| current_addresses(daemon, file, &mut None).map(|now| now.data_path))
 }
 
 fn config(

@@ -194,6 +194,7 @@ impl Cluster {
                 known.map(|a| (a.network, a.addresses)).collect()
             },
             hostname: String::new(),
+            container: None,
             ingress: placed.task.ingress,
         };
         let service = |service: &AssignedService| AssignedService {

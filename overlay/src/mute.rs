@@ -121,6 +121,7 @@ mod tests {
             state,
             addresses: vec![],
             hostname: String::new(),
+            container: None,
             ingress: Default::default(),
         }
     }

@@ -161,7 +161,7 @@ pub fn service(
         };
         tasks.push(TaskNames {
             name: task_name(&service.name, endpoint.slot, endpoint.task),
-            others: ids(endpoint.task).into(),
+            others: std::iter::once(endpoint.task).chain(endpoint.container).flat_map(ids).collect(),
             hostname: endpoint.hostname.clone(),
             addresses,
             ready: endpoint.state == EndpointState::Ready && is_up,

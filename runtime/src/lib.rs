@@ -51,7 +51,7 @@ pub use plan::{
 };
 pub use rswarm_image::{Blocking, blocking, blocking_in};
 pub use runtime::{
-    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Frozen, InwardHalf, Journal, LayerSlot,
+    ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Frozen, Identity, InwardHalf, Journal, LayerSlot,
     OpenError, OperateError, Outcome, OutwardHalf, Runtime, RuntimeConfig, Shelf, StartError, StartErrorKind, Started,
     States,
 };

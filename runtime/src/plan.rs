@@ -59,6 +59,9 @@ pub struct ContainerPlan {
     /// Set if the log may outlive the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_owner: Option<crate::LogOwner>,
+    /// Set if later tasks may continue this container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<crate::Identity>,
     pub resources: PlannedResources,
     pub labels: BTreeMap<String, String>,
     pub log: LogPlan,
@@ -470,6 +473,7 @@ pub(crate) mod tests {
             ulimits: Vec::new(),
             oom_score_adj: 0,
             log_owner: None,
+            identity: None,
             resources: PlannedResources::default(),
             labels: Default::default(),
             log: LogPlan::default(),

@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 use imbl::OrdMap;
 use ipnet::Ipv4Net;
 use rswarm_api::pb;
-use rswarm_runtime::Sandbox;
+use rswarm_runtime::{Identity, Sandbox};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::edge::table::EdgeTable;
@@ -233,6 +233,26 @@ pub trait Host: Send + Sync + 'static {
     /// Removes the writable layers that removed containers have left for their successors.
     fn discard_layers(&self) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move { Ok(()) })
+    }
+
+    /// Removes the writable layer of one removed container, so that its successor starts anew.
+    fn discard_layer(&self, _id: TaskId) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async move { Ok(()) })
+    }
+
+    /// Returns the identity of a task's container, if other tasks may be runs of it too.
+    fn identity(&self, _id: TaskId) -> Option<Identity> {
+        None
+    }
+
+    /// Returns the id by which users know a task's container.
+    fn container_of(&self, id: TaskId) -> TaskId {
+        self.identity(id).and_then(|identity| identity.id.parse().ok()).unwrap_or(id)
+    }
+
+    /// Returns whether this is the first daemon since the host's boot.
+    fn is_after_boot(&self) -> bool {
+        false
     }
 
     /// Returns all containers of this node.

@@ -149,10 +149,10 @@ impl Link for Nowhere {
     }
 }
 
-/// Used by a node with an unusable certificate: no manager can be reached.
+/// Used by a node that is locked or has no address: no manager can be reached.
 pub struct ShutOut;
 
-const LOCKED: &str = "this node is locked: rswarm unlock";
+const LOCKED: &str = "this node is locked, or has no address; look at: rswarm info";
 
 #[async_trait]
 impl Link for ShutOut {

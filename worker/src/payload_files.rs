@@ -69,7 +69,8 @@ impl PayloadFiles {
             removed(&dir)?;
             fs::create_dir(&dir)?;
             contents.iter().enumerate().try_for_each(|(place, content)| match &files[place] {
-                file if !file.fills.is_empty() => fs::write(path(place), ""),
+                // Without managers, an archive whose original is mounted has no content.
+                file if !file.fills.is_empty() || content.is_empty() => fs::write(path(place), ""),
                 file if file.is_archive => crate::project_files::unpack(content, &path(place), users),
                 _ => fs::write(path(place), content),
             })

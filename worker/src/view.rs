@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rswarm_runtime::Identity;
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask};
-use rswarm_types::network::{Addresses, SubnetBlock};
+use rswarm_types::network::{Addresses, SubnetBlock, bridge_name};
 use rswarm_types::parse::network::is_exclusive;
 use rswarm_types::parse::parse_publish;
 use rswarm_types::sort::SortExt;
@@ -20,10 +21,14 @@ use crate::plan::{Container, Local, Wellness};
 /// One container of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerView {
+    /// The id that users see. A project's container keeps that of its first task.
+    pub id: TaskId,
     pub task: TaskId,
+    /// See [`Identity::run`]; 0 = unknown.
+    pub run: u64,
     /// `service.slot.task`.
     pub name: String,
-    /// The name that Compose would use. Only the latest container of a slot has it.
+    /// The name that Compose would use. Empty outside projects.
     pub compose_name: String,
     pub image: String,
     /// Image id of a standalone container. If it is empty, `image` identifies the image.
@@ -69,6 +74,16 @@ pub struct NetworkView {
 }
 
 impl ContainerView {
+    pub(crate) fn with_identity(self, identity: Option<Identity>) -> Self {
+        let Some(Identity { id, created_ms, run, .. }) = identity else { return self };
+        Self { id: id.parse().unwrap_or(self.id), created_at_ms: created_ms, run, ..self }
+    }
+
+    /// Orders the runs of a slot: the latest one has the highest key.
+    pub fn recency(&self) -> (bool, u64, u64) {
+        (self.pid > 0, self.run, self.created_at_ms)
+    }
+
     /// Adds exposed ports such as `80/tcp`, unless they are published. Does nothing if the container does not run, or
     /// has no network of its own.
     pub fn expose(&mut self, ports: &[String]) {
@@ -126,7 +141,9 @@ pub fn view(
         _ => (0, 0),
     };
     Some(ContainerView {
+        id,
         task: id,
+        run: 0,
         name: task.map_or_else(|| id.to_string(), task_name),
         compose_name: task.filter(|t| t.spec.is_compose()).map(|t| t.spec.container_name(t.slot)).unwrap_or_default(),
         image: container_spec.map(|c| c.image.clone()).unwrap_or_default(),
@@ -165,16 +182,20 @@ pub fn view(
     })
 }
 
-/// Takes Compose's name from the earlier containers of each slot.
-pub(crate) fn name_only_latest(views: &mut [ContainerView]) {
-    let mut named: Vec<&mut ContainerView> = views.iter_mut().filter(|view| !view.compose_name.is_empty()).collect();
-    named.order_by_key(|view| std::cmp::Reverse((view.pid > 0, view.created_at_ms)));
+/// Leaves one container in each slot of a project, as Compose has it. During a start-first update, two run, and the
+/// newer one has the name.
+pub(crate) fn without_earlier_runs(mut views: Vec<ContainerView>) -> Vec<ContainerView> {
+    views.order_by_key(|view| std::cmp::Reverse(view.recency()));
     let mut seen = std::collections::BTreeSet::new();
-    for view in named {
-        if !seen.insert((view.service.clone(), view.compose_name.clone())) {
+    views.retain_mut(|view| {
+        let is_latest = view.compose_name.is_empty() || seen.insert((view.service.clone(), view.compose_name.clone()));
+        if !is_latest {
             view.compose_name.clear();
         }
-    }
+        is_latest || view.pid > 0
+    });
+    views.order_by_key(|view| (view.service.is_empty(), view.task));
+    views
 }
 
 pub(crate) fn task_name(task: &AssignedTask) -> String {
@@ -218,6 +239,7 @@ pub fn standalone_view(
     let container = &record.spec.task.container;
     let spec_argv = || command_text(&[container.entrypoint().unwrap_or_default(), &container.args].concat());
     let mut shown = of_run.unwrap_or_else(|| ContainerView {
+        id: record.id,
         task: record.id,
         command: spec_argv(),
         ports: task.ports.clone(),
@@ -270,13 +292,17 @@ fn state_words(standing: &Standing, now: TimestampMs) -> Option<(String, String)
 fn network_names(task: &AssignedTask, networks: &Table<AssignedNetwork>) -> Vec<String> {
     let wanted = |network: &&AssignedNetwork| {
         let id = network.id.to_string();
-        let is_named =
-            task.spec.task.networks.iter().any(|wanted| wanted.target == id || wanted.target == network.name);
+        let is_named = task.spec.task.networks.iter().any(|wanted| wanted.target == id || is_bridge(wanted, network));
         is_named || (network.ingress && !task.ingress.is_empty())
     };
     let mut names: Vec<String> = networks.iter().filter(wanted).map(|network| network.name.clone()).collect();
     names.order();
     names
+}
+
+/// Returns whether an attachment means a network of this node by its name.
+fn is_bridge(wanted: &NetworkAttachment, network: &AssignedNetwork) -> bool {
+    bridge_name(&wanted.target).unwrap_or(&wanted.target) == network.name
 }
 
 fn places(task: &AssignedTask, networks: &Table<AssignedNetwork>, runs: bool) -> Vec<NetworkView> {
@@ -290,7 +316,7 @@ fn places(task: &AssignedTask, networks: &Table<AssignedNetwork>, runs: bool) ->
     let mesh = networks.iter().find(|network| network.ingress && !task.ingress.is_empty());
     let mesh = mesh.map(|network| place(network, task.ingress, NetworkAttachment::default()));
     let named = task.spec.task.networks.iter().filter_map(|wanted| {
-        let network = networks.iter().find(|n| wanted.target == n.id.to_string() || wanted.target == n.name)?;
+        let network = networks.iter().find(|n| wanted.target == n.id.to_string() || is_bridge(wanted, n))?;
         let attached = task.attachments.iter().find(|attached| attached.network == network.id);
         Some(place(network, attached.map(|attached| attached.addresses).unwrap_or_default(), wanted.clone()))
     });

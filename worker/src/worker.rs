@@ -164,13 +164,16 @@ impl Worker {
 
     /// Returns the containers of this node, or none if the worker has stopped.
     pub async fn containers(&self) -> Vec<ContainerView> {
+        crate::view::without_earlier_runs(self.runs().await)
+    }
+
+    /// Like [`Self::containers`], with the earlier runs and the replaced containers of projects.
+    pub async fn runs(&self) -> Vec<ContainerView> {
         let (sender, receiver) = oneshot::channel();
         if self.inner.agent.send(Event::View(sender)).await.is_err() {
             return Vec::new();
         }
-        let mut views = receiver.await.unwrap_or_default();
-        crate::view::name_only_latest(&mut views);
-        views
+        receiver.await.unwrap_or_default()
     }
 
     /// Returns the networks in this node's current orders.

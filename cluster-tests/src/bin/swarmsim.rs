@@ -38,6 +38,9 @@ struct Arguments {
     /// Move, fail over and restore a database with a managed volume
     #[arg(long, conflicts_with_all = ["quick", "recovery"])]
     volumes: bool,
+    /// Boot the owner of a project's database without managers, in each phase of a move or a restore
+    #[arg(long, conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes", "sequences"])]
+    boots: bool,
     /// Let a random administrator type commands; a single seed that fails is shortened
     #[arg(long, conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes"])]
     sequences: bool,
@@ -58,6 +61,7 @@ impl Arguments {
             _ if self.failover => Story::Failover,
             _ if self.scaling => Story::Scaling,
             _ if self.volumes => Story::Volumes,
+            _ if self.boots => Story::Boots,
             (true, _) => Story::Recovery,
             (_, true) => Story::Quick,
             _ => Story::Faults,
@@ -83,6 +87,7 @@ fn main() -> ExitCode {
             Story::Recovery => recovery(seed),
             Story::Scaling => scaling(seed),
             Story::Volumes => volumes(seed, &Act::of_seed(seed), None),
+            Story::Boots => volumes(seed, &Act::boots_of_seed(seed), None),
         };
         print(&outcome, &arguments);
         for (event, count) in outcome.events {

@@ -43,6 +43,11 @@ const INTENDED: &[Excuse] = &[
         applies: |it| it.has_left_volume(),
     },
     Excuse {
+        name: "Changed ports",
+        effect: Allows(&[Kind::OwnRows, Kind::HostName, Kind::Log]),
+        applies: |it| it.has_changed_ports(),
+    },
+    Excuse {
         name: "Repeated crashes",
         effect: Allows(&[Kind::Finding]),
         applies: |it| it.earlier.iter().filter(|step| *step == "crash").count() >= 3,
@@ -51,33 +56,12 @@ const INTENDED: &[Excuse] = &[
 
 /// Faults of rswarm that are not repaired yet.
 const KNOWN_FAILURES: &[Excuse] = &[
-    Excuse {
-        name: "a restart gives another container",
-        effect: Allows(&[Kind::HostName, Kind::Log]),
-        applies: |_| true,
-    },
-    Excuse { name: "up stores no tag", effect: Allows(&[Kind::Image]), applies: |_| true },
-    Excuse {
-        name: "another project gets a newer image, because up stores no tag",
-        effect: Parts,
-        applies: |it| it.is_up() && it.project() != "shop" && it.earlier.iter().any(|step| step.starts_with("push ")),
-    },
     Excuse { name: "volumes lack Compose's labels", effect: Allows(&[Kind::VolumeLabel]), applies: |_| true },
     Excuse { name: "top is refused", effect: Refuses, applies: |it| it.step.ends_with(" top") },
     Excuse {
         name: "a bare dollar sign is refused",
         effect: Refuses,
         applies: |it| it.file.to_string().contains("$\""),
-    },
-    Excuse {
-        name: "the files of a removed container return",
-        effect: Parts,
-        applies: |it| it.earlier.last().is_some_and(|step| step.starts_with("docker ") && step.contains(" rm ")),
-    },
-    Excuse {
-        name: "a change of ports keeps a container's files",
-        effect: Allows(&[Kind::OwnRows]),
-        applies: |it| it.has_changed_ports(),
     },
 ];
 

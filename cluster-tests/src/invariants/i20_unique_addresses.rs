@@ -49,7 +49,9 @@ pub fn held(state: &State) -> Vec<(Thing, String)> {
         let of_network = |vip: &VirtualIp| vip.addresses.iter().map(|a| (vip.network, a)).collect::<Vec<_>>();
         let vips = service.vips.iter().flat_map(of_network).map(|(network, a)| Thing::Address(network, a));
         held.extend(vips.map(|thing| (thing, format!("the VIP of {name}"))));
-        let ports = service.ports.iter().filter(|p| !service.removing && p.mode == PublishMode::Ingress);
+        let is_stopped_project = service.is_stopped() && service.spec.is_compose();
+        let ports =
+            service.ports.iter().filter(|p| !service.removing && !is_stopped_project && p.mode == PublishMode::Ingress);
         let kind =
             |p: &PortConfig| p.address.map_or_else(|| p.protocol.to_string(), |a| format!("{} of {a}", p.protocol));
         held.extend(ports.map(|p| (Thing::Port(p.published, kind(p)), format!("service {name}"))));
@@ -83,13 +85,17 @@ pub struct InUse {
     pub task: TaskId,
     pub network: NetworkId,
     pub address: IpAddr,
+    /// The sandbox can exchange packets with other hosts on the network.
+    pub has_peers: bool,
 }
 
 /// Checks the addresses of all existing sandboxes.
 pub fn check_hosts(in_use: &[InUse]) -> Option<Violation> {
     let mut holders: BTreeMap<(NetworkId, IpAddr), &InUse> = BTreeMap::new();
     in_use.iter().find_map(|use_| {
-        let other = holders.insert((use_.network, use_.address), use_).filter(|other| other.task != use_.task)?;
+        let meets =
+            |other: &&InUse| other.task != use_.task && (other.host == use_.host || other.has_peers && use_.has_peers);
+        let other = holders.insert((use_.network, use_.address), use_).filter(meets)?;
         let text = format!(
             "address {} is used by task {} on {} and by task {} on {}",
             use_.address, other.task, other.host, use_.task, use_.host,
@@ -152,6 +158,7 @@ mod tests {
     #[test]
     fn two_sandboxes_with_one_address_are_caught_on_different_hosts_too() {
         let used = |host: &str, task, last| InUse {
+            has_peers: true,
             host: host.into(),
             task: TaskId(task),
             network: NetworkId(5),

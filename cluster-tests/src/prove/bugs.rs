@@ -19,7 +19,7 @@ const SWITCH: &str = "RSWARM_BUG";
 /// Time limit for one seed, in seconds. A bug can make the simulator spin without any virtual time passing.
 const SEED_LIMIT_S: &str = "120";
 /// The simulator's options that select a story.
-const STORIES: [&str; 5] = ["quick", "failover", "recovery", "scaling", "volumes"];
+const STORIES: [&str; 6] = ["quick", "failover", "recovery", "scaling", "volumes", "boots"];
 
 /// The head of a patch.
 #[derive(Debug, PartialEq, Eq)]

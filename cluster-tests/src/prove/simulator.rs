@@ -11,7 +11,7 @@ pub const PART: Part =
     Part { name: "simulator", weight: 2, short: 2, limit: Duration::from_secs(600), prepare: |_| Ok(None), run };
 
 /// The cases take turns with these stories.
-const STORIES: [Story; 9] = [
+const STORIES: [Story; 10] = [
     Story::Quick,
     Story::Volumes,
     Story::Faults,
@@ -21,6 +21,7 @@ const STORIES: [Story; 9] = [
     Story::Volumes,
     Story::Quick,
     Story::Scaling,
+    Story::Boots,
 ];
 
 /// A run with fewer log entries has not even formed its cluster and run a service.
@@ -35,13 +36,17 @@ fn run(case: &Case) -> Result<Counts> {
         Story::Recovery => sim::recovery(seed),
         Story::Scaling => sim::scaling(seed),
         Story::Volumes => sim::volumes(seed, &Act::of_seed(seed), None),
+        Story::Boots => sim::volumes(seed, &Act::boots_of_seed(seed), None),
     };
     let replay = sim::command(seed, story);
     if let Some(violation) = &outcome.violation {
         std::fs::write(case.folder.join("trace.log"), outcome.trace.join("\n"))?;
         bail!("violated {violation}; replay with: {replay}");
     }
-    ensure!(story == Story::Volumes || outcome.counts.entries > ENTRIES_MIN, "nothing happened in: {replay}");
+    ensure!(
+        matches!(story, Story::Volumes | Story::Boots) || outcome.counts.entries > ENTRIES_MIN,
+        "nothing happened in: {replay}"
+    );
     let happened = |event: Event| outcome.events.get(&event).copied().unwrap_or_default();
     let mut counts = Counts::default();
     counts.add("virtual seconds", outcome.lasted.as_secs());
@@ -50,5 +55,6 @@ fn run(case: &Case) -> Result<Counts> {
     counts.add("kills", happened(Event::Killed));
     counts.add("power failures", happened(Event::PowerCut));
     counts.add("cut links", happened(Event::LinkCut));
+    counts.add("restarts without managers", happened(Event::RestartedAlone));
     Ok(counts)
 }

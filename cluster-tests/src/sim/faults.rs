@@ -31,6 +31,27 @@ pub async fn inflict(cluster: Arc<Cluster>, dice: Dice, until: Instant) {
     while under_way.join_next().await.is_some() {}
 }
 
+/// Cuts a worker off for longer than its node waits for managers, and lets its containers crash meanwhile.
+pub async fn strand(cluster: &Cluster, dice: Dice, until: Instant) {
+    sleep(dice.millis(4_000, 6_000)).await;
+    let workers: Vec<&Arc<Host>> = cluster.hosts.iter().filter(|host| !host.is_manager()).collect();
+    let Some(host) = dice.pick(&workers) else { return };
+    cluster.network.trace().note(format!("{} is stranded", host.name));
+    let mut crashes = dice.between(2, 5);
+    while Instant::now() < until {
+        // The end of another fault mends these links too.
+        for other in cluster.hosts.iter().filter(|other| other.id != host.id) {
+            cluster.network.cut(host.id, other.id);
+            cluster.network.cut(other.id, host.id);
+        }
+        if crashes > 0 {
+            crashes -= 1;
+            host.kernel.crash_one(&dice);
+        }
+        rest(Duration::from_millis(100), until).await;
+    }
+}
+
 /// Sleeps for `time`, but not longer than until `until`.
 async fn rest(time: Duration, until: Instant) {
     tokio::time::sleep_until((Instant::now() + time).min(until)).await;

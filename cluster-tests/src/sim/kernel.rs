@@ -75,6 +75,8 @@ struct State {
     next_port: u16,
     /// Log index of the assignments with which the container networks were last configured.
     ordered: u64,
+    /// No daemon has started since the last power failure.
+    has_booted: bool,
     /// Some operations fail randomly.
     is_troubled: bool,
     /// Additional time that containers need to stop.
@@ -118,7 +120,8 @@ impl Kernel {
 
     /// Returns a handle for a daemon. It stops working when the daemon dies.
     pub fn handle(&self, node: NodeId, process: Arc<Process>, network: Network) -> Handle {
-        Handle { kernel: self.clone(), node, process, network }
+        let is_after_boot = std::mem::take(&mut self.lock().has_booted);
+        Handle { kernel: self.clone(), node, process, network, is_after_boot }
     }
 
     /// Gives the host a disk for managed volumes. All containers with a mount then use it.
@@ -219,6 +222,7 @@ impl Kernel {
     pub fn cut_power(&self) {
         let mut state = self.lock();
         state.sandboxes.clear();
+        state.has_booted = true;
         let mut lost = Vec::new();
         for (task, unit) in &mut state.containers {
             if unit.container.is_running() {
@@ -295,7 +299,7 @@ impl Kernel {
         drop(state);
         self.note("start", task.id);
         second_writer.into_iter().for_each(|violation| self.inner.witness.accuse(violation));
-        self.inner.witness.started(&self.inner.name, task.id, &all);
+        self.inner.witness.started(&self.inner.name, task, &all);
         self.tell();
     }
 }
@@ -306,6 +310,7 @@ pub struct Handle {
     node: NodeId,
     process: Arc<Process>,
     network: Network,
+    is_after_boot: bool,
 }
 
 impl Handle {
@@ -324,6 +329,14 @@ fn addresses(task: &AssignedTask, assignments: &Assignments) -> Vec<(NetworkId, 
     let own = task.attachments.iter().map(|a| (a.network, a.addresses));
     let all = own.chain(ingress.map(|network| (network, task.ingress)));
     all.flat_map(|(network, addresses)| addresses.iter().map(move |address| (network, address))).collect()
+}
+
+/// Returns whether a container may exchange packets with other nodes on a network. A project's container does not while
+/// its node knows no endpoint of another node there.
+fn has_peers(task: TaskId, network: NetworkId, orders: &Assignments) -> bool {
+    let mut remote = orders.endpoints.iter().filter(|endpoint| endpoint.node != orders.node.id);
+    orders.tasks.get(task).is_none_or(|task| !task.starts_alone)
+        || remote.any(|endpoint| endpoint.addresses.iter().any(|(id, _)| *id == network))
 }
 
 impl Host for Handle {
@@ -448,6 +461,10 @@ impl Host for Handle {
         self.kernel.lock().containers.iter().map(|(task, unit)| (*task, unit.container.clone())).collect()
     }
 
+    fn is_after_boot(&self) -> bool {
+        self.is_after_boot
+    }
+
     fn mark_shut_down(&self, id: TaskId) {
         self.kernel.lock().containers.entry(id).and_modify(|unit| unit.was_shut_down = true);
     }
@@ -480,7 +497,9 @@ impl Host for Handle {
             state.sandboxes.retain(|task, _| wanted.contains(task));
             let mut host_ports = BTreeMap::new();
             for task in assignments.tasks.iter().filter(|t| wanted.contains(&t.id)) {
-                state.sandboxes.entry(task.id).or_insert_with(|| addresses(task, assignments));
+                let own = state.sandboxes.entry(task.id).or_insert_with(|| addresses(task, assignments));
+                // A container that its node has started alone loses its addresses if managers have ended its task.
+                own.retain(|held| !task.spec.is_compose() || addresses(task, assignments).contains(held));
                 let ports: Vec<PortConfig> =
                     task.ports.iter().filter(|p| p.mode == PublishMode::Host).copied().collect();
                 if !ports.is_empty() {
@@ -499,6 +518,7 @@ impl Host for Handle {
                     task: *task,
                     network: *network,
                     address: *address,
+                    has_peers: has_peers(*task, *network, assignments),
                 })
             });
             let in_use = in_use.collect();

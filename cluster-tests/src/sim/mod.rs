@@ -8,7 +8,7 @@
 mod run;
 pub use run::{Outcome, Story, absence, command, failover, recovery, run, scaling, sequence, volumes};
 pub use trace::{Event, Events};
-pub use volumes::Act;
+pub use volumes::{Act, Moment};
 
 pub mod dice;
 pub mod trace;

@@ -634,6 +634,7 @@ impl Shell for Owner {
             now_ms: self.now_ms(),
             is_first_since_boot: false,
             files,
+            lacks_address: false,
             has_own_worker: self.has_own_worker,
             has_own_containers: false,
             worker,

@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::{OptionFuture, join};
 use rswarm_raft::seeded;
 use rswarm_types::volume::Invariant;
 use tokio::runtime::{Builder, RngSeed, UnhandledPanic};
@@ -29,6 +31,8 @@ const FAILOVERS_FOR: Duration = Duration::from_secs(14);
 /// Time between the last requests and the end of all faults.
 const LAST_WISH: Duration = Duration::from_secs(2);
 const CLIENTS: usize = 2;
+/// One in this many long runs has an outage of a worker that lasts until the end of the faults.
+const STRANDS_EVERY: u64 = 4;
 /// Time limit for finishing all operations that started during the faults.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// How long the worker is away in [`absence`].
@@ -67,6 +71,8 @@ pub enum Story {
     Scaling,
     /// See [`volumes`].
     Volumes,
+    /// [`volumes`] with [`Act::boots_of_seed`].
+    Boots,
 }
 
 /// Returns the command that repeats a run.
@@ -78,6 +84,7 @@ pub fn command(seed: u64, story: Story) -> String {
         Story::Recovery => " --recovery",
         Story::Scaling => " --scaling",
         Story::Volumes => " --volumes",
+        Story::Boots => " --boots",
     };
     format!("cargo run -p rswarm-cluster-tests --bin swarmsim -- --seed {seed}{flag} --verbose")
 }
@@ -88,7 +95,8 @@ pub fn command(seed: u64, story: Story) -> String {
 /// Panics if the tokio runtime cannot be created.
 pub fn run(seed: u64, is_quick: bool) -> Outcome {
     let hurt_for = if is_quick { HURT_BRIEFLY } else { HURT_FOR };
-    block_on(seed, async |cluster| story(cluster, hurt_for).await)
+    let strands = !is_quick && seed % STRANDS_EVERY == STRANDS_EVERY - 1;
+    block_on(seed, async |cluster| story(cluster, hurt_for, strands).await)
 }
 
 /// Runs a simulation whose faults aim at the leader, at elections and at the managers' disks: first while one service
@@ -182,10 +190,12 @@ async fn simulate(seed: u64, size: (u8, u8), story: impl AsyncFnOnce(&Arc<Cluste
     Outcome { seed, hash: hash(&trace), trace, violation, counts, events, lasted }
 }
 
-async fn story(cluster: &Arc<Cluster>, hurt_for: Duration) {
+async fn story(cluster: &Arc<Cluster>, hurt_for: Duration, strands: bool) {
     cluster.form().await;
     let until = Instant::now() + hurt_for;
-    endure(cluster, until, faults::inflict(Arc::clone(cluster), cluster.dice.fork(), until)).await;
+    let faults = faults::inflict(Arc::clone(cluster), cluster.dice.fork(), until);
+    let outage = OptionFuture::from(strands.then(|| faults::strand(cluster, cluster.dice.fork(), until)));
+    endure(cluster, until, join(faults, outage).map(drop)).await;
 }
 
 async fn failed_over(cluster: &Arc<Cluster>) {

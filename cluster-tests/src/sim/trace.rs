@@ -35,10 +35,12 @@ pub enum Event {
     Forced,
     /// The cluster was restored from a backup.
     Restored,
+    /// A node started an ended container again without managers.
+    RestartedAlone,
 }
 
 impl Event {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Killed,
         Self::PowerCut,
         Self::StoppedInOrder,
@@ -56,6 +58,7 @@ impl Event {
         Self::Unlocked,
         Self::Forced,
         Self::Restored,
+        Self::RestartedAlone,
     ];
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rswarm_manager::Snapshot;
 use rswarm_raft::{MemberId, Status};
 use rswarm_store::State;
+use rswarm_types::assignment::AssignedTask;
 use rswarm_types::cluster::UnlockKey;
 use rswarm_types::spec::Protocol;
 use rswarm_types::{NodeId, RequestId, TaskId};
@@ -195,17 +196,22 @@ impl Witness {
     }
 
     /// Records that a container starts on a host, which then uses these ports.
-    pub fn started(&self, host: &str, task: TaskId, ports: &[(u16, Protocol, TaskId)]) {
+    pub fn started(&self, host: &str, task: &AssignedTask, ports: &[(u16, Protocol, TaskId)]) {
         let mut inner = self.lock();
         // A recreated cluster may have forgotten that a task has ended, and may start it again.
-        let found = if inner.era == 0 { inner.lives.started(task) } else { None };
+        let Inner { era, lives, newest, .. } = &mut *inner;
+        let found = if *era == 0 { lives.started(host, task, newest, self.trace.elapsed()) } else { Ok(false) };
         drop(inner);
-        self.accuse_all(found);
+        match found {
+            Ok(true) => self.trace.count(Event::RestartedAlone),
+            Ok(false) => {}
+            Err(violation) => self.accuse(violation),
+        }
         self.accuse_all(i16_capacity::check_host(host, ports));
     }
 
     pub fn ended(&self, task: TaskId) {
-        self.lock().lives.ended(task);
+        self.lock().lives.ended(task, self.trace.elapsed());
     }
 
     /// Records the addresses that a host uses now.

@@ -47,7 +47,15 @@ fn every_seed_holds_every_invariant_and_converges() {
         assert!(outcome.counts.acknowledged > 0 || outcome.violation.is_some(), "seed {seed} did nothing");
         holds(outcome, Story::Quick)
     });
+    // A quick run ends before a node stops waiting for its managers.
+    let never: Vec<Event> = never.into_iter().filter(|event| *event != Event::RestartedAlone).collect();
     assert_eq!(never, OF_RECOVERY, "in none of the seeds did these happen");
+}
+
+#[test]
+fn a_node_without_managers_restarts_only_the_tasks_that_no_other_node_gets() {
+    let restarts = |seed| holds(run(seed, false), Story::Faults).contains_key(&Event::RestartedAlone);
+    assert!((3..100).step_by(4).any(restarts), "no stranded worker has restarted a task");
 }
 
 #[test]

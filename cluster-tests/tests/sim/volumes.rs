@@ -1,6 +1,6 @@
 //! A database with a managed volume in a simulated cluster. Also checks that the simulation notices a missing invariant.
 
-use rswarm_cluster_tests::sim::{Act, Story, command, volumes};
+use rswarm_cluster_tests::sim::{Act, Event, Moment, Story, command, volumes};
 
 #[test]
 fn a_database_survives_every_act() {
@@ -10,6 +10,16 @@ fn a_database_survives_every_act() {
             let tail = outcome.trace[outcome.trace.len().saturating_sub(30)..].join("\n");
             panic!("{tail}\nseed {seed} violated {violation}\nreplay with: {}", command(seed, Story::Volumes));
         }
+    }
+}
+
+#[test]
+fn an_owner_that_boots_alone_serves_unless_its_data_may_be_elsewhere() {
+    for (seed, moment) in (1..).zip(Moment::ALL) {
+        let outcome = volumes(seed, &[Act::Boot(moment)], None);
+        let tail = outcome.trace[outcome.trace.len().saturating_sub(30)..].join("\n");
+        assert_eq!(outcome.violation, None, "{moment:?}:\n{tail}");
+        assert!(moment != Moment::Idle || outcome.events.contains_key(&Event::RestartedAlone));
     }
 }
 

@@ -3436,6 +3436,10 @@ pub struct TaskStatus {
     pub fetch: ::core::option::Option<ImageFetch>,
     #[prost(enumeration = "TaskFailure", optional, tag = "7000")]
     pub error_kind: ::core::option::Option<i32>,
+    #[prost(bytes = "bytes", optional, tag = "7001")]
+    pub container: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(enumeration = "Switch", optional, tag = "7002")]
+    pub switched: ::core::option::Option<i32>,
 }
 /// Since 0.6.0. The result for the image of a task's successor, or the reason why the task lacks its own.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3628,6 +3632,8 @@ pub struct Task {
     pub reason_kind: ::core::option::Option<i32>,
     #[prost(enumeration = "StopReason", optional, tag = "7001")]
     pub cause_kind: ::core::option::Option<i32>,
+    #[prost(enumeration = "Failover", optional, tag = "7002")]
+    pub failover: ::core::option::Option<i32>,
 }
 /// Commands in the Raft log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3820,6 +3826,8 @@ pub struct StackRecord {
     pub last_backups: ::prost::alloc::vec::Vec<SavedGroup>,
     #[prost(message, repeated, tag = "16")]
     pub copied_volumes: ::prost::alloc::vec::Vec<CopiedVolume>,
+    #[prost(message, repeated, tag = "7000")]
+    pub source_files: ::prost::alloc::vec::Vec<SourceFile>,
 }
 /// Nested message and enum types in `StackRecord`.
 pub mod stack_record {
@@ -3859,6 +3867,21 @@ pub mod stack_record {
             }
         }
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceFile {
+    #[prost(enumeration = "PayloadKind", tag = "1")]
+    pub kind: i32,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(string, tag = "6")]
+    pub path: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RemovedGroup {
@@ -3968,7 +3991,7 @@ pub struct SavedGroup {
     #[prost(message, optional, tag = "5")]
     pub restored: ::core::option::Option<EntryId>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProjectFacts {
     #[prost(message, optional, tag = "1")]
     pub origin: ::core::option::Option<ProjectOrigin>,
@@ -3982,6 +4005,8 @@ pub struct ProjectFacts {
     pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "6")]
     pub port_sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "7000")]
+    pub source_files: ::prost::alloc::vec::Vec<SourceFile>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TakeoverFacts {
@@ -3997,7 +4022,7 @@ pub struct CopiedVolume {
     #[prost(uint64, tag = "2")]
     pub last_change_ns: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackEdit {
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
@@ -4009,6 +4034,12 @@ pub struct StackEdit {
     pub node: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, optional, tag = "5")]
     pub order: ::core::option::Option<StopOrder>,
+    /// For a restart: the files that travel with the project, as the client has them. The log has only the edited ones.
+    #[prost(message, repeated, tag = "6")]
+    pub files: ::prost::alloc::vec::Vec<NewPayload>,
+    /// The folder with these files. It is not in the log.
+    #[prost(message, optional, tag = "7")]
+    pub origin: ::core::option::Option<ProjectOrigin>,
 }
 /// Nested message and enum types in `StackEdit`.
 pub mod stack_edit {
@@ -4656,7 +4687,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 4700, 4701, 4702, 6000, 6001, 6002, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 4700, 4701, 4702, 6000, 6001, 6002, 7000, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -4907,6 +4938,13 @@ pub mod body {
     }
     /// version: the first rswarm version that supports the level. Older versions name it in their error message.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct ForgetImages {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub node: ::prost::bytes::Bytes,
+        #[prost(string, repeated, tag = "2")]
+        pub digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct RaiseLevel {
         #[prost(uint32, tag = "1")]
         pub level: u32,
@@ -4951,6 +4989,8 @@ pub mod body {
         RecordPull(super::TagRecord),
         #[prost(string, tag = "6002")]
         MoveIngress(::prost::alloc::string::String),
+        #[prost(message, tag = "7000")]
+        ForgetImages(ForgetImages),
         #[prost(message, tag = "10")]
         SetNodeState(SetNodeState),
         #[prost(message, tag = "11")]
@@ -5592,6 +5632,10 @@ pub struct AssignedTask {
     pub priority: i32,
     #[prost(bool, tag = "6004")]
     pub may_resume: bool,
+    #[prost(bool, tag = "7000")]
+    pub starts_alone: bool,
+    #[prost(message, repeated, tag = "7001")]
+    pub source_files: ::prost::alloc::vec::Vec<SourceFile>,
     /// Only stored on the node itself, never sent to another node.
     #[prost(message, optional, boxed, tag = "690")]
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
@@ -5715,6 +5759,8 @@ pub struct Endpoint {
     pub hostname: ::prost::alloc::string::String,
     #[prost(uint64, tag = "1710")]
     pub spec_version: u64,
+    #[prost(bytes = "bytes", optional, tag = "7000")]
+    pub container: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SitePath {
@@ -6743,6 +6789,58 @@ impl TaskFailure {
             "TASK_FAILURE_HOST_RESTARTED" => Some(Self::HostRestarted),
             "TASK_FAILURE_UNHEALTHY" => Some(Self::Unhealthy),
             "TASK_FAILURE_HELD" => Some(Self::Held),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Switch {
+    Stop = 0,
+    Start = 1,
+}
+impl Switch {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Stop => "SWITCH_STOP",
+            Self::Start => "SWITCH_START",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SWITCH_STOP" => Some(Self::Stop),
+            "SWITCH_START" => Some(Self::Start),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Failover {
+    StandIn = 0,
+    Return = 1,
+}
+impl Failover {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::StandIn => "FAILOVER_STAND_IN",
+            Self::Return => "FAILOVER_RETURN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FAILOVER_STAND_IN" => Some(Self::StandIn),
+            "FAILOVER_RETURN" => Some(Self::Return),
             _ => None,
         }
     }
@@ -8222,6 +8320,8 @@ pub struct LookupRequest {
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "4")]
     pub slots: ::prost::alloc::vec::Vec<ServiceSlot>,
+    #[prost(bool, tag = "7000")]
+    pub asks_for_ports: bool,
 }
 /// tasks: empty unless the project is a stack with Compose's meaning.
 /// elsewhere: the name of the node with the data, by volume. ended: slots that no longer need their layer.
@@ -8236,6 +8336,12 @@ pub struct LookupReply {
     >,
     #[prost(message, repeated, tag = "3")]
     pub ended: ::prost::alloc::vec::Vec<ServiceSlot>,
+    /// A warning about the ports of projects that open on every node; empty = there are none.
+    #[prost(string, tag = "7000")]
+    pub open_ports: ::prost::alloc::string::String,
+    /// The asking node has a public address.
+    #[prost(bool, tag = "7001")]
+    pub is_public: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServiceSlot {
@@ -12689,6 +12795,9 @@ pub struct ContainerDetails {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Since 0.7.0. The task of the latest run, if the container has the id of an earlier task.
+    #[prost(string, tag = "7000")]
+    pub task: ::prost::alloc::string::String,
 }
 /// began, ended: milliseconds since 1970.
 /// code: the exit code. Absent if the check could not be started or was killed; `output` then contains the reason.
@@ -12753,6 +12862,24 @@ pub struct PullImageRequest {
     pub all_tags: bool,
     #[prost(bool, tag = "6000")]
     pub is_implied: bool,
+    /// Since 0.7.0. Set by `up`, whose `reference` has a tag and a digest. No registry is asked if the node has the image.
+    #[prost(message, optional, tag = "7000")]
+    pub project: ::core::option::Option<ProjectPull>,
+}
+/// may_download: pull the image if the node lacks it. is_tagged: give it the tag. moves_tag: even if another image has it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectPull {
+    #[prost(bool, tag = "1")]
+    pub may_download: bool,
+    #[prost(bool, tag = "2")]
+    pub is_tagged: bool,
+    #[prost(bool, tag = "3")]
+    pub moves_tag: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageDigests {
+    #[prost(string, repeated, tag = "1")]
+    pub digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// layer: the layer's digest, or the tag that is being pulled. Empty: the message concerns the whole image.
 /// done: the result, in the last message. After a push, `total` is then the size of the manifest.
@@ -13827,6 +13954,19 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Since 0.7.0. Records that a user has removed images from the calling node, so that `up` there asks the registry.
+        pub fn forget_images(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImageDigests>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::ImageDigests>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/ForgetImages", request)
+            }
+            call(&self.0, request.into_request())
+        }
         pub fn send_webhook(
             &mut self,
             request: impl tonic::IntoRequest<super::Webhook>,
@@ -14447,6 +14587,11 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::TagRecord>,
         ) -> Reply<'_, super::Empty>;
+        /// Since 0.7.0. Records that a user has removed images from the calling node, so that `up` there asks the registry.
+        fn forget_images(
+            &self,
+            request: tonic::Request<super::ImageDigests>,
+        ) -> Reply<'_, super::Empty>;
         fn send_webhook(
             &self,
             request: tonic::Request<super::Webhook>,
@@ -14808,6 +14953,9 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/RecordPull" => {
                     call.unary(|service, request| service.record_pull(request))
+                }
+                "/rswarm.v1.ControlApi/ForgetImages" => {
+                    call.unary(|service, request| service.forget_images(request))
                 }
                 "/rswarm.v1.ControlApi/SendWebhook" => {
                     call.unary(|service, request| service.send_webhook(request))
@@ -16275,6 +16423,7 @@ crate::grpc::coded!(GiveWayReply);
 crate::grpc::coded!(GiveWayRequest);
 crate::grpc::coded!(ImageChunk);
 crate::grpc::coded!(ImageDetails);
+crate::grpc::coded!(ImageDigests);
 crate::grpc::coded!(ImageList);
 crate::grpc::coded!(ImageMade);
 crate::grpc::coded!(ImageProgress);
@@ -16434,6 +16583,7 @@ crate::encoded::encoded!(Empty);
 crate::encoded::encoded!(EnterMessage);
 crate::encoded::encoded!(EventsRequest);
 crate::encoded::encoded!(FollowChange);
+crate::encoded::encoded!(ImageDigests);
 crate::encoded::encoded!(IncidentsRequest);
 crate::encoded::encoded!(ListBackupsRequest);
 crate::encoded::encoded!(ListClusterVolumesRequest);

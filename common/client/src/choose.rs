@@ -84,9 +84,7 @@ pub fn choose(image: &str, candidates: Candidates<'_>) -> Choice {
         (Some(pull), Some(own)) if pull.index < own.index => {
             (kept, (own.source == TagSource::Rollback).then_some(rolled_back))
         }
-        (Some(pull), _) if kept.is_some() => {
-            (of_record(pull), Some(format!("note: {image} changes to the version that was pulled or pushed")))
-        }
+        (Some(pull), _) if kept.is_some() => (of_record(pull), Some(pulled_note(image))),
         (None, Some(own)) if own.source == TagSource::Rollback && held.is_some_and(is_rolled_back) => {
             (kept, Some(rolled_back))
         }
@@ -104,6 +102,10 @@ pub fn choose(image: &str, candidates: Candidates<'_>) -> Choice {
         (None, _) => resolve::warning(&resolve::without_digest(image), why),
     });
     Choice { image: image_to_run, note: warning.or(note) }
+}
+
+pub(crate) fn pulled_note(image: &str) -> String {
+    format!("note: {image} changes to the version that was pulled or pushed")
 }
 
 impl Candidates<'_> {

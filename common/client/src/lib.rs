@@ -13,7 +13,7 @@ mod id;
 mod keys;
 mod retry;
 pub mod run_state;
-mod slot;
+pub mod slot;
 mod subnets;
 
 pub mod choose;

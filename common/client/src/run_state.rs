@@ -1,9 +1,9 @@
 //! Stops, starts and restarts the services of a stack, and tells when they have done so.
 
-use rswarm_api::Wire;
+use rswarm_api::{Wire, pb};
 use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::service::Service;
-use rswarm_types::stack::{StackEdit, StackVerb};
+use rswarm_types::stack::{ProjectOrigin, StackEdit, StackVerb};
 use rswarm_types::standalone::StopOrder;
 use rswarm_types::task::Task;
 use tonic::Status;
@@ -22,9 +22,18 @@ impl Daemon {
         names: Vec<String>,
         order: &StopOrder,
     ) -> Result<Vec<String>, Status> {
+        let edit = StackEdit { stack: stack.to_owned(), verb, names, order: order.clone(), ..StackEdit::default() };
+        self.switch_from(None, &edit).await
+    }
+
+    /// Like [`Self::switch`], for a restart that offers the files in the folder `origin`.
+    ///
+    /// # Errors
+    /// If the managers refuse it, or do not answer.
+    pub async fn switch_from(&self, origin: Option<ProjectOrigin>, edit: &StackEdit) -> Result<Vec<String>, Status> {
         self.check_levels(&[COMMANDS_LEVEL]).await?;
-        let edit = StackEdit { stack: stack.to_owned(), verb, names, node: None, order: order.clone() };
-        self.change(edit.to_pb(), |mut c, r| c.edit_stack(r)).await.map(|answer| answer.warnings)
+        let request = pb::StackEdit { origin: origin.to_pb(), ..edit.to_pb() };
+        self.change(request, |mut c, r| c.edit_stack(r)).await.map(|answer| answer.warnings)
     }
 }
 

@@ -12,11 +12,18 @@ use crate::daemon::{Daemon, reference};
 /// Maximum time to ask the managers. Without an answer, the stopped container on this node counts as the current one.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// Returns the task of a service's container.
+pub fn task_of(container: &pb::ContainerDetails) -> Option<TaskId> {
+    let record = container.record.as_ref()?;
+    let id = container.task.parse().ok().or_else(|| TaskId::from_pb(record.id.clone()).ok())?;
+    // The container's name ends with the task's id, as in Docker Swarm.
+    record.spec.as_ref()?.name.ends_with(&format!(".{id}")).then_some(id)
+}
+
 /// Returns the task id of a stopped container on this node, if `name` is the container's slot, such as `web.1`.
 fn former(name: &str, container: &pb::ContainerDetails) -> Option<TaskId> {
-    let record = container.record.as_ref()?;
-    let id = TaskId::from_pb(record.id.clone()).ok()?;
-    let is_of_slot = record.spec.as_ref()?.name == format!("{}.{id}", name.trim_start_matches('/'));
+    let id = task_of(container)?;
+    let is_of_slot = container.record.as_ref()?.spec.as_ref()?.name == format!("{}.{id}", name.trim_start_matches('/'));
     (is_of_slot && container.pid == 0).then_some(id)
 }
 

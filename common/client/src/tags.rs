@@ -24,4 +24,12 @@ impl Daemon {
     pub async fn record_pull(&self, pull: &TagRecord) -> Result<(), Status> {
         self.change(pull.to_pb(), |mut c, r| c.record_pull(r)).await.map(drop)
     }
+
+    /// Records that a user has removed images from this node.
+    ///
+    /// # Errors
+    /// If the managers refuse, or do not answer.
+    pub async fn forget_images(&self, digests: Vec<String>) -> Result<(), Status> {
+        self.change(pb::ImageDigests { digests }, |mut c, r| c.forget_images(r)).await.map(drop)
+    }
 }

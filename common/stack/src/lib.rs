@@ -87,6 +87,8 @@ pub struct Stack {
     pub networks: Vec<StackNetwork>,
     /// The secrets and configs that the stack creates, with their current content.
     pub payloads: Vec<NewPayload>,
+    /// The files of these secrets and configs, if they are on the stack's home.
+    pub source_files: Vec<rswarm_types::stack::SourceFile>,
     /// The services in the order of the files. Networks are named by name, and images are as in the file.
     pub services: Vec<ServiceSpec>,
     /// The settings under `x-rswarm` of its volumes.

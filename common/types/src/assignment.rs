@@ -55,6 +55,10 @@ pub struct AssignedTask {
     pub is_pinned: bool,
     /// The task only stops for a successor that may not start yet. A node that loses its managers may start it again.
     pub may_resume: bool,
+    /// The node may start the task's container without managers, also after a boot and after the task's end.
+    pub starts_alone: bool,
+    /// The files on this node from which it can read the task's secrets and configs without managers.
+    pub source_files: Vec<crate::stack::SourceFile>,
     /// The service's present priority.
     pub priority: crate::pressure::Priority,
     pub registry_auth: RegistryAuth,
@@ -133,6 +137,8 @@ pub struct Endpoint {
     pub ingress: Addresses,
     /// Hostname of the container if the user set one, otherwise empty. Other containers can look it up too.
     pub hostname: String,
+    /// See [`crate::task::TaskStatus::container`].
+    pub container: Option<TaskId>,
 }
 
 /// Node of the cluster, with the address for VXLAN packets. The list includes the node itself.
@@ -242,6 +248,12 @@ impl AssignedTask {
     /// Returns whether this is a standalone container, which only its node manages.
     pub fn is_standalone(&self) -> bool {
         self.service == ServiceId::NONE
+    }
+
+    /// Returns the path on the node from which a secret or config was read.
+    pub fn source_of(&self, file: &crate::spec::FileRef) -> Option<&str> {
+        let is_source = |own: &&crate::stack::SourceFile| (own.id, own.version) == (file.id, file.version);
+        self.source_files.iter().find(is_source).map(|own| own.path.as_str())
     }
 
     /// Returns whether the container has the host's users even on a node with `userns-remap`.

@@ -228,6 +228,11 @@ pub enum Body {
     ReportImage(Box<ImageReport>),
     /// A user has pulled or pushed a tag.
     RecordPull(Box<crate::tag::TagRecord>),
+    /// A user has removed the images with these digests from a node, so the next `up` there asks the registry.
+    ForgetImages {
+        node: NodeId,
+        digests: Vec<String>,
+    },
     /// Gives the ingress network this subnet instead of those of the same IP version. Tasks keep running.
     MoveIngress(ipnet::IpNet),
     /// The leader's verdict on a deploy with `--rollback-on-failure`, which has this number and log index. `failure` is

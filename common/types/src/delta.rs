@@ -178,6 +178,7 @@ mod tests {
             state: Default::default(),
             addresses: Vec::new(),
             hostname: String::new(),
+            container: None,
             ingress: Default::default(),
         };
         let peer = |(id, number): &(u128, u16)| Peer {

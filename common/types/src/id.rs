@@ -149,6 +149,11 @@ impl TaskId {
         id.map_or(text, |(_, id)| id)
     }
 
+    /// Returns whether a text is this id, or at least its short form, and not the name of a task.
+    pub fn is_named_by(self, text: &str) -> bool {
+        text.len() >= SHORT_ID_LENGTH && (self.to_string().starts_with(text) || self.container_id().starts_with(text))
+    }
+
     /// Returns whether the id starts with a text, in its own form or in that of [`Self::container_id`].
     pub fn starts_with(self, text: &str) -> bool {
         self.to_string().starts_with(Self::in_short_name(text)) || self.container_id().starts_with(text)

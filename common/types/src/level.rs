@@ -52,6 +52,8 @@ pub const SETTINGS_LEVEL: u32 = 7;
 pub const KINDS_LEVEL: u32 = 7;
 /// Feature level at which an uploaded project can choose the sites of its ports.
 pub const UPLOAD_SITES_LEVEL: u32 = 7;
+/// Feature level from which a project's container outlives its tasks, boots without managers and returns to its home.
+pub const HOME_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.
@@ -306,8 +308,10 @@ impl Body {
             Self::SetNodeState { is_awaited: true, .. } => AWAITED_LEVEL,
             Self::SetNodeState { is_left_behind: true, .. } => KINDS_LEVEL,
             Self::SetAlerts(_) => ALERTS_LEVEL,
+            Self::EditStack(edit) if !edit.files.is_empty() => HOME_LEVEL,
             Self::EditStack(_) => RECORD_LEVEL,
             Self::RecordPull(_) => TAGS_LEVEL,
+            Self::ForgetImages { .. } => HOME_LEVEL,
             Self::ReportFollow(report) if !report.reference.is_empty() || !report.plan.is_empty() => COMMITS_LEVEL,
             Self::Follow(change) if change.once.is_some() => RECORD_LEVEL,
             Self::Volume(change) if matches!(&**change, VolumeChange::SetTarget(own) if own.is_default) => RECORD_LEVEL,
@@ -399,6 +403,7 @@ impl StackChange {
             port_sites,
         } = self;
         let of_others = match payloads.is_empty() {
+            _ if project.as_ref().is_some_and(|project| !project.source_files.is_empty()) => HOME_LEVEL,
             _ if !port_sites.is_empty() => UPLOAD_SITES_LEVEL,
             _ if *starting != crate::stack::Starting::Keep || !others.is_empty() => COMMANDS_LEVEL,
             _ if project.is_some() || takeover.is_some() || !accept_data.is_empty() => RECORD_LEVEL,
@@ -510,6 +515,7 @@ impl ServiceSpec {
             mount.source.is_empty() && !(mount.volume.driver.is_empty() && mount.volume.options.is_empty())
         };
         match is_new {
+            _ if self.home_bridges().next().is_some() => HOME_LEVEL,
             _ if !access.is_empty() => PORTS_LEVEL,
             _ if !priority.is_empty() => PRESSURE_LEVEL,
             _ if compose.is_some() || one_off.is_some() => COMMANDS_LEVEL,

@@ -112,6 +112,13 @@ pub fn overlap(a: IpNet, b: IpNet) -> bool {
 
 /// Name of the bridge network that exists on every node.
 pub const DEFAULT_BRIDGE: &str = "bridge";
+/// Start of the target of an attachment to another bridge network, which the project's home has under the rest as a name.
+pub const HOME_BRIDGE_PREFIX: &str = "bridge:";
+
+/// Returns the name under which a task's node finds a network that is unknown to the cluster.
+pub fn bridge_name(target: &str) -> Option<&str> {
+    target.strip_prefix(HOME_BRIDGE_PREFIX).or((target == DEFAULT_BRIDGE).then_some(target))
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Network {

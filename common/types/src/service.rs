@@ -279,6 +279,11 @@ impl Service {
         self.run_state.is_stopped
     }
 
+    /// Returns whether the service has given up its ports, as a stopped container does.
+    pub fn has_freed_ports(&self, level: u32) -> bool {
+        self.is_stopped() && self.spec.is_compose() && level >= crate::level::HOME_LEVEL
+    }
+
     /// Returns whether a task is from before the service's last start or restart.
     pub fn has_restarted_since(&self, task: &crate::task::Task) -> bool {
         task.created < self.run_state.restarted
@@ -295,6 +300,12 @@ impl Service {
     /// Returns whether the current version comes from `--auto-update`.
     pub fn is_auto_updated(&self) -> bool {
         self.image_watch.as_ref().is_some_and(|watch| watch.spec_version == self.spec_version)
+    }
+
+    /// Returns whether a restart brings edited files. A rollback has chosen the old ones, and canaries need a trial.
+    #[must_use]
+    pub fn takes_edited_files(&self) -> bool {
+        !self.is_rollback() && self.spec.canary.is_none()
     }
 
     /// Returns whether the service's last change was a rollback.

@@ -53,6 +53,20 @@ pub struct StackRecord {
     pub copied_volumes: Vec<CopiedVolume>,
     /// The volumes with backups that were deleted since the last deploy. A restore of the stack brings them back.
     pub removed: Vec<RemovedGroup>,
+    /// The secrets and configs whose files are on the home.
+    pub source_files: Vec<SourceFile>,
+}
+
+/// The file from which an admin's deploy on a project's home has read a secret or config.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SourceFile {
+    pub kind: crate::payload::PayloadKind,
+    pub name: String,
+    /// The version with the file's content. Managers fill in both.
+    pub id: crate::PayloadId,
+    pub version: u64,
+    pub node: NodeId,
+    pub path: String,
 }
 
 /// A deleted group of volumes, with the location of its backups and its former node.
@@ -156,6 +170,8 @@ pub struct ProjectFacts {
     pub files: Vec<String>,
     /// The user's choice for [`StackRecord::port_sites`]; empty = keep it.
     pub port_sites: Vec<String>,
+    /// See [`StackRecord::source_files`].
+    pub source_files: Vec<SourceFile>,
 }
 
 /// The facts that only a takeover from Docker knows. They are part of its deploy, so no interruption can lose them.
@@ -185,6 +201,8 @@ pub struct StackEdit {
     pub node: Option<NodeId>,
     /// The signal and the grace period with which `Stop` and `Restart` end the tasks.
     pub order: crate::standalone::StopOrder,
+    /// Edited files of the project, which `Restart` first gives to the services that mount copies of them.
+    pub files: Vec<crate::command::NewPayload>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -73,6 +73,26 @@ pub struct TaskStatus {
     pub image_volumes: Vec<String>,
     /// The node's last report about a download: of the image for an update, or of this task's own image.
     pub fetch: Option<Box<ImageFetch>>,
+    /// The earlier task whose container this one continues. Read it with [`Task::container`].
+    pub container: Option<TaskId>,
+    /// The last command that a user has given for the container while its node had no managers.
+    pub switched: Option<Switch>,
+}
+
+/// A command for a project's container that its service must follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Switch {
+    Stop,
+    Start,
+}
+
+/// The part that a task of a project has in a failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failover {
+    /// The task runs elsewhere only until the project's home can run the service again.
+    StandIn,
+    /// The task is the first one on the home after a stand-in.
+    Return,
 }
 
 impl TaskStatus {
@@ -144,6 +164,8 @@ pub struct Task {
     pub cause_kind: Option<StopReason>,
     /// For a sidecar with a node, the task beside which it runs.
     pub leader: Option<TaskId>,
+    /// Set when the task gets its node; `None` below feature level 7.
+    pub failover: Option<Failover>,
     /// Cluster time of the creation.
     pub created: TimestampMs,
     /// Cluster time at which the task last reached RUNNING; 0 = never.
@@ -161,10 +183,24 @@ impl Task {
         format!("{}.{}.{}", self.spec.name, self.slot, self.id)
     }
 
+    /// Returns the id of the task's container. A project's container keeps the id of its first task.
+    pub fn container(&self) -> TaskId {
+        self.status.container.unwrap_or(self.id)
+    }
+
     /// Returns the names of the volumes and folders in which the task keeps data on this node.
     pub fn data_on(&self, node: &Node) -> Vec<String> {
         let subject = Subject::on(node, self.service, &self.spec, self.slot, self.id);
         self.spec.data().map(|mount| template::source(&subject, mount)).collect()
+    }
+
+    pub fn is_stand_in(&self) -> bool {
+        self.failover == Some(Failover::StandIn)
+    }
+
+    /// Returns whether the task runs and passes its health check, if it has one.
+    pub fn is_healthy(&self) -> bool {
+        self.status.state == TaskState::Running && self.status.failure() != TaskFailure::Unhealthy
     }
 
     /// Returns whether the task has ever run.

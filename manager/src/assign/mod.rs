@@ -3,10 +3,11 @@
 //! [`whole_orders`] defines what a node gets. The [`Catalog`] gives the same result to all sessions of a manager, at a
 //! cost that depends only on what has changed (`docs/internals/design/scale.md`).
 
+pub(crate) mod alone;
 mod catalog;
 mod own;
 mod resume;
-mod rows;
+pub(crate) mod rows;
 mod shards;
 mod sheet;
 mod views;

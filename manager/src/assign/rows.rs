@@ -109,6 +109,8 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         priority: service.map_or(&task.spec, |s| &s.spec).priority,
         is_pinned: state.level() >= level::PINNED_LEVEL && service.is_some_and(|s| is_pinned(state, &s.spec)),
         may_resume: super::resume::may_resume(state, task),
+        starts_alone: super::alone::starts_alone(state, task),
+        source_files: super::alone::source_files(state, task),
         registry_auth: service.map_or_else(Default::default, |s| state.login_for(s, &task.spec)),
         fallback_auth: service.map_or_else(Default::default, |s| state.fallback_login(s, &task.spec)),
         next_image: state.next_image(task).map(Box::new),
@@ -117,7 +119,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
 }
 
 /// Returns whether a slot waits for its node without a limit, or its constraints match no second node.
-fn is_pinned(state: &State, spec: &ServiceSpec) -> bool {
+pub(super) fn is_pinned(state: &State, spec: &ServiceSpec) -> bool {
     let waits = spec.volume_wait() == FOREVER && spec.data().next().is_some();
     waits || !spec.task.placement.constraints.is_empty() && matching_nodes(state, spec).nth(1).is_none()
 }
@@ -251,7 +253,8 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
     let vips = service.vips.iter().filter(|vip| is_near(near, vip.network));
     // A service that is being removed still has endpoints on every node, so that open connections end properly. It
     // accepts no new ones.
-    let ports = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && !service.removing);
+    let is_open = !service.removing && !service.has_freed_ports(state.level());
+    let ports = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && is_open);
     let mut balance = service.spec.endpoint.balance;
     // A canary that is alone at its site would otherwise get all connections there.
     balance.ignores_sites |= service.canary().is_some() && state.level() >= level::SITES_LEVEL;
@@ -296,16 +299,32 @@ pub fn endpoint_state<'a>(state: &'a State, task: &Task) -> Option<(&'a Node, En
         // The node may return with its task, so the task keeps its connections until it is told to stop.
         (NodeState::Down, EndpointState::Starting | EndpointState::Ready) if may_wait => EndpointState::Starting,
         (NodeState::Down, _) => dead,
+        (_, EndpointState::Starting | EndpointState::Ready) if may_serve_unhealthy(state, task) => {
+            let serves = task.is_healthy() || !has_healthy_task(state, task.service);
+            if serves { EndpointState::Ready } else { EndpointState::Starting }
+        }
         (_, state) => state,
     };
     let has_addresses = !task.attachments.is_empty() || !task.ingress.is_empty();
     (endpoint_state != dead && has_addresses).then_some((node, endpoint_state))
 }
 
+/// Returns whether a task's container has started, and gets connections while its service has no healthy task.
+fn may_serve_unhealthy(state: &State, task: &Task) -> bool {
+    task.spec.serves_while_unhealthy() && task.has_started() && state.level() >= level::HOME_LEVEL
+}
+
+pub fn has_healthy_task(state: &State, service: ServiceId) -> bool {
+    let is_up =
+        |task: &Task| task.node.and_then(|id| state.node(id)).is_some_and(|node| node.status.state != NodeState::Down);
+    state.tasks_of_service(service).any(|task| task.is_live() && task.is_healthy() && is_up(task))
+}
+
 /// Returns whether [`endpoint`] gives the same rows for two versions of a task.
 pub fn has_same_endpoint(a: &Task, b: &Task) -> bool {
     (a.service, a.node, a.slot, a.spec_version, a.ingress) == (b.service, b.node, b.slot, b.spec_version, b.ingress)
         && (a.endpoint_state(), &a.attachments, &a.spec) == (b.endpoint_state(), &b.attachments, &b.spec)
+        && (a.container(), a.has_started(), a.is_healthy()) == (b.container(), b.has_started(), b.is_healthy())
 }
 
 /// Returns whether [`endpoint`] gives the same rows for the tasks on two versions of a node.
@@ -347,6 +366,7 @@ pub fn endpoint(state: &State, task: &Task, near: &[NetworkId], has_service: boo
         addresses: places.map(|place| (place.network, place.addresses)).collect(),
         ingress: task.ingress,
         hostname: template::hostname(&subject),
+        container: task.status.container,
     })
 }
 

@@ -151,6 +151,7 @@ fn find(state: &State, text: &str, needs_run: bool) -> Result<std::sync::Arc<Tas
             other => other,
         };
         let task = state.find_task(text).map_err(named)?;
+        let task = if task.container().is_named_by(text) { state.latest_run(task) } else { task };
         let has_ended = needs_run && !has_container(task);
         let refusal = || Refusal::Conflict(format!("task {} is not running: it is {}", task.name(), task.status.state));
         return if has_ended { Err(refusal()) } else { Ok(task.clone()) };

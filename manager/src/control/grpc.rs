@@ -109,6 +109,7 @@ forward! {
     edit_stack(pb::StackEdit) -> pb::StackAnswer = change_record, stack;
     get_tags(pb::TagsRequest) -> pb::TagList = tags, stack;
     record_pull(pb::TagRecord) -> pb::Empty = note_pull, name;
+    forget_images(pb::ImageDigests) -> pb::Empty = note_removal;
     get_stack_source(pb::StackSourceRequest) -> pb::StackSourceView = stack_source, name;
     follow_stack(pb::FollowChange) -> pb::Empty = change_follow, stack;
     get_follow(pb::Ref) -> pb::FollowView = follow_view, name;

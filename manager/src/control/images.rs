@@ -68,6 +68,12 @@ impl ControlService {
         Ok(pb::TagList { records: pulls.map(latest).chain(own.iter().map(|record| record.to_pb())).collect() })
     }
 
+    pub(super) async fn note_removal(&self, request: Request<pb::ImageDigests>) -> Result<pb::Empty, Status> {
+        let (node, ask) = (self.permit(&request, "ForgetImages")?.node, self.ask("ForgetImages", &request)?);
+        let digests = request.into_inner().digests;
+        self.change(ask, |_| Ok(Body::ForgetImages { node, digests })).await.map(|_| pb::Empty {})
+    }
+
     pub(super) async fn note_pull(&self, request: Request<pb::TagRecord>) -> Result<pb::Empty, Status> {
         let ask = self.ask("RecordPull", &request)?;
         let pull = TagRecord::from_pb(request.into_inner()).map_err(status::from_wire)?;

@@ -114,9 +114,7 @@ fn is_met(state: &State, dependency: &Dependency) -> bool {
         }
         DependencyCondition::Started => present_tasks(state, service).any(was_started),
         // If a task has a health check, its worker reports it as running only after the check has succeeded.
-        DependencyCondition::Healthy => {
-            present_tasks(state, service).any(|task| task.is_live() && task.status.state == TaskState::Running)
-        }
+        DependencyCondition::Healthy => present_tasks(state, service).any(|task| task.is_live() && task.is_healthy()),
         DependencyCondition::Completed => {
             let done = present_tasks(state, service).filter(|task| task.status.state == TaskState::Complete);
             let done = done.map(|task| task.slot).collect_tree::<BTreeSet<_>>().len() as u64;

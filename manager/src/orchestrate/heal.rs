@@ -9,7 +9,7 @@ use rswarm_types::image_fetch::{FetchState, ImageFetch};
 use rswarm_types::level::{FETCH_LEVEL, HEALING_LEVEL};
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::message::{Reason, StopReason};
-use rswarm_types::network::DEFAULT_BRIDGE;
+use rswarm_types::network::bridge_name;
 use rswarm_types::service::{Revision, Service, UpdateState};
 use rswarm_types::spec::{FileRef, NetworkAttachment, ServiceSpec};
 use rswarm_types::task::Task;
@@ -116,7 +116,7 @@ pub(super) fn former(p: &Proposal<'_>, service: &Service, slot: &SlotView<'_>) -
 /// Returns whether the networks, secrets and configs of an earlier spec still exist.
 fn is_usable(state: &State, spec: &ServiceSpec) -> bool {
     let has_network = |network: &NetworkAttachment| {
-        network.target == DEFAULT_BRIDGE || state.find_network(&network.target).is_ok_and(|found| !found.removing)
+        bridge_name(&network.target).is_some() || state.find_network(&network.target).is_ok_and(|found| !found.removing)
     };
     let has_file = |file: &FileRef| {
         state.payload(file.id).is_some_and(|payload| payload.versions.iter().any(|kept| kept.number == file.version))

@@ -64,6 +64,8 @@ pub struct Memory {
     /// Services, each with a service that waits for it. `ServiceId::NONE` stands for one that does not exist.
     pub(super) awaited: BTreeSet<(ServiceId, ServiceId)>,
     globals: BTreeSet<ServiceId>,
+    /// The tasks that may return to their home when a node changes.
+    stand_ins: BTreeSet<TaskId>,
     /// Services that mount volumes or folders with data.
     pub(super) with_data: BTreeSet<ServiceId>,
     pub(super) drained: BTreeSet<NodeId>,
@@ -262,6 +264,9 @@ impl Memory {
         for service in &self.globals {
             self.agenda.add(*service, Some(Slot::Node(id)));
         }
+        for task in self.stand_ins.iter().filter_map(|id| state.task(*id)) {
+            self.agenda.add(task.service, None);
+        }
     }
 
     fn follow_volumes(&mut self, state: &State, changed: &Changed) {
@@ -326,6 +331,7 @@ impl Memory {
     }
 
     fn note_task(&mut self, state: &State, id: TaskId) {
+        include(&mut self.stand_ins, id, state.task(id).is_some_and(|task| task.is_stand_in() && task.is_live()));
         let (task, before) = (state.task(id), self.cluster.node_of(id));
         match task {
             Some(task) => self.cluster.upsert_task(task),

@@ -38,6 +38,7 @@ pub(crate) mod gate;
 mod global;
 mod job;
 mod replicated;
+mod stand_in;
 mod stateful;
 
 pub(crate) mod depend;

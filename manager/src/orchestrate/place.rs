@@ -199,7 +199,7 @@ impl Round {
             bond = bond_of_image(p, cluster, &candidate);
         }
         if let (Bond::Free, Some(home)) = (&bond, p.state.preferred_home(spec)) {
-            bond = Bond::Prefers(home);
+            bond = Bond::Prefers(super::stand_in::node_after_failure(p.state, service, slot).unwrap_or(home));
         }
         let group = self.groups.entry(batch).or_insert_with(|| empty_group(p.state, service, Arc::clone(spec)));
         match (node, &bond) {

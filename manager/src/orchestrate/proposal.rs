@@ -186,8 +186,9 @@ impl<'a> Proposal<'a> {
         };
         let start_after = if start_after > self.now { start_after } else { TimestampMs(0) };
         // If the slot has a task on a lost or leaving node, the new task replaces that one.
-        let replaces = slot.spare().map(|view| view.task.id).or(replaces);
-        let cause = slot.spare().and_then(|view| view.is_given_up.as_ref()).or(cause.filter(|_| is_start_first));
+        let spare = slot.spare().filter(|_| !slot.live().any(|view| view.task.is_stand_in()));
+        let replaces = spare.map(|view| view.task.id).or(replaces);
+        let cause = spare.and_then(|view| view.is_given_up.as_ref()).or(cause.filter(|_| is_start_first));
         let cause = cause.filter(|_| self.state.level() >= CAUSE_LEVEL);
         let task = NewTask {
             cause: cause.map(|own| own.text.clone()).unwrap_or_default(),

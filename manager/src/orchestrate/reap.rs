@@ -13,6 +13,7 @@ use rswarm_types::task_state::DesiredState;
 use super::heal;
 use super::proposal::Proposal;
 use super::slots::{SlotView, TaskView};
+use crate::assign::alone::starts_alone;
 
 /// Stops all tasks of a service. Removes the service's record after the last task is gone.
 pub(super) fn remove_service(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
@@ -44,11 +45,16 @@ pub(super) fn reap_history(p: &mut Proposal<'_>, service: &Service, slots: &mut 
                     && (former.is_none() || task.spec_version == version)
             })
         };
+        let failed_return = super::stand_in::failed_return(p.state, service, slot.slot).map(|task| task.id);
         let mut finished: Vec<&mut TaskView<'_>> =
             slot.views.iter_mut().filter(|view| view.is_finished() && !view.is_removed).collect();
         let surplus = finished.len().saturating_sub(limit);
         for view in finished.iter_mut().take(surplus) {
-            if is_free(view) && !is_counted(view.task) && ![judged, former].contains(&Some(view.task.id)) {
+            if is_free(view)
+                && !is_counted(view.task)
+                && ![judged, former, failed_return].contains(&Some(view.task.id))
+                && !starts_alone(p.state, view.task)
+            {
                 p.remove(view);
             }
         }

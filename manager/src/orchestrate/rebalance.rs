@@ -30,7 +30,7 @@ use super::update::{self, Rollout};
 /// The reason for stopping a task that has moved.
 const MOVED: &str = "moved to a node with fewer tasks";
 /// The reason for stopping a task that returns to its project.
-const RETURNED: &str = "moved back to its project";
+pub(super) const RETURNED: &str = "moved back to its project";
 /// Time after which a node that came back counts as stable, because its former tasks are running on it again.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 /// Time after a node's arrival during which tasks are moved automatically.

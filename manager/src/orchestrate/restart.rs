@@ -4,6 +4,7 @@ use std::fmt;
 
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
+use rswarm_types::message::TaskFailure;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{RestartCondition, RestartPolicy};
 use rswarm_types::task::{Slot, Task};
@@ -50,6 +51,10 @@ pub(super) fn verdict(
     if service.has_restarted_since(task) {
         return Verdict::Replace { start_after: TimestampMs(0), is_restart: false };
     }
+    // The user has not asked for the return, so its failure must not use up the service's restarts.
+    if super::stand_in::has_failed_at_home(service, task) {
+        return at_once;
+    }
     if !last.ended_by_itself() {
         let never_ran = task.status.state < TaskState::Assigned;
         let is_global = matches!(slot.slot, Slot::Node(_));
@@ -71,7 +76,13 @@ pub(super) fn verdict(
     if never_ran && now < start_after {
         return Verdict::Wait(start_after);
     }
-    Verdict::Replace { start_after, is_restart: true }
+    Verdict::Replace { start_after, is_restart: !is_restarted_for_health(service, task) }
+}
+
+/// Returns whether a project's container has only ended because of its health check. Docker would not have stopped it,
+/// so this restart is no attempt.
+fn is_restarted_for_health(service: &Service, task: &Task) -> bool {
+    service.spec.serves_while_unhealthy() && task.status.failure() == TaskFailure::Unhealthy
 }
 
 /// Why the restart policy does not allow a replacement.
@@ -98,7 +109,8 @@ fn objection(state: &State, service: &Service, task: &Task) -> Option<Objection>
     if !service.spec.is_restarted_after(task.status.state) {
         return Some(Objection::Condition(condition));
     }
-    (!has_attempts_left(state, service, task)).then_some(Objection::Attempts(max_attempts))
+    (!has_attempts_left(state, service, task) && !is_restarted_for_health(service, task))
+        .then_some(Objection::Attempts(max_attempts))
 }
 
 /// Returns the text that explains to users why the last task of a slot is not restarted.

@@ -18,7 +18,9 @@ use super::restart::{self, Verdict};
 use super::slots::{SlotView, TaskView};
 use super::update::Rollout;
 use super::volumes::Tie;
-use super::{drain, global, heal, health, home, job, leaving, reap, rebalance, replicated, stateful, stop, update};
+use super::{
+    drain, global, heal, health, home, job, leaving, reap, rebalance, replicated, stand_in, stateful, stop, update,
+};
 
 /// Time within which a node that came back reports which of its containers have ended.
 const RETURN_CHECK: Duration = Duration::from_secs(1);
@@ -64,6 +66,7 @@ pub(super) fn reconcile(
     if !service.spec.mode.is_job() && p.waits_for.is_none() {
         update::roll(p, service, slots);
         rebalance::roll(p, service, slots, cluster);
+        stand_in::roll(p, service, slots, cluster);
     }
     reap::reap_history(p, service, slots);
     is_calm
@@ -101,6 +104,7 @@ pub(super) fn are_independent(service: &Service, due: &[Slot], slots: &[SlotView
         slot.is_kept()
             && slot.version() == Some(service.spec_version)
             && !slot.live().any(|view| view.is_drained || placeable.outdated(view.task).is_some())
+            && !slot.live().any(|view| view.task.is_stand_in())
     };
     slots.iter().all(is_current)
         && (service.spec.mode.is_global() || slots.len() == due.len() && slots.iter().all(stays))
@@ -112,7 +116,9 @@ fn has_turns(service: &Service, slots: &[SlotView<'_>]) -> bool {
         matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted) && status.failures.is_empty()
     };
     let rollout = Rollout::of(service);
-    let must_move = |slot: &SlotView<'_>| rollout.must_replace(slot) || slot.live().any(|view| view.is_drained);
+    let must_move = |slot: &SlotView<'_>| {
+        rollout.must_replace(slot) || slot.live().any(|view| view.is_drained || view.task.is_stand_in())
+    };
     service.spec.mode.is_job()
         || service.spec.is_stateful
         || service.canary().is_some()
@@ -126,7 +132,7 @@ fn keep_filled(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_
     for slot in slots.iter_mut().filter(|slot| slot.is_wanted) {
         p.slot = Some(slot.slot);
         settle(p, service, slot);
-        relieve(p, slot);
+        relieve(p, service, slot);
         if !heal::fill(p, service, slot) {
             fill(p, service, slot);
         }
@@ -210,18 +216,18 @@ fn settle(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
     let live: Vec<usize> = (0..slot.views.len()).filter(|at| slot.views[*at].is_live()).collect();
     let Some((newest, older)) = live.split_last().filter(|(_, older)| !older.is_empty()) else { return };
     let replacement = &slot.views[*newest];
-    if let Some(at) = older.iter().rev().find(|at| has_returned(service, &slot.views[**at], replacement)) {
+    let yields = |old| stand_in::yields(p.state, service, replacement, old);
+    let is_back = |at: &&usize| has_returned(service, &slot.views[**at], replacement) || yields(&slot.views[**at]);
+    if let Some(at) = older.iter().rev().find(is_back) {
+        // As the slot's newest task, an ended stand-in would hide how the home's task ends.
+        let desired = if yields(&slot.views[*at]) { DesiredState::Remove } else { DesiredState::Shutdown };
         let node = slot.views[*at].task.node.and_then(|node| p.state.node(node));
         let sure_at = node.map_or(p.now, |node| node.status.since.after(RETURN_CHECK));
         let is_placed = replacement.task.status.state >= TaskState::Assigned;
         // The node has had time to report containers that ended, so the old task still runs. If the tasks write data
         // and the replacement has a node, do not wait for the report: the old task stays even if it must be restarted.
         if sure_at <= p.now || is_placed && service.spec.writes_data() {
-            p.stop(
-                &mut slot.views[*newest],
-                DesiredState::Shutdown,
-                &Reason::other("not needed: the task that it replaces is back"),
-            );
+            p.stop(&mut slot.views[*newest], desired, &Reason::other("not needed: the task that it replaces is back"));
             return;
         }
         p.wake(sure_at);
@@ -254,11 +260,13 @@ fn has_returned(service: &Service, old: &TaskView<'_>, replacement: &TaskView<'_
     !replacement.is_running() && !old.is_drained && (service.spec.writes_data() || is_wanted_back)
 }
 
-/// Stops tasks that are marked for replacement. One of them stays until another task runs in the slot.
-fn relieve(p: &mut Proposal<'_>, slot: &mut SlotView<'_>) {
+/// Stops tasks that are marked for replacement. One of them stays until another task runs in the slot, and the
+/// task of a project's home stays until the home is back.
+fn relieve(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
     let mut spares: Vec<usize> = (0..slot.views.len()).filter(|at| slot.views[*at].is_spare()).collect();
-    spares.order_by_key(|at| (slot.views[*at].is_running(), *at));
-    if !slot.live().any(TaskView::is_running) {
+    let is_kept = |at: &usize| stand_in::is_kept(p.state, service, &slot.views[*at]);
+    spares.order_by_key(|at| (is_kept(at), slot.views[*at].is_running(), *at));
+    if !slot.live().any(TaskView::is_running) || spares.last().is_some_and(is_kept) {
         spares.pop();
     }
     for at in spares {

@@ -55,7 +55,10 @@ pub(super) fn reason(state: &State, now: TimestampMs, service: &Service, task: &
         let wanted = state.leading_task(service.id, task.slot, &task.spec);
         let is_apart = match host.joins_leader() {
             true => own.is_none_or(|own| !own.is_live() || wanted.is_some_and(|wanted| wanted.slot != own.slot)),
-            false => wanted.is_some_and(|wanted| wanted.node != task.node && wanted.has_run()),
+            false => wanted.is_some_and(|wanted| {
+                let is_leader_kept = wanted.is_stand_in() && own.is_some_and(|own| own.is_live());
+                wanted.node != task.node && wanted.has_run() && !is_leader_kept
+            }),
         };
         return is_apart.then(|| format!("it follows another task of {}", host.leader));
     }

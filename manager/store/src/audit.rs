@@ -81,7 +81,7 @@ impl State {
     fn published_twice(&self) -> Audit {
         let mut problems = Vec::new();
         let mut users: BTreeMap<(u16, Protocol), Vec<(&Service, &PortConfig)>> = BTreeMap::new();
-        for service in self.services().filter(|s| !s.removing) {
+        for service in self.services().filter(|s| !s.removing && !s.has_freed_ports(self.level())) {
             for port in service.ports.iter().filter(|p| p.published != 0) {
                 let others = users.entry((port.published, port.protocol)).or_default();
                 let is_same = |of: &Service| of.id == service.id;

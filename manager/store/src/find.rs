@@ -178,7 +178,20 @@ impl State {
         let found = named
             .chain(others.filter(|task| !task.id.to_string().starts_with(text)))
             .filter(|task| !task.is_attachment());
-        one("task", text, found, |t| t.name())
+        match one("task", text, found, |t| t.name()) {
+            // The record of a container's first task is removed after some restarts.
+            Err(missing @ Refusal::NotFound { .. }) => {
+                let is_named = |task: &&Arc<Task>| task.status.container.is_some_and(|id| id.is_named_by(text));
+                self.tasks().find(is_named).map(|task| self.latest_run(task)).ok_or(missing)
+            }
+            found => found,
+        }
+    }
+
+    /// Returns the task that runs this task's container now, or that ran it last.
+    pub fn latest_run<'a>(&'a self, task: &'a Arc<Task>) -> &'a Arc<Task> {
+        let runs = self.tasks_of_slot(task.service, task.slot).filter(|run| run.container() == task.container());
+        runs.max_by_key(|run| (run.is_active(), run.created)).unwrap_or(task)
     }
 }
 

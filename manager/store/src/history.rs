@@ -65,11 +65,11 @@ impl State {
     }
 
     /// Returns whether a stack's history outlives its services. Many projects upgrade with `down`, `pull` and `up`, and
-    /// their save points need the deploy from before. A stack from Git starts anew, without its earlier commits.
+    /// a rollback needs the deploy from before. A stack from Git starts anew, without its earlier commits.
     pub(crate) fn keeps_history(&self, stack: &str) -> bool {
         let Some(own) = self.stack(stack) else { return false };
         own.meaning == Meaning::Compose
-            && !own.backup.is_empty()
+            && (self.level() >= rswarm_types::level::HOME_LEVEL || !own.backup.is_empty())
             && !(own.last_backups.is_empty() && self.data_of_stack(stack).is_empty())
             && self.deploys_of(stack).iter().all(|deploy| deploy.commit.is_empty())
     }

@@ -37,7 +37,7 @@ impl Life {
     }
 
     /// Runs a worker if there are containers outside services. A locked node always runs one, which keeps the containers
-    /// of services as they are.
+    /// of services, and boots those of projects.
     pub(super) fn work_alone(&mut self, facts: &Facts) -> Vec<Step> {
         let has_files_again = match self.state {
             State::Locked => !facts.files.is_locked,
@@ -48,17 +48,18 @@ impl Life {
             return Vec::new();
         }
         self.wake_at(facts.now_ms + LOOK_MS);
+        let is_needed = self.state == State::Locked || facts.has_own_containers || !self.own_worker.tickets.is_empty();
+        if is_needed { self.keep_own_worker(facts) } else { Vec::new() }
+    }
+
+    /// Starts the worker unless it runs. After a failure, only a request ends the pause early.
+    pub(super) fn keep_own_worker(&mut self, facts: &Facts) -> Vec<Step> {
         if facts.has_own_worker {
             return self.answer_users(&Ok(()));
         }
-        if self.own_worker.tickets.is_empty() {
-            if self.state != State::Locked && !facts.has_own_containers {
-                return Vec::new();
-            }
-            if !self.own_worker.backoff.is_over(facts.now_ms) {
-                self.wake_at(self.own_worker.backoff.at_ms);
-                return Vec::new();
-            }
+        if self.own_worker.tickets.is_empty() && !self.own_worker.backoff.is_over(facts.now_ms) {
+            self.wake_at(self.own_worker.backoff.at_ms);
+            return Vec::new();
         }
         self.begin(Purpose::StartOwnWorker, vec![Step::StartOwnWorker])
     }

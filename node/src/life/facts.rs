@@ -18,6 +18,8 @@ pub struct Facts {
     pub has_own_worker: bool,
     /// Whether there are containers outside services, or the network of an interrupted build.
     pub has_own_containers: bool,
+    /// Whether the host has lost the address that this node has in its cluster, and has no other one for it.
+    pub lacks_address: bool,
     /// The worker that belongs to the cluster, if it runs.
     pub worker: Option<WorkerFacts>,
     /// The manager, if it runs.

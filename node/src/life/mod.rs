@@ -310,7 +310,7 @@ impl Life {
                 self.assigned(role, member, facts);
                 Vec::new()
             }
-            Event::AddressesChanged { has_moved } => self.addresses_changed(has_moved),
+            Event::AddressesChanged { has_moved } => self.addresses_changed(has_moved, facts),
             Event::Stopping { host_stops, has_running_containers } => self.stop(host_stops, has_running_containers),
         }
     }

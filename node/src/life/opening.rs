@@ -71,6 +71,10 @@ impl Life {
         if self.is_preparing() {
             return Vec::new();
         }
+        if facts.lacks_address {
+            // The projects serve local clients until an address arrives.
+            return self.keep_own_worker(facts);
+        }
         if self.opening.backoff.is_over(facts.now_ms) {
             self.reopen();
         } else {
@@ -93,8 +97,9 @@ impl Life {
         self.answers.drain(..).map(|(ticket, answer)| Step::Answer(ticket, answer)).collect()
     }
 
-    pub(super) fn addresses_changed(&mut self, has_moved: bool) -> Vec<Step> {
+    pub(super) fn addresses_changed(&mut self, has_moved: bool, facts: &Facts) -> Vec<Step> {
         match self.state {
+            State::Unusable if facts.lacks_address => {}
             State::Unusable if !self.is_preparing() => self.reopen(),
             State::NoCluster | State::Locked if has_moved => return vec![Step::StopOwnWorker],
             _ if has_moved && self.is_member() => {

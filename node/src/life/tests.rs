@@ -150,6 +150,7 @@ impl World {
             now_ms: self.now_ms,
             is_first_since_boot: false,
             files,
+            lacks_address: false,
             has_own_worker: memory.has_own_worker,
             has_own_containers: true,
             worker,
@@ -632,4 +633,19 @@ fn a_lock_without_an_identity_does_not_block_a_new_cluster() {
         let (_, steps) = next(life, Event::Asked(7, Request::Enter(way)), &facts);
         assert_eq!(words(&steps), "Prepare(7)", "{way:?}");
     }
+}
+
+#[test]
+fn a_node_without_its_address_works_alone_until_the_address_is_back() {
+    let files = Files { identity: IdentityFile::Of(MemberId(0)), ..Files::default() };
+    let mut facts = Facts { files, lacks_address: true, ..Facts::default() };
+    let (life, steps) = next(Life { state: State::Unusable, ..Life::default() }, Event::Woken, &facts);
+    assert_eq!(words(&steps), "StartOwnWorker");
+    (facts.has_own_worker, facts.now_ms) = (true, 3_600_000);
+    let (life, _) = next(life, Event::Done, &facts);
+    let (life, steps) = next(life, Event::AddressesChanged { has_moved: false }, &facts);
+    assert_eq!(words(&steps), "");
+    facts.lacks_address = false;
+    let (_, steps) = next(life, Event::AddressesChanged { has_moved: true }, &facts);
+    assert_eq!(words(&steps), "StopOwnWorker, Open");
 }

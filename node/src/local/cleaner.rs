@@ -252,9 +252,8 @@ impl LocalApi {
     async fn users_of_images(&self) -> Result<(BTreeSet<ImageId>, Vec<(TaskId, ImageId)>), Status> {
         let (mut used, mut replaced) = (BTreeSet::new(), Vec::new());
         let Some(worker) = self.worker_of_containers().await? else { return Ok((used, replaced)) };
-        let (mut containers, tasks, mut slots) =
-            (worker.containers().await, worker.table_tasks().await, BTreeSet::new());
-        containers.order_by_key(|container| std::cmp::Reverse((container.pid > 0, container.created_at_ms)));
+        let (mut containers, tasks, mut slots) = (worker.runs().await, worker.table_tasks().await, BTreeSet::new());
+        containers.order_by_key(|container| std::cmp::Reverse(container.recency()));
         for container in containers {
             let task = tasks.get(container.task).filter(|task| !task.is_standalone());
             let is_replaced =

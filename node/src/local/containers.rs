@@ -10,10 +10,10 @@ use rswarm_types::assignment::AssignedNetwork;
 use rswarm_types::host_access::{HostAccess, joined_container};
 use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::limits::CONTAINER_NAME_LENGTH_MAX;
-use rswarm_types::network::{Addresses, SubnetBlock};
+use rswarm_types::network::{Addresses, SubnetBlock, bridge_name};
 use rswarm_types::parse::mount::driver_name;
 use rswarm_types::parse::network::names_host;
-use rswarm_types::session::{LogBatch, StreamRequest};
+use rswarm_types::session::{LogBatch, LogSource, StreamRequest};
 use rswarm_types::spec::{ANONYMOUS_LABEL, Mount, MountKind, NetworkAttachment, ServiceSpec};
 use rswarm_types::standalone::{INTERFACE_OPTION, MAC_OPTION, RunEnd, Standalone, StopOrder};
 use rswarm_types::{NetworkId, TaskId, signal, validate};
@@ -359,7 +359,11 @@ impl LocalApi {
             return Ok(futures::stream::empty().boxed());
         }
         let pb::LogsRequest { follow, tail, since_ns, until_ns, with_details, .. } = request;
-        let wanted = StreamRequest { task, follow, tail, since_ns, until_ns, with_details, ..StreamRequest::default() };
+        let runs = self.daemon.runtime.logs_of_runs(&task.to_string(), tail).await;
+        let runs = runs.map_err(|error| Status::internal(format!("cannot read the log: {error}")))?;
+        let source = |(run, tail): (String, _)| Some(LogSource { task: run.parse().ok()?, tail, since_ns, known: 0 });
+        let sources = runs.into_iter().filter_map(source).collect();
+        let wanted = StreamRequest { task, sources, follow, until_ns, with_details, ..StreamRequest::default() };
         let held = worker.hold(task);
         let lines = worker.container_logs(&wanted).map(move |batch| {
             let _held = &held;
@@ -406,6 +410,8 @@ impl LocalApi {
         let standing = worker.standing(id).await.ok_or_else(|| refused(&CallError::NotFound(request.name)))?;
         let standing = &standing;
         let mut record = Standalone { last: standing.last_end(), ..standing.record.clone() };
+        let identity = self.daemon.runtime.identity_if_latest(&id.to_string());
+        record.id = identity.and_then(|identity| identity.id.parse().ok()).unwrap_or(id);
         // The spec of a service contains the image name instead of the id.
         let is_named = record.spec.task.container.image == record.image;
         if let Some(image) = is_named.then(|| self.daemon.images.get(&record.image)).flatten() {
@@ -416,7 +422,10 @@ impl LocalApi {
         let networks = worker.table_networks().await;
         let joined = standing.record.spec.task.networks.iter().filter_map(|wanted| {
             // The tasks of services refer to this node's bridge by name, because its id differs on each node.
-            let is_it = |network: &&AssignedNetwork| [&network.id.to_string(), &network.name].contains(&&wanted.target);
+            let is_it = |network: &&AssignedNetwork| {
+                network.id.to_string() == wanted.target
+                    || network.name == bridge_name(&wanted.target).unwrap_or(&wanted.target)
+            };
             let network = networks.iter().find(is_it)?;
             let place = standing.attachments.iter().find(|place| place.network == network.id);
             let runs = standing.phase == Phase::Running;
@@ -440,6 +449,7 @@ impl LocalApi {
         };
         let checks = worker.checks(id);
         Ok(pb::ContainerDetails {
+            task: if record.id == id { String::new() } else { id.to_string() },
             record: Some(record.to_pb()),
             state: if self.daemon.runtime.is_paused(&id.to_string()) { "paused" } else { state(standing) }.into(),
             pid,

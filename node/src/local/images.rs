@@ -11,7 +11,7 @@ use rswarm_image::{
     Digest, ImageError, ImageId, ImageStore, ImageSummary, PullProgress, PullStep, Reference, RegistryAuth,
     RegistryError, Removed,
 };
-use rswarm_types::level::TAGS_LEVEL;
+use rswarm_types::level::{HOME_LEVEL, TAGS_LEVEL};
 use rswarm_types::spec::Platform;
 use rswarm_types::tag::TagRecord;
 use tokio::io::AsyncWriteExt;
@@ -179,6 +179,9 @@ impl LocalApi {
         let api = self.clone();
         let (tell, reports) = Self::reports("Pull complete");
         let pulled = async move {
+            if let Some(project) = request.project {
+                return api.pull_for_project(&request.reference, auth.as_ref(), project, &tell).await;
+            }
             if !request.all_tags {
                 return api.pull_one(&reference, auth.as_ref(), !request.is_implied, &tell).await;
             }
@@ -188,6 +191,51 @@ impl LocalApi {
             Ok(reference.name())
         };
         Ok(self.run(reports, pulled.map(|done| done.map(|done| pb::ImageProgress { done, ..Default::default() }))))
+    }
+
+    /// Gives this node the image that a deploy has chosen, under its tag. Returns the image's id.
+    async fn pull_for_project(
+        &self,
+        pinned: &str,
+        auth: Option<&RegistryAuth>,
+        project: pb::ProjectPull,
+        tell: &Teller,
+    ) -> Result<String, ImageError> {
+        let images = &self.daemon.images;
+        if project.may_download && known(images, pinned).await.is_none() {
+            self.pull_one(&Reference::parse(pinned)?, auth, false, tell).await?;
+        }
+        let (store, source) = (images.clone(), pinned.to_owned());
+        let tag = move || {
+            let image = store.get(&source).ok_or_else(|| ImageError::Unknown(source.clone()))?;
+            let (name, digest) = source.split_once('@').unwrap_or_default();
+            // An image that was built or loaded has its names already, and they are no registry's.
+            let is_pulled = image.repo_digests.iter().any(|own| own.ends_with(digest));
+            let is_due = store.get(name).is_none_or(|named| project.moves_tag && named.id != image.id);
+            let name = Some(name.to_owned()).filter(|_| project.is_tagged && is_pulled && is_due);
+            name.iter().try_for_each(|name| store.tag_pulled(&source, name))?;
+            Ok::<_, ImageError>((image.id, name))
+        };
+        let (id, name) = rswarm_runtime::blocking(tag).await??;
+        if let Some(name) = name {
+            self.publish_names(&[name]).await;
+        }
+        Ok(id.to_string())
+    }
+
+    /// Tells the managers that a user has removed images, so that the next `up` asks the registry.
+    async fn forget_images(&self, digests: Vec<String>) {
+        let worker = self.daemon.running_worker().filter(|worker| worker.connected().is_some());
+        if digests.is_empty() || worker.is_none_or(|worker| worker.level() < HOME_LEVEL) {
+            return;
+        }
+        let daemon = rswarm_client::Daemon::new(socket_channel(&self.daemon.settings.run_dir.join("rswarm.sock")));
+        match timeout(RECORD_TIMEOUT, Box::pin(daemon.forget_images(digests))).await {
+            Ok(Ok(())) => {}
+            // The images of a worker that may not change the cluster count only there.
+            Ok(Err(error)) if error.code() == Code::PermissionDenied => {}
+            _ => tracing::warn!("the managers have not recorded the removal of an image; the next up may get it again"),
+        }
     }
 
     /// Pulls an image, reports the progress, and returns its complete name.
@@ -348,6 +396,7 @@ impl LocalApi {
     pub(super) async fn drop_image(&self, request: pb::RemoveImageRequest) -> Result<pb::RemoveImageReply, Status> {
         let used = self.images_in_use().await?;
         let images = self.daemon.images.clone();
+        let pulled_as = images.get(&request.reference).map(|image| image.repo_digests).unwrap_or_default();
         let removed = rswarm_runtime::blocking(move || {
             images.remove(&request.reference, request.force, &|id: &ImageId| used.contains(id))
         })
@@ -368,6 +417,8 @@ impl LocalApi {
             }
         }
         self.publish_names(&reply.untagged).await;
+        let gone = pulled_as.iter().filter(|name| !reply.deleted.is_empty() || reply.untagged.contains(name));
+        self.forget_images(gone.filter_map(|name| Some(name.split_once('@')?.1.to_owned())).collect()).await;
         Ok(reply)
     }
 

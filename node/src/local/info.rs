@@ -129,12 +129,17 @@ impl LocalApi {
             c.image_id = image.as_ref().map_or(c.image_id, |image| image.id.to_string());
             let image = image.as_ref().map(|image| &image.config);
             c.expose(image.map(|image| &image.exposed_ports[..]).unwrap_or_default());
+            if c.state == "running" && self.daemon.runtime.is_paused(&c.task.to_string()) {
+                c.state = "paused".into();
+                c.status.push_str(" (Paused)");
+            }
             let mounted = self.mount_points(&c.task.to_string(), image, c.mounts.clone(), &volumes);
             (c, mounted)
         };
+        let tasks: BTreeMap<String, String> = views.iter().map(|c| (c.id.to_string(), c.task.to_string())).collect();
         let containers = views.into_iter().filter(|c| request.all || is_alive(&c.state)).map(shown);
         let containers = containers.map(|(c, mounted)| pb::Container {
-            id: c.task.to_string(),
+            id: c.id.to_string(),
             name: c.name,
             compose_name: c.compose_name,
             failed_checks: worker.checks(c.task).failures,
@@ -160,17 +165,11 @@ impl LocalApi {
             mounted,
         });
         let mut containers: Vec<pb::Container> = containers.collect();
-        for container in containers.iter_mut().filter(|container| container.state == "running") {
-            if self.daemon.runtime.is_paused(&container.id) {
-                container.state = "paused".into();
-                container.status.push_str(" (Paused)");
-            }
-        }
         if request.size {
             let daemon = Arc::clone(&self.daemon);
             let measure = move || {
                 for container in &mut containers {
-                    let folder = daemon.data.join("containers").join(&container.id);
+                    let folder = daemon.data.join("containers").join(&tasks[&container.id]);
                     let written = bytes_below(&folder.join("upper")) + bytes_below(&folder.join("logs"));
                     let image = daemon.images.get(&container.image).map_or(0, |image| image.size);
                     (container.size_written, container.size_whole) = (written, written + image);

@@ -37,12 +37,18 @@ impl LocalApi {
         {
             return reply;
         }
+        let container = |task: &AssignedTask| {
+            let identity = self.daemon.runtime.identity(&task.id.to_string());
+            identity.and_then(|own| own.id.parse().ok()).unwrap_or(task.id).to_pb()
+        };
         let is_meant = |task: &&AssignedTask| {
             let is_live = task.desired <= DesiredState::Running && !task.state.is_terminal();
             task.spec.is_compose()
-                && (is_live && task.spec.stack() == Some(&request.project) || task.id.to_pb() == request.task)
+                && (is_live && task.spec.stack() == Some(&request.project) || container(task) == request.task)
         };
-        let tasks = worker.table_tasks().await.iter().filter(is_meant).map(own_row).collect();
+        let row = |task| pb::ProjectTask { id: container(task), ..own_row(task) };
+        let tasks = worker.table_tasks().await;
+        let tasks = tasks.iter().filter(is_meant).map(row).collect();
         pb::LookupReply { tasks, ..Default::default() }
     }
 
@@ -128,7 +134,6 @@ impl LocalApi {
 fn own_row(task: &AssignedTask) -> pb::ProjectTask {
     let spec = &task.spec;
     pb::ProjectTask {
-        id: task.id.to_pb(),
         name: format!("{}.{}.{}", spec.name, task.slot, task.id),
         project: spec.stack().unwrap_or_default().to_owned(),
         service: spec.name.clone(),

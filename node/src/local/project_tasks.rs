@@ -9,6 +9,7 @@ use rswarm_client::Daemon;
 use rswarm_client::run_state::{has_stopped, start_result};
 use rswarm_types::TaskId;
 use rswarm_types::id::SHORT_ID_LENGTH;
+use rswarm_types::level::HOME_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::stack::StackVerb;
@@ -18,6 +19,7 @@ use rswarm_worker::Worker;
 use tonic::{Code, Response, Status};
 
 use super::LocalApi;
+use super::containers::refused;
 
 /// Maximum time until the next task of a started service runs. It may wait for its dependencies.
 const STARTED_WITHIN: Duration = Duration::from_secs(300);
@@ -25,8 +27,6 @@ const STARTED_WITHIN: Duration = Duration::from_secs(300);
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum time to ask the managers about a name that this node does not know.
 const FOUND_WITHIN: Duration = Duration::from_secs(5);
-/// Maximum time to ask them about a container that has ended.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
 
 /// Returns the result of a wait for a service and its tasks; `None` = it goes on.
@@ -72,17 +72,12 @@ impl LocalApi {
         let managers = self.managers();
         let (spec, here) = match self.shown(container).await {
             Ok((worker, id)) => {
-                let standing = worker.standing(id).await.filter(|standing| standing.record.spec.is_compose());
-                let Some(standing) = standing else { return Ok(None) };
-                let spec = match standing.container.is_some_and(|own| own.is_running()) {
-                    true => worker
-                        .table_tasks()
-                        .await
-                        .get(id)
-                        .filter(|own| !own.is_standalone())
-                        .map(|own| own.spec.clone()),
-                    false => of_ended(&managers, id, container).await?,
-                };
+                let task = worker.table_tasks().await.get(id).filter(|own| !own.is_standalone()).cloned();
+                let Some(task) = task.filter(|own| own.spec.is_compose()) else { return Ok(None) };
+                // After an update, Docker would no longer have the old container, so its id stands for no service.
+                let container = self.daemon.runtime.identity(&id.to_string()).and_then(|own| own.id.parse().ok());
+                let is_current = worker.containers().await.iter().any(|view| view.id == container.unwrap_or(id));
+                let spec = is_current.then_some(task.spec);
                 (spec, Some((worker, id)))
             }
             Err(error) if error.code() == Code::NotFound => (elsewhere(&managers, container).await?, None),
@@ -93,28 +88,6 @@ impl LocalApi {
             spec,
             here,
         }))
-    }
-}
-
-/// Returns the spec of a container that does not run. After a restart, Docker would still have that container, so its id
-/// stands for its successor. After an update, it does not.
-async fn of_ended(managers: &Daemon, id: TaskId, name: &str) -> Result<Option<Arc<ServiceSpec>>, Status> {
-    let asked = async {
-        let task: Task =
-            Wire::from_pb(managers.control().get_task(pb::Ref { name: id.to_string() }).await?.into_inner())
-                .map_err(rswarm_api::status::from_wire)?;
-        let all =
-            managers.tasks(pb::ListTasksRequest { service: task.service.to_string(), ..Default::default() }).await?;
-        let is_replaced = all.iter().any(|other| other.is_active() && other.spec.task != task.spec.task);
-        let names_slot = task.spec.container_name(task.slot) == name.trim_start_matches('/');
-        Ok::<_, Status>((names_slot || !is_replaced).then_some(task.spec))
-    };
-    match tokio::time::timeout(ANSWER_WITHIN, asked).await {
-        Ok(Err(error)) if error.code() == Code::NotFound => Ok(None),
-        Ok(Ok(spec)) => Ok(spec),
-        _ => Err(Status::already_exists(format!(
-            "cannot tell whether {name} has a successor; on a manager, use rswarm compose stop or start"
-        ))),
     }
 }
 
@@ -156,25 +129,44 @@ async fn look_up<T>(
 impl ProjectService {
     /// Stops the service, and waits until it has no container.
     pub(super) async fn stop(&self, order: &StopOrder) -> Result<(), Status> {
+        if let Some((worker, id)) = self.alone().await {
+            return worker.stop_alone(id, order.clone()).await.map_err(|error| refused(&error));
+        }
         self.switch(StackVerb::Stop, order).await?;
         let grace = order.grace.or(self.spec.task.container.stop_grace).unwrap_or_default();
         // The container stops at once, as in Docker. Only the managers know of a successor.
         if let Some((worker, id)) = &self.here {
-            worker.stop_container(*id, order.clone()).await.map_err(|error| super::containers::refused(&error))?;
+            worker.stop_container(*id, order.clone()).await.map_err(|error| refused(&error))?;
         }
         self.until("stopped", STOPPED_WITHIN + grace, &|_, tasks| has_stopped(tasks).then_some(Ok(()))).await
     }
 
     /// Starts the service, and waits until its container runs.
     pub(super) async fn start(&self) -> Result<(), Status> {
+        if let Some((worker, id)) = self.alone().await {
+            return worker.start_alone(id).await.map_err(|error| refused(&error));
+        }
         self.switch(StackVerb::Start, &StopOrder::default()).await?;
         self.until("started", STARTED_WITHIN, &start_result).await
     }
 
     /// Like [`Self::start`], and replaces a container that runs.
     pub(super) async fn restart(&self, order: &StopOrder) -> Result<(), Status> {
+        if self.alone().await.is_some() {
+            return self.start().await;
+        }
         self.switch(StackVerb::Restart, order).await?;
         self.until("started", STARTED_WITHIN, &start_result).await
+    }
+
+    /// Returns the service's only container, if it is on this node and no manager answers.
+    async fn alone(&self) -> Option<(&Worker, TaskId)> {
+        let is_single = self.spec.mode != ServiceMode::Global && self.spec.tasks_at_most() <= 1;
+        let (worker, id) = self.here.as_ref().filter(|(worker, _)| is_single && worker.level() >= HOME_LEVEL)?;
+        let (mut control, name) = (self.managers.control(), &self.spec.name);
+        let is_alone = worker.connected().is_none()
+            || look_up(name, control.get_service(pb::Ref { name: name.clone() })).await.is_err();
+        is_alone.then_some((worker, *id))
     }
 
     /// Returns whether the container runs on this node, which can restart it without a manager.

@@ -29,7 +29,7 @@ use crate::membership::requests::{Message, Order, Reply};
 use crate::membership::resume::{Identity, current_addresses};
 use crate::membership::runner::{self, Shell};
 use crate::view::{Member, Route, View};
-use crate::worker_role::{OwnWorker, RunningWorker};
+use crate::worker_role::{OwnWorker, RunningWorker, data_path_now};
 
 /// Free space in bytes that a manager needs to start after a full disk: for another log segment and a snapshot.
 const ROOM_BYTES: u64 = 32 << 20;
@@ -125,10 +125,17 @@ impl Owner {
         }
     }
 
+    fn lacks_address(&self) -> bool {
+        self.daemon.data.node().ok().flatten().is_some_and(|file| data_path_now(&self.daemon, &file).is_none())
+    }
+
     /// Returns whether this node must use another address from now on.
     fn has_moved(&mut self) -> bool {
         let there = local_addresses();
         if let Some(own) = &self.own_worker {
+            if own.lacks_address {
+                return !self.lacks_address();
+            }
             return !there.iter().any(|local| local.address == own.address);
         }
         let (Some(identity), Some(running)) = (&self.identity, &self.worker) else { return false };
@@ -451,6 +458,7 @@ impl Shell for Owner {
             is_first_since_boot: self.is_first_since_boot,
             files,
             has_own_worker: self.own_worker.is_some(),
+            lacks_address: self.identity.is_none() && self.lacks_address(),
             has_own_containers: self.daemon.has_own_containers() || self.has_build_leftovers(),
             worker: worker.map(|worker| worker_facts(worker, advertise)),
             manager: self.manager.as_ref().map(OwnManager::facts),

@@ -99,6 +99,7 @@ mod tests {
             addresses: vec![(EDGE_NETWORK, std::net::Ipv4Addr::LOCALHOST.into())],
             ingress: Default::default(),
             hostname: String::new(),
+            container: None,
         };
         // After a rollback, the old tasks have a higher version than the canaries.
         let endpoints = [(1, 1, 4), (2, 1, 5), (3, 1, 6), (4, 2, 5)].map(endpoint).into();

@@ -189,6 +189,13 @@ pub fn dns(ports: DnsPorts) -> Table {
     Table { chains: BTreeMap::from([("out".into(), out)]), sets: BTreeMap::new() }
 }
 
+/// Adds a rule to a table from [`dns`] that sends the container's connections for one address to another one.
+pub(super) fn redirect(dns: &mut Table, from: IpAddr, to: IpAddr) {
+    for chain in dns.chains.values_mut() {
+        chain.rules.push(rule().destination_is(from).dnat_to_address(to).rule());
+    }
+}
+
 pub(super) fn mark(node: u16) -> Vec<u8> {
     (MARK | u32::from(node)).to_ne_bytes().to_vec()
 }

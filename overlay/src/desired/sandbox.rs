@@ -8,11 +8,12 @@ use ipnet::IpNet;
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask};
 use rswarm_types::network::Addresses;
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::{MacvlanMode, MacvlanParent};
+use rswarm_types::spec::{MacvlanMode, MacvlanParent, NetworkDriver};
 use rswarm_types::standalone::{gateway_priority, link_local_addresses};
 
 use super::{
     Isolation, View, bridges, gateway_interface, hardware_address, has_gateway, has_way_out, interface, isolation,
+    rules,
 };
 use crate::model::ruleset::Table;
 use crate::model::{Link, LinkEnd, LinkKind, Mac, Namespace, NamespaceKey, Route, RoutingRule, Version, names};
@@ -47,7 +48,7 @@ fn link_local_bits(address: IpAddr) -> u8 {
 pub(super) fn sandbox(
     view: &View<'_>,
     task: &AssignedTask,
-    redirection: Option<Arc<Table>>,
+    mut redirection: Option<Arc<Table>>,
     veths: &mut Vec<(LinkEnd, LinkEnd)>,
 ) -> Result<(Namespace, Addresses), String> {
     let mut namespace = Namespace::new_born();
@@ -92,9 +93,34 @@ pub(super) fn sandbox(
     let entrance = bridges::add_to_sandbox(view, task, &mut namespace);
     if has_gateway(task, &view.assignments.networks) {
         add_gateway(view, task, &mut namespace)?;
+        if let Some(table) = redirection.as_mut().filter(|_| task.spec.is_compose()) {
+            lead_to_host(view, task, table, &mut namespace);
+        }
     }
     namespace.tables.extend(redirection.map(|table| (names::dns_table(), table)));
     Ok((namespace, entrance))
+}
+
+/// Lets a project's container reach its node at the gateway address of each overlay network, as on Compose's bridges.
+/// The host cannot have these addresses itself, because its LAN may use them.
+fn lead_to_host(view: &View<'_>, task: &AssignedTask, table: &mut Arc<Table>, namespace: &mut Namespace) {
+    let networks = task.chosen_attachments().filter_map(|place| view.assignments.networks.get(place.network));
+    let networks = networks.filter(|network| network.driver == NetworkDriver::Overlay && !network.internal);
+    for address in networks.flat_map(|network| &network.blocks).map(|block| block.gateway) {
+        let mut hosts = view.facts.gateway.nets().map(|net| net.addr());
+        let Some(host) = hosts.find(|host| Version::of(*host) == Version::of(address)) else { continue };
+        rules::redirect(Arc::make_mut(table), address, host);
+        // The route gives these connections the container's address on the gateway as their source.
+        let (via, device) = (Some(host), gateway_interface(task));
+        namespace.routes.insert(Route {
+            table: TABLE_MAIN,
+            to: address.into(),
+            via,
+            device,
+            is_onlink: false,
+            source: None,
+        });
+    }
 }
 
 /// Returns whether no other network of the task has a higher priority for the default route (`--gw-priority`). Internal

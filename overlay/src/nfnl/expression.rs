@@ -690,6 +690,11 @@ impl Expressions {
         self.load(&octets(address), 0).load(&port.to_be_bytes(), words(version)).dnat(version, true)
     }
 
+    /// Sets the destination to this address, and keeps the port.
+    pub fn dnat_to_address(self, address: IpAddr) -> Self {
+        self.load(&octets(address), 0).dnat(Version::of(address), false)
+    }
+
     /// Translates the destination to the address in the first registers, and the port in the following one.
     fn dnat(self, version: Version, has_port: bool) -> Self {
         self.add("nat", |a| {

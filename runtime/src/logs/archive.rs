@@ -33,6 +33,9 @@ pub struct LogOwner {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptLog {
     pub owner: LogOwner,
+    /// See [`crate::Identity::id`]; empty = the container had none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub container: String,
     /// Milliseconds since 1970.
     pub started_ms: u64,
     pub ended_ms: u64,

@@ -222,6 +222,20 @@ impl Reader {
     }
 }
 
+/// Counts the lines of a log, up to a limit.
+pub(crate) fn lines_up_to(logs: &Path, limit: u64) -> io::Result<u64> {
+    let mut lines = 0;
+    for (n, (place, _)) in places(logs).enumerate() {
+        if lines >= limit {
+            break;
+        }
+        if let Some(mut file) = LogFile::open(logs, place)? {
+            lines += count_lines(&mut file, n == 0)?.0;
+        }
+    }
+    Ok(lines.min(limit))
+}
+
 /// Counts the lines that end in a file, and returns their number and the size of the parsed records.
 ///
 /// If `is_newest`, this includes incomplete lines.

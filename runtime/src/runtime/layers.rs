@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::journals::{self, ASIDE, Journal, MountedFile, Stamp};
 use super::remove::{free_project, gone};
 use super::turns::Turn;
-use super::{ContainerState, Inner, Runtime, Shelf};
+use super::{ContainerState, Identity, Inner, Runtime, Shelf};
 use crate::plan::ContainerPlan;
 use crate::state::{AGAIN, StateDir};
 use crate::volume::quota::{self, project_of};
@@ -66,6 +66,9 @@ struct Record {
     image_id: String,
     spec: Vec<u8>,
     files: Vec<MountedFile>,
+    /// `None` = the container has the id of its present task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    identity: Option<Identity>,
 }
 
 /// A folder in [`LAYERS`].
@@ -99,10 +102,40 @@ impl Runtime {
             let files = journals::mounted_files(&plan)?;
             let _slot = lock_slot(&inner, &slot.name)?;
             let scratch = new_scratch(&inner, &slot.name)?;
-            Record { run, owner: slot.owner, image_id: slot.image_id, spec: slot.spec, files }.write(&scratch)?;
+            let LayerSlot { owner, image_id, spec, .. } = slot.clone();
+            Record { run, owner, image_id, spec, files, identity: plan.identity }.write(&scratch)?;
             rename(&scratch, &folder_of(&inner, &id, &slot.name))
         };
         crate::blocking(adopt).await?
+    }
+
+    /// Returns the identity for the next run in a slot: that of the stopped container whose layer it will get, or else
+    /// a new one. `has_crashed` tells whether the restart policy follows the end of that run.
+    ///
+    /// # Errors
+    /// If a record cannot be read.
+    pub async fn next_identity(
+        &self,
+        new: Identity,
+        slot: LayerSlot,
+        has_crashed: impl Fn(&str) -> bool,
+    ) -> io::Result<Identity> {
+        let (inner, id) = (Arc::clone(&self.inner), new.id.clone());
+        let find = move || {
+            let _slot = lock_slot(&inner, &slot.name)?;
+            let earlier = records(&inner, |layer| layer.slot == slot.name)?;
+            let run = earlier.iter().map(|(_, old)| old.run + 1).max().unwrap_or_default() + 1;
+            let (running, stopped) = sort_out(&inner, &id, &slot, earlier)?;
+            let kept = predecessor(&running, &stopped).filter(|(.., is_same)| *is_same);
+            io::Result::Ok((run, kept.map(|(layer, old, _)| (layer.container.clone(), old.identity.clone()))))
+        };
+        let (run, kept) = crate::blocking(find).await??;
+        let Some((task, old)) = kept else { return Ok(Identity { run, ..new }) };
+        let old = old.unwrap_or_else(|| {
+            let created_ms = self.made_at(&task).map_or(new.created_ms, |at| at.0);
+            Identity { id: task.clone(), created_ms, ..new }
+        });
+        Ok(Identity { run, restarts: if has_crashed(&task) { old.restarts + 1 } else { 0 }, ..old })
     }
 
     /// Returns the slots with a layer whose container was removed, each with that container's id.
@@ -184,6 +217,20 @@ pub(super) fn provide(inner: &Inner, plan: &ContainerPlan, slot: &LayerSlot) -> 
     rename(&upper, &dir.join(UPPER))
 }
 
+/// Gives a stopped container its layer again, if a successor has taken it and has then failed to start.
+pub(super) fn take_back(inner: &Inner, plan: &ContainerPlan, slot: &LayerSlot) -> io::Result<()> {
+    let of_slot = records(inner, |layer| layer.slot == slot.name)?;
+    if of_slot.is_empty() || of_slot.iter().any(|(layer, _)| layer.container == plan.id) {
+        return Ok(());
+    }
+    let (running, stopped) = sort_out(inner, &plan.id, slot, of_slot)?;
+    if !predecessor(&running, &stopped).is_some_and(|(.., is_same)| *is_same) {
+        return Err(io::Error::other("a later task has replaced this container"));
+    }
+    gone(fs::remove_dir(inner.dir(&plan.id).join(UPPER)))?;
+    provide(inner, plan, slot)
+}
+
 /// Shelves a file's journals for a new slot. If `up` follows `down` at once, the old slot's layer still has them.
 fn shelve_from_other_slots(inner: &Inner, file: &MountedFile, slot: &LayerSlot) -> io::Result<()> {
     let all = records(inner, |_| true)?.into_iter().flat_map(|(_, record)| record.files);
@@ -230,21 +277,11 @@ fn continue_slot(
     earlier: Vec<(Layer, Record)>,
 ) -> io::Result<PathBuf> {
     let LayerSlot { owner, image_id, spec, .. } = slot.clone();
-    let mut record = Record { run: 0, owner, image_id, spec, files };
-    let (mut stopped, mut overlaps) = (Vec::new(), false);
-    for (layer, old) in earlier {
-        record.run = record.run.max(old.run + 1);
-        if layer.container != plan.id && layer.is_in_use(inner) {
-            layer.check_unshared(inner, &old, &record)?;
-            overlaps = true;
-        } else {
-            let is_same = old.image_id == slot.image_id && (slot.is_same_spec)(&old.spec, &slot.spec)?;
-            stopped.push((layer, old, is_same));
-        }
-    }
-    // With start-first, the predecessor still runs, and all stopped containers are older. If such an update has failed,
-    // the slot's own layer is not the newest one.
-    let predecessor = if overlaps { None } else { stopped.iter().max_by_key(|(_, old, is_same)| (*is_same, old.run)) };
+    let run = earlier.iter().map(|(_, old)| old.run + 1).max().unwrap_or_default();
+    let record = Record { run, owner, image_id, spec, files, identity: plan.identity.clone() };
+    let (running, stopped) = sort_out(inner, &plan.id, slot, earlier)?;
+    running.iter().try_for_each(|(layer, old, _)| layer.check_unshared(inner, old, &record))?;
+    let predecessor = predecessor(&running, &stopped);
     let journals = match predecessor {
         Some((layer, old, _)) => layer.valid_journals(inner, old, &record)?,
         None => Vec::new(),
@@ -258,6 +295,32 @@ fn continue_slot(
         layer.discard(inner)?;
     }
     Ok(own)
+}
+
+/// A layer of a slot, and whether it has the image and the spec of the slot's new container.
+type Earlier = (Layer, Record, bool);
+
+/// Divides a slot's layers into those of other running containers, and those of stopped ones.
+fn sort_out(
+    inner: &Inner,
+    id: &str,
+    slot: &LayerSlot,
+    layers: Vec<(Layer, Record)>,
+) -> io::Result<(Vec<Earlier>, Vec<Earlier>)> {
+    let (mut running, mut stopped) = (Vec::new(), Vec::new());
+    for (layer, old) in layers {
+        let is_same = old.image_id == slot.image_id && (slot.is_same_spec)(&old.spec, &slot.spec)?;
+        let is_running = layer.container != id && layer.is_in_use(inner);
+        if is_running { &mut running } else { &mut stopped }.push((layer, old, is_same));
+    }
+    Ok((running, stopped))
+}
+
+/// Returns the layer whose files or journals a new container gets.
+fn predecessor<'a>(running: &[Earlier], stopped: &'a [Earlier]) -> Option<&'a Earlier> {
+    // With start-first, the predecessor still runs, and all stopped containers are older. If such an update has failed,
+    // the slot's own layer is not the newest one.
+    stopped.iter().filter(|_| running.is_empty()).max_by_key(|(_, old, is_same)| (*is_same, old.run))
 }
 
 /// Saves the layer of a container whose folder is about to be removed, if its slot may continue with it.

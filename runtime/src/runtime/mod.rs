@@ -4,6 +4,7 @@ mod adopt;
 mod cgroups;
 mod enter;
 mod gates;
+mod identity;
 mod in_place;
 mod journals;
 mod keep_logs;
@@ -55,6 +56,7 @@ pub(crate) use remove::gone;
 
 pub use enter::{Entered, ExecError, ExecOutcome, InwardHalf, OutwardHalf};
 pub use gates::Frozen;
+pub use identity::Identity;
 pub use journals::Journal;
 pub use layers::LayerSlot;
 pub use shelf::Shelf;
@@ -289,8 +291,16 @@ impl Runtime {
     /// # Cancel safety
     /// The same as for [`Runtime::start`].
     pub async fn start_again(&self, plan: ContainerPlan) -> Result<Started, StartError> {
+        self.start_again_in(None, plan).await
+    }
+
+    /// Like [`Runtime::start_again`]. The container gets its files back from a successor that could not start.
+    ///
+    /// # Errors
+    /// Like [`Runtime::start_again`], and if a container with another image or spec has replaced this one.
+    pub async fn start_again_in(&self, slot: Option<LayerSlot>, plan: ContainerPlan) -> Result<Started, StartError> {
         let inner = Arc::clone(&self.inner);
-        let started = crate::blocking_in(&self.inner.tasks, move || start::start_again(&inner, plan));
+        let started = crate::blocking_in(&self.inner.tasks, move || start::start_again(&inner, plan, slot.as_ref()));
         started.await.unwrap_or_else(|error| Err(StartError::other(error.to_string())))
     }
 
@@ -583,17 +593,17 @@ impl Runtime {
         let inner = Arc::clone(&self.inner);
         let has_ended = move |id: &str| !matches!(inner.state_of(id), Some(ContainerState::Running { .. }));
         let place = |source: LogSource| {
-            let kept = self.inner.archive().folder_of(&source.id);
-            let logs = kept.unwrap_or_else(|| self.inner.dir(&source.id).join("logs"));
+            let logs = self.inner.log_folder(&source.id);
             (source, logs)
         };
         logs::stream(sources.into_iter().map(place).collect(), follow, has_ended).boxed()
     }
 
-    /// Returns the containers that mount a volume.
+    /// Returns the containers that mount a volume. Earlier runs and replaced containers hold none.
     pub fn volume_users(&self, name: &str) -> Vec<String> {
         let table = self.inner.table();
-        table.iter().filter(|(_, entry)| entry.volumes.iter().any(|v| v == name)).map(|(id, _)| id.clone()).collect()
+        let users = table.iter().filter(|(id, entry)| entry.volumes.iter().any(|v| v == name) && !table.is_earlier(id));
+        users.map(|(id, entry)| entry.identity.as_ref().map_or(id, |own| &own.id).clone()).collect()
     }
 
     /// Stops counting a container as a user of this volume, because the container is being removed.

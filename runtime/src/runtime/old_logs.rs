@@ -18,6 +18,11 @@ impl Inner {
         lock(&self.archive)
     }
 
+    /// Returns the folder of a container's log, whether it is kept or not.
+    pub(super) fn log_folder(&self, id: &str) -> std::path::PathBuf {
+        self.archive().folder_of(id).unwrap_or_else(|| self.dir(id).join("logs"))
+    }
+
     fn keep_log(&self, id: &str, has_failed: bool, age: Duration) -> io::Result<()> {
         let Some(owner) = self.table().get(id).and_then(|entry| entry.log_owner.clone()) else { return Ok(()) };
         let (dir, now_ms) = (self.dir(id), ms(SystemTime::now()));
@@ -27,11 +32,12 @@ impl Inner {
             Some(ContainerState::Running { .. }) | None => return Ok(()),
         };
         let started_ms = dir.started_at_ns()?.map_or(ended_ms, |ns| ns / NS_PER_MS);
+        let container = self.identity(id).map(|identity| identity.id).unwrap_or_default();
         let mut archive = self.archive();
         archive.add(
             id,
             &dir.join("logs"),
-            KeptLog { owner, started_ms, ended_ms, has_failed, ..KeptLog::default() },
+            KeptLog { owner, container, started_ms, ended_ms, has_failed, ..KeptLog::default() },
         )?;
         archive.trim(now_ms, age, 0)
     }

@@ -99,9 +99,13 @@ pub(super) fn start(inner: &Arc<Inner>, plan: ContainerPlan, slot: Option<&Layer
         && let Err(error) = layers::provide(inner, &order.plan, slot)
     {
         clean(inner, &dir, &order);
-        return Err(StartError::other(format!("cannot keep the container's files: {error}")));
+        return Err(without_files(error));
     }
     launch(inner, &dir, &order).inspect_err(|_| clean(inner, &dir, &order))
+}
+
+fn without_files(error: io::Error) -> StartError {
+    StartError::other(format!("cannot keep the container's files: {error}"))
 }
 
 fn make(dir: &StateDir, id: &str) -> Result<(), StartError> {
@@ -131,7 +135,11 @@ pub(super) fn lay_out(inner: &Inner, plan: ContainerPlan) -> Result<(), StartErr
 }
 
 /// Restarts a container that has exited. Unlike [`start`], keeps the files that it wrote, and its logs.
-pub(super) fn start_again(inner: &Arc<Inner>, plan: ContainerPlan) -> Result<Started, StartError> {
+pub(super) fn start_again(
+    inner: &Arc<Inner>,
+    plan: ContainerPlan,
+    slot: Option<&LayerSlot>,
+) -> Result<Started, StartError> {
     let id = plan.id.clone();
     match inner.state_of(&id) {
         None => return Err(StartError::other(format!("no such container: {id}"))),
@@ -140,6 +148,9 @@ pub(super) fn start_again(inner: &Arc<Inner>, plan: ContainerPlan) -> Result<Sta
     }
     let dir = inner.dir(&id);
     let order = order(inner, plan);
+    if let Some(slot) = slot {
+        layers::take_back(inner, &order.plan, slot).map_err(without_files)?;
+    }
     let io =
         |error: io::Error| StartError::other(format!("cannot replace the state of the container's last run: {error}"));
     fs::write(dir.join(AGAIN), "").and_then(|()| forget_run(inner, &dir, &order)).map_err(io)?;

@@ -23,6 +23,7 @@ pub(super) struct Entry {
     /// Total time for which copies of its volumes have frozen the container.
     pub frozen_for: Duration,
     pub log_owner: Option<crate::LogOwner>,
+    pub identity: Option<super::Identity>,
 }
 
 impl Entry {
@@ -32,7 +33,13 @@ impl Entry {
         let argv = plan.map(|plan| plan.argv.clone()).unwrap_or_default();
         let log_owner = plan.and_then(|plan| plan.log_owner.clone());
         let cgroup = order.map(|order| order.cgroup.clone());
-        Self { init, argv, volumes, cgroup, frozen_for: Duration::ZERO, log_owner }
+        let identity = plan.and_then(|plan| plan.identity.clone());
+        Self { init, argv, volumes, cgroup, frozen_for: Duration::ZERO, log_owner, identity }
+    }
+
+    /// See [`super::Identity::run`]; 0 = the container has no identity.
+    pub fn run(&self) -> u64 {
+        self.identity.as_ref().map_or(0, |identity| identity.run)
     }
 }
 
@@ -52,6 +59,13 @@ impl Table {
 
     pub fn iter(&self) -> impl Iterator<Item = (&String, &Entry)> {
         self.entries.iter()
+    }
+
+    /// Returns whether a container has stopped, and a later one has continued or replaced it in its slot.
+    pub fn is_earlier(&self, id: &str) -> bool {
+        let Some(own) = self.get(id).filter(|own| own.log_owner.is_some()) else { return false };
+        !matches!(self.state(id), Some(ContainerState::Running { .. }))
+            && self.entries.values().any(|other| other.log_owner == own.log_owner && other.run() > own.run())
     }
 
     /// Returns the volume names of the folders in place that a container can write.

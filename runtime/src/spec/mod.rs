@@ -148,6 +148,7 @@ pub fn container_plan(
         ulimits: ulimits(&spec.ulimits, defaults.open_files),
         oom_score_adj: spec.oom_score_adj,
         log_owner: None,
+        identity: None,
         resources: PlannedResources { cpu_shares: sandbox.host.cpu_shares, ..resources(&service.task.resources) },
         labels: spec.labels.clone(),
         log: service.task.log_driver.as_ref().map_or_else(LogPlan::default, log_plan),

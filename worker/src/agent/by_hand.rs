@@ -42,6 +42,7 @@ impl Agent {
                 }
                 Ok(())
             }
+            Call::Switch(_, switch) => self.switch(task, switch),
             Call::Kill(..) | Call::Restart(..) if !is_running => Err(not_running()),
             Call::Kill(_, libc::SIGKILL) => {
                 self.signal(id, StopSignal::Kill);
@@ -53,8 +54,11 @@ impl Agent {
             }
             Call::Remove { force: false, .. } if is_running => Err(CallError::Running(name(task))),
             Call::Remove { volumes, keeps_log, .. } => {
-                let local = self.local(id);
-                (local.removed_by_hand, local.keeps_volumes, local.drops_log) = (true, !volumes, !keeps_log);
+                let earlier = if keeps_log { Vec::new() } else { self.earlier_runs(task) };
+                for run in earlier.into_iter().chain([id]) {
+                    let local = self.local(run);
+                    (local.removed_by_hand, local.keeps_volumes, local.drops_log) = (true, !volumes, !keeps_log);
+                }
                 if is_running {
                     self.signal(id, StopSignal::Kill);
                 }
@@ -79,6 +83,17 @@ impl Agent {
                 Err(of_service(&name(task), &task.spec.name))
             }
         }
+    }
+
+    /// Returns the stopped runs and containers that a project's container hides. They would appear after its removal.
+    fn earlier_runs(&self, task: &AssignedTask) -> Vec<TaskId> {
+        let run = |id| self.host.identity(id).map_or(0, |identity| identity.run);
+        let is_earlier = |other: &&Arc<AssignedTask>| {
+            (other.service, other.slot) == (task.service, task.slot)
+                && self.found.get(&other.id).is_some_and(|container| !container.is_running())
+                && run(other.id) <= run(task.id)
+        };
+        self.assigned.values().filter(|other| task.spec.is_compose() && is_earlier(other)).map(|it| it.id).collect()
     }
 
     /// Returns the state of a service's container in the same format as that of a standalone container.
@@ -112,13 +127,15 @@ impl Agent {
             Some(Container::Running { started_at_ms, .. }) => TimestampMs(*started_at_ms),
             _ => status.at,
         };
+        let identity = self.host.identity(id);
         Some(Standing {
             record: Standalone {
                 id,
                 host: Arc::clone(&spec.task.container.host),
                 spec: Arc::new(spec),
                 image,
-                created,
+                created: identity.as_ref().map_or(created, |identity| TimestampMs(identity.created_ms)),
+                restarts: identity.map_or(0, |identity| identity.restarts) + local.revivals,
                 last,
                 ..Standalone::default()
             },

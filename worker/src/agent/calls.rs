@@ -35,6 +35,8 @@ pub enum Call {
     Change(TaskId, Box<ContainerChange>),
     /// Restarts a service's container without replacing its task. The sender gets the result of the start.
     Restart(TaskId, StopOrder, oneshot::Sender<Result<(), StartFailure>>),
+    /// Records a `stop` of a project's container, or starts it, while no manager answers.
+    Switch(TaskId, rswarm_types::task::Switch),
 }
 
 impl Call {
@@ -42,7 +44,7 @@ impl Call {
         match self {
             Self::Create(record) => record.id,
             Self::Start(id) | Self::Stop(id, _) | Self::Kill(id, _) | Self::Remove { id, .. } => *id,
-            Self::Join(id, _) | Self::Change(id, _) | Self::Restart(id, ..) => *id,
+            Self::Join(id, _) | Self::Change(id, _) | Self::Restart(id, ..) | Self::Switch(id, _) => *id,
         }
     }
 }
@@ -91,7 +93,7 @@ impl Agent {
             return self.call_on_task(&task, call);
         }
         match call {
-            Call::Restart(id, ..) => Err(CallError::NotFound(id.to_string())),
+            Call::Restart(id, ..) | Call::Switch(id, _) => Err(CallError::NotFound(id.to_string())),
             Call::Create(record) => self.create(*record),
             Call::Start(id) => {
                 let record = self.record(id)?;

@@ -15,6 +15,8 @@ use crate::view::{labels, task_name};
 /// Details of a container for its events, as last published.
 #[derive(Default)]
 pub(super) struct ContainerFacts {
+    /// The id that users know.
+    container: TaskId,
     /// Name, image and labels of the container.
     attributes: BTreeMap<String, String>,
     /// Named volumes of the container: name, target and driver.
@@ -27,7 +29,8 @@ pub(super) struct ContainerFacts {
 
 impl Agent {
     fn portrait(&self, id: TaskId) -> ContainerFacts {
-        let Some(task) = self.assigned.get(&id) else { return ContainerFacts::default() };
+        let facts = ContainerFacts { container: self.host.container_of(id), ..ContainerFacts::default() };
+        let Some(task) = self.assigned.get(&id) else { return facts };
         let node = self.merged.as_ref().map(|table| table.node.id).unwrap_or_default();
         let container = &task.spec.task.container;
         let mut attributes = labels(task, node);
@@ -43,19 +46,22 @@ impl Agent {
         let wanted = task.spec.task.networks.iter().filter_map(|network| network.target.parse().ok());
         let mesh = self.merged.iter().flat_map(|table| table.networks.iter()).filter(|network| network.ingress);
         let networks = wanted.chain(mesh.filter(|_| !task.ingress.is_empty()).map(|mesh| mesh.id)).collect();
-        ContainerFacts { attributes, volumes: volumes.collect(), networks, ..ContainerFacts::default() }
+        ContainerFacts { attributes, volumes: volumes.collect(), networks, ..facts }
     }
 
-    fn tell(&self, id: TaskId, told: &ContainerFacts, action: impl Into<String>, more: &[(&str, String)]) {
+    fn tell(&self, told: &ContainerFacts, action: impl Into<String>, more: &[(&str, String)]) {
         let mut attributes = told.attributes.clone();
         attributes.extend(more.iter().map(|(key, value)| ((*key).to_owned(), value.clone())));
-        self.host.tell("container", action.into(), id.to_string(), attributes);
+        self.host.tell("container", action.into(), told.container.to_string(), attributes);
     }
 
-    fn tell_volumes(&self, id: TaskId, told: &ContainerFacts, action: &str) {
+    fn tell_volumes(&self, told: &ContainerFacts, action: &str) {
         for (name, target, driver) in &told.volumes {
-            let attributes =
-                [("container", id.to_string()), ("destination", target.clone()), ("driver", driver.clone())];
+            let attributes = [
+                ("container", told.container.to_string()),
+                ("destination", target.clone()),
+                ("driver", driver.clone()),
+            ];
             let attributes = attributes.map(|(key, value)| (key.to_owned(), value)).into();
             self.host.tell("volume", action.into(), name.clone(), attributes);
         }
@@ -74,14 +80,14 @@ impl Agent {
     /// Publishes the creation of a container, which may start later.
     pub(super) fn tell_creation(&mut self, id: TaskId) {
         let told = self.portrait(id);
-        self.tell(id, &told, "create", &[]);
+        self.tell(&told, "create", &[]);
         self.told.insert(id, told);
     }
 
     /// Publishes an action on a container. Its name or networks may have changed since the last event.
     pub(super) fn tell_deed(&mut self, id: TaskId, action: &str, more: &[(&str, String)]) {
         let now = self.portrait(id);
-        self.tell(id, &now, action, more);
+        self.tell(&now, action, more);
         if let Some(told) = self.told.get_mut(&id) {
             told.attributes = now.attributes;
         }
@@ -92,8 +98,8 @@ impl Agent {
         let Some(mut told) = self.told.remove(&id) else { return };
         if told.is_running {
             let now = self.portrait(id).networks;
-            self.tell_networks(id, told.networks.difference(&now), "disconnect");
-            self.tell_networks(id, now.difference(&told.networks), "connect");
+            self.tell_networks(told.container, told.networks.difference(&now), "disconnect");
+            self.tell_networks(told.container, now.difference(&told.networks), "connect");
             told.networks = now;
         }
         self.told.insert(id, told);
@@ -104,12 +110,12 @@ impl Agent {
         let is_standalone = self.assigned.get(&id).is_some_and(|task| task.is_standalone());
         let is_new = !self.told.contains_key(&id) && !is_standalone;
         let told = ContainerFacts { is_running: true, ..self.portrait(id) };
-        if is_new {
-            self.tell(id, &told, "create", &[]);
+        if is_new && told.container == id {
+            self.tell(&told, "create", &[]);
         }
-        self.tell_networks(id, told.networks.iter(), "connect");
-        self.tell_volumes(id, &told, "mount");
-        self.tell(id, &told, "start", &[]);
+        self.tell_networks(told.container, told.networks.iter(), "connect");
+        self.tell_volumes(&told, "mount");
+        self.tell(&told, "start", &[]);
         self.told.insert(id, told);
     }
 
@@ -136,13 +142,13 @@ impl Agent {
                 _ => (crate::local::rules::LOST_CODE, false),
             };
             if is_oom {
-                self.tell(id, &told, "oom", &[]);
+                self.tell(&told, "oom", &[]);
             }
-            self.tell(id, &told, "die", &[("exitCode", code.to_string())]);
-            self.tell_networks(id, told.networks.iter(), "disconnect");
-            self.tell_volumes(id, &told, "unmount");
+            self.tell(&told, "die", &[("exitCode", code.to_string())]);
+            self.tell_networks(told.container, told.networks.iter(), "disconnect");
+            self.tell_volumes(&told, "unmount");
             if std::mem::take(&mut told.is_stopped) {
-                self.tell(id, &told, "stop", &[]);
+                self.tell(&told, "stop", &[]);
             }
             told.is_running = false;
             self.told.insert(id, told);
@@ -159,7 +165,7 @@ impl Agent {
                 StopSignal::Number(number) => number,
             };
             told.is_stopped |= sent == StopSignal::Stop;
-            self.tell(id, &told, "kill", &[("signal", number.to_string())]);
+            self.tell(&told, "kill", &[("signal", number.to_string())]);
         }
         self.told.insert(id, told);
     }
@@ -175,13 +181,15 @@ impl Agent {
         if let Some(told) = self.told.get(&id)
             && was != Some(std::mem::discriminant(wellness))
         {
-            self.tell(id, told, format!("health_status: {word}"), &[]);
+            self.tell(told, format!("health_status: {word}"), &[]);
         }
     }
 
     pub(super) fn tell_removal(&mut self, id: TaskId) {
-        if let Some(told) = self.told.remove(&id) {
-            self.tell(id, &told, "destroy", &[]);
+        if let Some(told) = self.told.remove(&id)
+            && self.told.values().all(|other| other.container != told.container)
+        {
+            self.tell(&told, "destroy", &[]);
         }
     }
 }

@@ -31,6 +31,7 @@ use crate::plan::{Container, Local, Locals, Moment, Orders, Planner, Step, Welln
 use crate::shared::Shared;
 use crate::view::{ContainerView, standalone_view, view};
 
+mod alone;
 mod build_sandboxes;
 mod by_hand;
 mod calls;
@@ -158,6 +159,8 @@ pub struct Agent {
     /// Set if a task may be waiting for a managed volume.
     holds_tasks: bool,
     is_host_stopping: bool,
+    /// Whether the last plan had a session, and the time at which this node last had one.
+    session: (bool, u64),
 }
 
 impl Agent {
@@ -210,10 +213,13 @@ impl Agent {
             told: BTreeMap::new(),
             holds_tasks: false,
             is_host_stopping: false,
+            session: (false, 0),
         };
         if let Some(orders) = remembered.orders {
             agent.shared.seen.send_replace(orders.log_id);
+            agent.shared.volumes.order(&orders, Orders::Remembered);
             agent.adopt(orders, false);
+            agent.hold_tasks();
         }
         agent
     }
@@ -316,7 +322,10 @@ impl Agent {
             }
             let settled = self.shared.settled.borrow().clone();
             let has_session = self.shared.news.borrow().connected.is_some();
-            let moment = Moment { orders: self.trust, has_session, now_ms: self.now_ms(), settled: &settled };
+            let now_ms = self.now_ms();
+            let session_ended_ms = if has_session || self.session.0 { now_ms } else { self.session.1 };
+            self.session = (has_session, session_ended_ms);
+            let moment = Moment { orders: self.trust, has_session, session_ended_ms, now_ms, settled: &settled };
             let plan = self.planner.plan(&orders, &mut self.tasks, moment);
             self.planned.extend(plan.looked_at);
             let mut must_plan_again = false;
@@ -384,7 +393,9 @@ impl Agent {
             }
             let known = self.tasks.get(id).and_then(|local| local.container.as_ref());
             if known != container.as_ref() {
+                let continued = Some(self.host.container_of(id)).filter(|first| *first != id);
                 let local = self.tasks.entry(id);
+                local.status.container = continued.or(local.status.container);
                 local.was_seen_running |= container.as_ref().is_some_and(Container::is_running);
                 local.container = container;
             }
@@ -470,7 +481,11 @@ impl Agent {
                     if keeps_log {
                         host.keep_log(id, has_failed, age).await;
                     }
-                    Done::Removed(CONTAINER_DELETE.time(host.remove(id, volumes)).await)
+                    let mut removed = CONTAINER_DELETE.time(host.remove(id, volumes)).await;
+                    if removed.is_ok() && !keeps_log {
+                        removed = host.discard_layer(id).await.map_err(|error| error.to_string());
+                    }
+                    Done::Removed(removed)
                 });
                 self.local(id).work = Some(Work::Other);
             }
@@ -481,13 +496,15 @@ impl Agent {
     /// Makes a task that has ended ready for another start. The managers get no report of that end any more.
     fn revive(&mut self, id: TaskId) {
         let was_replaced = self.assigned.get(&id).is_some_and(|task| task.desired == DesiredState::Shutdown);
-        if was_replaced {
-            self.take_back_stop(id);
+        let starts_alone = self.assigned.get(&id).is_some_and(|task| task.starts_alone);
+        if was_replaced || starts_alone {
+            self.take_back_end(id);
         }
         let local = self.local(id);
         let (revivals, old) = (local.revivals + 1, local.status.clone());
         let why = match old.state {
-            _ if was_replaced => "it was stopped for a successor that could not start",
+            TaskState::Shutdown if starts_alone => "it was stopped for a shutdown or a successor",
+            _ if was_replaced && !starts_alone => "it was stopped for a successor that could not start",
             TaskState::Complete => "the program exited with code 0",
             TaskState::Shutdown => "the task beside which it runs ended",
             _ => &old.error,
@@ -495,11 +512,18 @@ impl Agent {
         let error = format!("its node has restarted it {revivals} time(s) without a manager; last end: {why}");
         tracing::warn!(task.id = %id, reason = why, "no manager has recorded the end of a task; restarting it");
         *local = Local { prepared: local.prepared, revivals, is_reviving: true, ..Local::default() };
-        let (image_port, image_volumes) = (old.image_port, old.image_volumes.clone());
+        let TaskStatus { image_port, image_volumes, container, switched, .. } = old;
         self.report(
             id,
-            TaskStatus { state: TaskState::Ready, image_port, image_volumes, ..TaskStatus::default() }
-                .with_error(TaskFailure::Other, error),
+            TaskStatus {
+                state: TaskState::Ready,
+                image_port,
+                image_volumes,
+                container,
+                switched,
+                ..TaskStatus::default()
+            }
+            .with_error(TaskFailure::Other, error),
         );
     }
 
@@ -535,6 +559,10 @@ impl Agent {
 
     fn report(&mut self, id: TaskId, mut status: TaskStatus) {
         status.at = self.host.wall();
+        // A download may have ended before this node restarted the task without managers.
+        if let Some(result) = self.next_images.result_for(id).filter(|_| status.state == TaskState::Running) {
+            status.fetch = Some(Box::new(result.clone()));
+        }
         let now_ms = self.now_ms();
         let local = self.local(id);
         if status.state.is_terminal() && !local.status.state.is_terminal() {
@@ -575,7 +603,14 @@ impl Agent {
                 let known = self.orders.as_deref().cloned().unwrap_or_default();
                 let end = |task: &AssignedTask| {
                     let desired = task.desired.max(DesiredState::Shutdown);
-                    AssignedTask { desired, stop_at: 0, next_image: None, may_resume: false, ..task.clone() }
+                    AssignedTask {
+                        desired,
+                        stop_at: 0,
+                        next_image: None,
+                        may_resume: false,
+                        starts_alone: false,
+                        ..task.clone()
+                    }
                 };
                 let tasks = known.tasks.iter().map(end).collect();
                 let (services, endpoints) = (Table::default(), Table::default());
@@ -602,7 +637,13 @@ impl Agent {
             }
             Event::Wellness(id, wellness) => {
                 self.tell_health(id, &wellness);
+                let has_session = self.shared.news.borrow().connected.is_some();
                 if let Some(local) = self.tasks.get_mut(id) {
+                    local.is_spared = match local.wellness {
+                        Wellness::Unhealthy(_) => local.is_spared,
+                        Wellness::Healthy => !has_session,
+                        _ => true,
+                    };
                     local.wellness = wellness;
                 }
             }
@@ -615,7 +656,9 @@ impl Agent {
                 let others = self.tasks.iter().filter(|(id, _)| !standings.contains_key(id));
                 let views = others.filter_map(|(id, local)| {
                     let task = self.assigned.get(&id).map(|task| self.host.filled_in(task));
-                    view(id, local, task.as_deref(), &self.host.argv(id), node, networks, now)
+                    let mut view = view(id, local, task.as_deref(), &self.host.argv(id), node, networks, now)?;
+                    view.status.extend(self.why_down(id, &merged).map(|why| format!(" (waits: {why})")));
+                    Some(view.with_identity(self.host.identity(id)))
                 });
                 let own = standings.iter().map(|(id, s)| standalone_view(s, &self.host.argv(*id), networks, now));
                 // Ignore errors: the caller may have disconnected.
@@ -630,7 +673,11 @@ impl Agent {
             Event::Call(call, answer) => {
                 // Take note of containers that have exited since the last check.
                 self.act();
+                let must_last = matches!(call, Call::Switch(..));
                 let done = self.call(call);
+                if must_last {
+                    self.ledger.flush().await;
+                }
                 // Publish the new state before the reply. After the reply, the caller watches the published state, and
                 // must not see the old one.
                 self.publish();

@@ -30,6 +30,12 @@ struct Download {
     handle: AbortHandle,
 }
 
+impl NextImages {
+    pub(super) fn result_for(&self, task: TaskId) -> Option<&ImageFetch> {
+        self.downloads.iter().find(|download| download.tasks.contains(&task))?.result.as_ref()
+    }
+}
+
 impl Agent {
     /// Starts the downloads that are new since the `last` orders, and cancels those that no task waits for.
     pub(super) fn follow_next_images(&mut self, orders: &Assignments, last: &Assignments) {

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use rswarm_types::TaskId;
-use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
-use rswarm_types::task::EndpointState;
+use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::Agent;
@@ -12,13 +10,13 @@ use crate::ledger::may_follow;
 use crate::plan::Orders;
 
 impl Agent {
-    pub(super) async fn take_orders(&mut self, orders: Assignments, is_first: bool) {
+    pub(super) async fn take_orders(&mut self, mut orders: Assignments, is_first: bool) {
         let seen = *self.shared.seen.borrow();
         if !may_follow(seen, orders.log_id) {
             tracing::warn!(known = seen.index, got = orders.log_id.index, "ignored outdated orders");
             return;
         }
-        self.shared.volumes.order(&orders);
+        self.detach_ended(&mut orders);
         let was_fresh = self.trust == Orders::Fresh;
         // Also flush the ledger if only the managers have changed. Otherwise, the node might not find them after a
         // restart.
@@ -28,6 +26,8 @@ impl Agent {
         if !is_same_work {
             self.ledger.flush().await;
         }
+        // The ledger must know of a move or a restore before the keeper acts on it.
+        self.shared.volumes.order(&orders, Orders::Fresh);
         if !orders.managers.is_empty() {
             // Keep a working address that managers do not advertise, such as a router's. It may be the only one.
             let is_listed = |address: &std::net::SocketAddr| {
@@ -64,7 +64,7 @@ impl Agent {
         let changed = orders.tasks.changes(&last.tasks).filter_map(|change| change.after());
         for task in changed.filter(|task| !task.is_standalone()) {
             let local = self.tasks.entry(task.id);
-            if local.status.state < task.state {
+            if local.status.state < task.state && (task.state.is_terminal() || !local.is_reviving) {
                 // If the managers know a later state than this node, the ledger was lost. The time of the change is
                 // then unknown, so use the current time.
                 (local.status.state, local.status.at) = (task.state, self.host.wall());
@@ -72,7 +72,9 @@ impl Agent {
             if task.desired >= DesiredState::Shutdown && is_fresh && local.stop_heard_ms.is_none() {
                 local.stop_heard_ms = Some(now);
             }
-            if task.desired >= DesiredState::Shutdown && local.revivals > 0 {
+            local.is_reviving &= !task.state.is_terminal();
+            let has_outlived = task.state.is_terminal() && (local.is_running() || local.work.is_some());
+            if task.desired >= DesiredState::Shutdown && local.revivals > 0 || has_outlived && task.spec.is_compose() {
                 self.note_predecessor(task, &orders);
             }
         }
@@ -83,20 +85,6 @@ impl Agent {
         self.orders = Some(Arc::new(orders));
         self.merge_anew();
         self.table();
-    }
-
-    /// Changes this node's copy of the orders as if the order to stop a task had not arrived. The next orders of a
-    /// manager replace that copy.
-    pub(super) fn take_back_stop(&mut self, id: TaskId) {
-        let Some(mut orders) = self.orders.as_deref().cloned() else { return };
-        if let Some(task) = orders.tasks.get(id).cloned() {
-            orders.tasks.insert(AssignedTask { desired: DesiredState::Running, stop_at: 0, may_resume: false, ..task });
-        }
-        if let Some(endpoint) = orders.endpoints.get(id).cloned() {
-            orders.endpoints.insert(Endpoint { state: EndpointState::Ready, ..endpoint });
-        }
-        self.ledger.put_orders(&orders);
-        self.adopt(orders, true);
     }
 
     /// Lets the next task of a slot wait for one that this node has restarted. The managers have stopped waiting for it
@@ -115,7 +103,9 @@ impl Agent {
             let Some(local) = self.tasks.get(*id) else { continue };
             let state = local.status.state;
             let may_be_newer = state == task.state && (!was_fresh || task.next_image.is_some()) && !state.is_terminal();
-            if state > TaskState::Assigned && (state > task.state || may_be_newer) {
+            // A container that this node has started again may be in an earlier state than its task.
+            let is_news = state > task.state || may_be_newer || local.status.switched.is_some();
+            if state > TaskState::Assigned && is_news {
                 self.shared.reports.put(*id, local.status.clone());
             }
         }
@@ -124,6 +114,6 @@ impl Agent {
 
 /// Returns whether two orders have the same tasks for this node.
 fn same_tasks(a: &Assignments, b: &Assignments) -> bool {
-    let key = |task: &AssignedTask| (task.desired, task.stop_at, task.may_resume);
+    let key = |task: &AssignedTask| (task.desired, task.stop_at, task.may_resume, task.starts_alone);
     b.tasks.changes(&a.tasks).all(|change| change.before().map(key) == change.after().map(key))
 }

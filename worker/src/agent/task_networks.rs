@@ -4,7 +4,7 @@
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
-use rswarm_types::network::{Addresses, DEFAULT_BRIDGE};
+use rswarm_types::network::{Addresses, bridge_name};
 use rswarm_types::spec::{NetworkAttachment, NetworkDriver};
 use rswarm_types::standalone::Standalone;
 use rswarm_types::task::Attachment;
@@ -43,10 +43,9 @@ impl Agent {
     ) -> Result<Vec<Attachment>, LocalNetworkError> {
         let mut places = Vec::new();
         for wanted in &task.spec.task.networks {
-            if !self.ensure_part(networks, &wanted.target)? && wanted.target != DEFAULT_BRIDGE {
-                continue;
-            }
-            places.push(networks.attach(&wanted.target, task.id, Addresses::default(), wanted.aliases.clone())?);
+            let part = self.ensure_part(networks, &wanted.target)?.then_some(wanted.target.as_str());
+            let Some(name) = part.or(bridge_name(&wanted.target)) else { continue };
+            places.push(networks.attach(name, task.id, Addresses::default(), wanted.aliases.clone())?);
         }
         // This node may have a new part of a cluster network now. Read the networks again, so that the merged orders
         // contain its subnet.

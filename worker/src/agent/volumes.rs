@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use rswarm_types::assignment::AssignedTask;
 use rswarm_types::service_data::image_volumes;
 use rswarm_types::sort::CollectExt;
 
 use super::Agent;
+use crate::plan::Orders;
 
 impl Agent {
     /// Returns the paths at which the image of a prepared task gets volumes.
@@ -26,7 +28,10 @@ impl Agent {
         if !std::mem::replace(&mut self.holds_tasks, !closed.is_empty()) && closed.is_empty() {
             return;
         }
-        for task in orders.tasks.iter().filter(|task| !task.is_standalone()) {
+        // The keeper decides with the ledger's orders only about the tasks that may start alone.
+        let is_decided = |task: &&AssignedTask| self.trust == Orders::Fresh || task.starts_alone;
+        let tasks: Vec<_> = orders.tasks.iter().filter(|task| !task.is_standalone()).filter(is_decided).collect();
+        for task in tasks {
             let is_held = task.spec.volume_names(task.service, task.slot).iter().any(|name| closed.contains(name));
             if self.tasks.get(task.id).is_some_and(|local| local.is_held) != is_held {
                 self.tasks.entry(task.id).is_held = is_held;

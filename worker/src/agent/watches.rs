@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rswarm_metrics::recorded::HEALTH_CHECKS;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
+use rswarm_types::message::TaskFailure;
 use rswarm_types::task_state::TaskState;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -26,7 +27,9 @@ impl Agent {
         };
         let unwatched: Vec<TaskId> = self.planned.iter().filter(is_unwatched).copied().collect();
         for id in unwatched {
-            let was_well = self.tasks.get(id).is_some_and(|local| local.status.state == TaskState::Running);
+            let was_well = self.tasks.get(id).is_some_and(|local| {
+                local.status.state == TaskState::Running && local.status.failure() != TaskFailure::Unhealthy
+            });
             let Some(task) = self.assigned.get(&id).cloned() else { continue };
             // A standalone container keeps running while it is unhealthy, so its state does not show that it was
             // healthy.
@@ -73,8 +76,8 @@ async fn watch_health(
             Some(Verdict::Healthy) => say(Wellness::Healthy).await,
             Some(Verdict::Unhealthy(words)) => {
                 tracing::warn!(task.id = %task.id, words, "container is unhealthy");
-                // An unhealthy task is stopped. A standalone container may recover, so continue.
-                say(Wellness::Unhealthy(words)).await && task.is_standalone()
+                // Other unhealthy tasks are stopped. These keep running, and may recover.
+                say(Wellness::Unhealthy(words)).await && (task.is_standalone() || task.spec.may_start_slowly())
             }
         };
         if !goes_on {

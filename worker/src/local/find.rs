@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use rswarm_api::pb;
 use rswarm_types::TaskId;
 use rswarm_types::standalone::{RunEnd, StopOrder};
+use rswarm_types::task::Switch;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -14,7 +16,7 @@ use crate::agent::{Call, CallError, Event, of_service};
 use crate::health::CheckLog;
 use crate::limits::{CALL_TIMEOUT, CONTAINER_POLL};
 use crate::plan::Container;
-use crate::view::ContainerView;
+use crate::view::{ContainerView, without_earlier_runs};
 use crate::worker::Worker;
 
 /// The containers that a text can mean.
@@ -62,25 +64,45 @@ impl Worker {
         // The name of a task's container ends with its id.
         let id = name.rsplit('.').next().and_then(|last| last.parse().ok());
         if let Some(id) = id
-            && let Some(standing) = self.standing(id).await
-            && standing.container.is_some()
-            && (standing.record.name() == name || id.to_string() == text)
+            && let Some(Standing { container: Some(container), record, .. }) = self.standing(id).await
+            && (record.name() == name || id.to_string() == text && container.is_running())
         {
             return Ok(Matches::Whole(id));
         }
-        let views = self.containers().await;
-        if let Some(view) = views.iter().find(|view| view.task.to_string() == text || view.name == name) {
-            return Ok(Matches::Whole(view.task));
-        }
-        // A stopped container may have a successor on another node.
-        if let Some(id) = with_compose_name(views.iter().filter(|view| view.pid > 0), name)? {
+        let runs = self.runs().await;
+        // A container's id means its latest run. The id of any later task means that task's run.
+        let by_id = |is_meant: &dyn Fn(TaskId) -> bool| {
+            let mut meant = BTreeMap::new();
+            for view in runs.iter().filter(|view| is_meant(view.id) || is_meant(view.task)) {
+                let known = meant.entry(if is_meant(view.id) { view.id } else { view.task }).or_insert(view);
+                *known = std::cmp::max_by_key(*known, view, |run| run.recency());
+            }
+            meant.into_values().map(|view| view.task).collect::<Vec<_>>()
+        };
+        let named = runs.iter().find(|view| view.name == name).map(|view| view.task);
+        if let Some(id) = named.or_else(|| by_id(&|id| id.to_string() == text).pop()) {
             return Ok(Matches::Whole(id));
+        }
+        let views = without_earlier_runs(runs.clone());
+        if let Some(view) = with_compose_name(&views, name)?
+            && (view.pid > 0 || !self.runs_elsewhere(view.task).await)
+        {
+            return Ok(Matches::Whole(view.task));
         }
         // A whole name wins over the beginning of an id, even if only the managers can find its container.
         let is_name = text.is_empty() || views.iter().any(|view| view.service == name || view.compose_name == name);
-        Ok(Matches::Beginnings(
-            views.iter().map(|view| view.task).filter(|id| !is_name && id.starts_with(text)).collect(),
-        ))
+        Ok(Matches::Beginnings(by_id(&|id| !is_name && id.starts_with(text))))
+    }
+
+    /// Returns whether the managers know of a task that runs in this task's slot on another node.
+    async fn runs_elsewhere(&self, id: TaskId) -> bool {
+        let own = self.table_tasks().await;
+        let Some(task) = own.get(id).filter(|_| self.connected().is_some()) else { return false };
+        let request = pb::LookupRequest { project: task.spec.stack().unwrap_or_default().into(), ..Default::default() };
+        let slot = format!("{}.{}.", task.spec.name, task.slot);
+        let rows = self.look_up(request).await.unwrap_or_default().tasks;
+        let running = rows.iter().filter(|row| row.is_running);
+        running.filter_map(|row| row.name.strip_prefix(&slot)?.parse().ok()).any(|other| own.get(other).is_none())
     }
 
     /// Like [`Worker::find`], for read-only operations. Also accepts a slot of a service (`web.2`), and returns the
@@ -97,9 +119,9 @@ impl Worker {
         };
         let views = self.containers().await;
         let in_slot = views.iter().filter(|view| view.name.strip_suffix(&format!(".{}", view.task)) == Some(text));
-        match in_slot.max_by_key(|view| (view.pid > 0, view.created_at_ms)) {
+        match in_slot.max_by_key(|view| view.recency()) {
             Some(view) => Ok(view.task),
-            None => with_compose_name(views.iter(), text.trim_start_matches('/'))?.ok_or(not_found),
+            None => with_compose_name(&views, text.trim_start_matches('/'))?.map(|view| view.task).ok_or(not_found),
         }
     }
 
@@ -113,7 +135,7 @@ impl Worker {
         if self.is_standalone(id) {
             return Ok(id);
         }
-        let service = self.containers().await.into_iter().find(|view| view.task == id).map(|view| view.service);
+        let service = self.runs().await.into_iter().find(|view| view.task == id).map(|view| view.service);
         Err(of_service(text, &service.unwrap_or_default()))
     }
 
@@ -160,6 +182,36 @@ impl Worker {
         Ok(())
     }
 
+    /// Stops a project's container without managers. Its service stops when they return.
+    ///
+    /// # Errors
+    ///
+    /// If this node may not decide that.
+    pub async fn stop_alone(&self, id: TaskId, stop: StopOrder) -> Result<(), CallError> {
+        self.call(Call::Switch(id, Switch::Stop)).await?;
+        self.stop_container(id, stop).await
+    }
+
+    /// Starts a project's container without managers, and waits until it runs.
+    ///
+    /// # Errors
+    ///
+    /// If this node may not decide that, or if the container does not start.
+    pub async fn start_alone(&self, id: TaskId) -> Result<(), CallError> {
+        let before = self.inner.host.containers().get(&id).cloned();
+        // The sandbox of a container that has just stopped goes first.
+        let starting = async {
+            loop {
+                match self.call(Call::Switch(id, Switch::Start)).await {
+                    Err(CallError::Conflict(_)) => sleep(CONTAINER_POLL).await,
+                    done => return done,
+                }
+            }
+        };
+        timeout(CALL_TIMEOUT, starting).await.map_err(|_| too_long(id))??;
+        self.until_container(id, |now| now.is_some_and(Container::is_running) || now != before.as_ref()).await
+    }
+
     /// Publishes an event of a container. Does nothing if the worker is stopping.
     pub(crate) async fn publish(&self, id: TaskId, action: &str, attributes: BTreeMap<String, String>) {
         let _ = self.inner.agent.send(Event::Deed(id, action.to_owned(), attributes)).await;
@@ -194,16 +246,16 @@ impl Worker {
     }
 }
 
-fn with_compose_name<'a>(
-    views: impl Iterator<Item = &'a ContainerView>,
-    name: &str,
-) -> Result<Option<TaskId>, CallError> {
-    let mut found = views.filter(|view| !name.is_empty() && view.compose_name == name);
+/// Finds a container by Compose's name. A running one wins over a stopped one of another service.
+fn with_compose_name<'a>(views: &'a [ContainerView], name: &str) -> Result<Option<&'a ContainerView>, CallError> {
+    let named = || views.iter().filter(|view| !name.is_empty() && view.compose_name == name);
+    let has_running = named().any(|view| view.pid > 0);
+    let mut found = named().filter(|view| view.pid > 0 || !has_running);
     match (found.next(), found.next()) {
         (Some(one), Some(other)) => Err(CallError::Conflict(format!(
             "container \"{name}\" is ambiguous: services {} and {} both have this container_name",
             one.service, other.service
         ))),
-        (one, _) => Ok(one.map(|view| view.task)),
+        (one, _) => Ok(one),
     }
 }

@@ -94,6 +94,7 @@ fn ready_endpoint(orders: &Assignments, task: TaskId, service: ServiceId, slot: 
         state: EndpointState::Ready,
         addresses: Vec::new(),
         hostname: String::new(),
+        container: None,
         ingress: Default::default(),
     }
 }

@@ -2,7 +2,7 @@
 
 mod locals;
 mod planner;
-mod revival;
+pub(crate) mod revival;
 mod sidecars;
 
 use std::collections::BTreeSet;
@@ -132,6 +132,8 @@ pub struct Local {
     pub is_reviving: bool,
     /// An earlier task of the slot that this node has restarted. The managers may believe that it has ended.
     pub predecessor: Option<TaskId>,
+    /// Set if the container is unhealthy, but did not turn from healthy to unhealthy while this node had managers.
+    pub is_spared: bool,
 }
 
 impl Local {
@@ -143,7 +145,7 @@ impl Local {
 /// The source of the orders, which limits what may be done with them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Orders {
-    /// The orders come from the ledger. Running containers keep running, and nothing is started or stopped.
+    /// The orders come from the ledger. Running containers keep running, and only [`revival`] starts others.
     Remembered,
     /// The orders come from a manager, and this daemon received them itself.
     Fresh,
@@ -155,6 +157,8 @@ pub struct Moment<'a> {
     pub orders: Orders,
     /// Set while this node has a session with a manager. A change counts from the next check of all tasks.
     pub has_session: bool,
+    /// Time at which this node last had a session; 0 = this daemon has had none.
+    pub session_ended_ms: u64,
     /// Milliseconds since the start of the agent.
     pub now_ms: u64,
     /// The log position up to which other nodes have updated their load balancing.
@@ -272,9 +276,16 @@ fn is_data_in_use(task: &AssignedTask, assignments: &Assignments, tasks: &Locals
             || other.desired >= DesiredState::Shutdown
                 && task.spec.writes_with((task.service, task.slot), &other.spec, (other.service, other.slot))
     };
+    // The layer of a removed container must be gone before its successor looks for one.
+    let is_leaving = |(id, local): (TaskId, &Local)| {
+        local.removed_by_hand
+            && (local.container.is_some() || local.work.is_some())
+            && assignments.tasks.get(id).is_some_and(is_mate)
+    };
     // The managers have forgotten a container without a task, so its volumes are unknown. It is stopping too.
     let mut running = tasks.iter().filter(|(_, local)| local.is_running() || local.work == Some(Work::Start));
     running.any(|(id, local)| assignments.tasks.get(id).map_or(local.killed_ms.is_none(), is_in_the_way))
+        || tasks.iter().any(is_leaving)
 }
 
 /// Returns whether the task needs a sandbox. It needs one from shortly before its container starts until the container
@@ -299,7 +310,7 @@ fn assigned_task(task: &AssignedTask, local: &Local, has_sandbox: bool, moment: 
     }
     if state.is_terminal() {
         // A restarted daemon has forgotten its revivals, but no other node waits for a pinned task.
-        if local.is_running() && (local.revivals > 0 || task.is_pinned) {
+        if local.is_running() && (local.revivals > 0 || task.is_pinned || task.spec.is_compose()) {
             // The managers have recorded the end before the restart, but their answer was lost.
             stop(task.id, local, grace(task), moment, outlook);
         } else if local.is_running() {
@@ -426,6 +437,15 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
             ..status.clone()
         };
         outlook.steps.push(Step::Report(task.id, Box::new(status)));
+    } else if status.state == TaskState::Running && task.spec.serves_while_unhealthy() {
+        let status = match (&local.wellness, status.failure() == TaskFailure::Unhealthy) {
+            (Wellness::Unhealthy(words), false) => {
+                status.clone().with_error(TaskFailure::Unhealthy, format!("{UNHEALTHY}{words}"))
+            }
+            (Wellness::Healthy, true) => TaskStatus { error: String::new(), ..status.clone() },
+            _ => return,
+        };
+        outlook.steps.push(Step::Report(task.id, Box::new(status)));
     } else if status.state < TaskState::Starting {
         // An earlier daemon started the container, but could not report it.
         advance(task.id, local, TaskState::Starting, "starting", outlook);
@@ -448,7 +468,12 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
 /// Returns whether a failing health check ends the task.
 fn is_replaced_as_unhealthy(task: &AssignedTask, local: &Local) -> bool {
     let is_first_start = local.status.state < TaskState::Running && task.spec.may_start_slowly();
-    matches!(local.wellness, Wellness::Unhealthy(_)) && !task.is_standalone() && !is_first_start
+    // A project's container is only stopped if a manager will start it again.
+    let would_stay_down = local.is_spared || !task.spec.is_restarted_after(TaskState::Failed);
+    matches!(local.wellness, Wellness::Unhealthy(_))
+        && !task.is_standalone()
+        && !is_first_start
+        && !(would_stay_down && task.spec.serves_while_unhealthy())
 }
 
 /// Sends the stop signal and, after the grace period, SIGKILL.

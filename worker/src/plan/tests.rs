@@ -37,7 +37,7 @@ fn exited(code: i32) -> Local {
 fn decide(task: Option<AssignedTask>, local: Local, orders: Orders, settled: u64) -> Plan {
     let assignments = Assignments { tasks: task.into_iter().collect(), ..Default::default() };
     let settled = Settled { everywhere: settled, networks: vec![(NetworkId(1), 5), (NetworkId(2), 9)] };
-    let moment = Moment { orders, has_session: true, now_ms: NOW, settled: &settled };
+    let moment = Moment { orders, has_session: true, session_ended_ms: 0, now_ms: NOW, settled: &settled };
     let mut tasks = Locals::from_iter([(TASK, local)]);
     Planner::default().plan(&assignments.into(), &mut tasks, moment)
 }
@@ -301,7 +301,13 @@ fn a_task_does_not_start_while_its_predecessor_still_writes_the_same_data() {
         let before = AssignedTask { id: old, spec: mount(old_volume), ..task(old_desired) };
         let after = AssignedTask { spec: mount("db"), ..task(DesiredState::Running) };
         let assignments = Assignments { tasks: [before, after].into_iter().collect(), ..Default::default() };
-        let moment = Moment { orders: Orders::Fresh, has_session: true, now_ms: NOW, settled: &Settled::default() };
+        let moment = Moment {
+            orders: Orders::Fresh,
+            has_session: true,
+            session_ended_ms: 0,
+            now_ms: NOW,
+            settled: &Settled::default(),
+        };
         let prepared = Local { prepared: true, sandbox: SandboxState::Present, ..local(TaskState::Ready) };
         let mut tasks = Locals::from_iter([(new, prepared), (old, old_local)]);
         let plan = Planner::default().plan(&assignments.into(), &mut tasks, moment);
@@ -319,7 +325,13 @@ fn only_affected_tasks_are_planned_again() {
     let mut tasks: Locals = (1..=500).map(|id| (TaskId(id), up(TaskState::Running))).collect();
     let mut planner = Planner::default();
     let mut looked_at = |assignments: &Assignments, tasks: &mut Locals| {
-        let moment = Moment { orders: Orders::Fresh, has_session: true, now_ms: NOW, settled: &Settled::default() };
+        let moment = Moment {
+            orders: Orders::Fresh,
+            has_session: true,
+            session_ended_ms: 0,
+            now_ms: NOW,
+            settled: &Settled::default(),
+        };
         let plan = planner.plan(&assignments.clone().into(), tasks, moment);
         assert_eq!(plan.sandboxes.len(), 500 - usize::from(tasks.get(TaskId(7)).is_none()));
         plan.looked_at.into_iter().map(|id| id.0).collect::<Vec<_>>()
@@ -386,7 +398,7 @@ proptest! {
                 Event::Orders(now) => orders = now,
             }
             let assignments = Arc::new(assignments.clone());
-            let moment = Moment { orders, has_session: true, now_ms, settled: &settled };
+            let moment = Moment { orders, has_session: true, session_ended_ms: 0, now_ms, settled: &settled };
             let kept = loop {
                 let plan = planner.plan(&assignments, &mut tasks, moment);
                 if plan.steps.is_empty() {
@@ -403,5 +415,61 @@ proptest! {
             let anew = Planner::default().plan(&assignments, &mut all, moment);
             prop_assert_eq!((anew.steps, anew.sandboxes, anew.wake_ms), (kept.steps, kept.sandboxes, kept.wake_ms));
         }
+    }
+}
+
+fn of_project(desired: DesiredState) -> AssignedTask {
+    let mut spec = ServiceSpec::default();
+    spec.labels.insert(rswarm_types::spec::COMPOSE_LABEL.into(), "home".into());
+    AssignedTask { spec: spec.into(), starts_alone: true, state: TaskState::Running, ..task(desired) }
+}
+
+#[test]
+fn after_a_boot_a_marked_container_starts_when_the_managers_are_late() {
+    use rswarm_types::spec::{FileRef, RestartCondition};
+    use rswarm_types::task::Switch;
+
+    type Change = fn(&mut AssignedTask, &mut Local);
+    let cases: [(&str, Change, bool); 8] = [
+        ("a power cut", |_, _| {}, true),
+        (
+            "a recorded shutdown",
+            |task, _| (task.desired, task.state) = (DesiredState::Shutdown, TaskState::Shutdown),
+            true,
+        ),
+        ("no mark", |task, _| task.starts_alone = false, false),
+        ("too early", |_, local| local.ended_ms = NOW - 1, false),
+        ("a closed volume", |_, local| local.is_held = true, false),
+        ("a stop", |_, local| local.status.switched = Some(Switch::Stop), false),
+        ("restart: no", |task, _| Arc::make_mut(&mut task.spec).task.restart.condition = RestartCondition::None, false),
+        (
+            "a secret",
+            |task, _| Arc::make_mut(&mut task.spec).task.container.files.push(FileRef::new(Default::default(), "key")),
+            false,
+        ),
+    ];
+    for (name, change, starts) in cases {
+        let (mut task, mut local) = (of_project(DesiredState::Running), local(TaskState::Failed));
+        local.container = Some(Container::Lost(HOST_RESTARTED.into()));
+        change(&mut task, &mut local);
+        let orders = Arc::new(Assignments { tasks: [task].into(), ..Default::default() });
+        let settled = &Settled::default();
+        let moment =
+            Moment { orders: Orders::Remembered, has_session: false, session_ended_ms: 0, now_ms: NOW, settled };
+        let plan = Planner::default().plan(&orders, &mut Locals::from_iter([(TASK, local)]), moment);
+        assert_eq!(plan.steps == [Step::Revive(TASK)], starts, "{name}");
+    }
+}
+
+#[test]
+fn an_unhealthy_container_of_a_project_stops_only_if_a_manager_will_restart_it() {
+    use rswarm_types::spec::RestartCondition::{Any, None};
+
+    let reported = "running (unhealthy container: slow)";
+    for (condition, is_spared, expected) in [(Any, false, "Stop"), (Any, true, reported), (None, false, reported)] {
+        let mut task = of_project(DesiredState::Running);
+        Arc::make_mut(&mut task.spec).task.restart.condition = condition;
+        let local = Local { wellness: Wellness::Unhealthy("slow".into()), is_spared, ..up(TaskState::Running) };
+        assert_eq!(words(&decide(Some(task), local, Orders::Fresh, 0)), expected);
     }
 }

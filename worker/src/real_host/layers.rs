@@ -7,13 +7,14 @@ use std::time::Duration;
 use prost::Message as _;
 use rswarm_api::{Wire, pb};
 use rswarm_image::Image;
-use rswarm_runtime::LayerSlot;
+use rswarm_runtime::{ContainerState, Identity, LayerSlot};
 use rswarm_types::ServiceId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_types::level::HOME_LEVEL;
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{COMPOSE_LABEL, Mount, OnUpdate, Placement, TaskSpec, VolumeOptions, is_instance_of};
-use rswarm_types::task_state::DesiredState;
+use rswarm_types::task_state::{DesiredState, TaskState};
 use tokio::time::{sleep, timeout};
 
 use super::RealHost;
@@ -65,6 +66,29 @@ impl RealHost {
             spec: spec.task.to_pb().encode_to_vec(),
             is_same_spec,
         }))
+    }
+
+    /// Returns the identity of the container that a task is about to run, if it may be one of several runs.
+    pub(super) async fn identity_for(
+        &self,
+        task: &AssignedTask,
+        slot: Option<&LayerSlot>,
+        orders: &Assignments,
+    ) -> Result<Option<Identity>, String> {
+        let Some(slot) = slot.filter(|_| orders.node.level >= HOME_LEVEL) else { return Ok(None) };
+        if self.containers().contains_key(&task.id) {
+            return Ok(self.identity(task.id));
+        }
+        // As in Docker, a boot and a start by the user reset the count of restarts.
+        let has_crashed = |run: &str| {
+            let state = run.parse().ok().and_then(|id| orders.tasks.get(id)).map(|task| task.state);
+            matches!(state, Some(TaskState::Failed | TaskState::Complete))
+                && matches!(self.runtime.state(run), Some(ContainerState::Exited(_)))
+                && !self.runtime.was_shut_down(run)
+        };
+        let new = Identity { id: task.id.to_string(), created_ms: self.wall().0, ..Identity::default() };
+        let next = self.runtime.next_identity(new, slot.clone(), has_crashed).await;
+        next.map(Some).map_err(|error| format!("cannot keep the container's files: {error}"))
     }
 
     /// Records the layers and disks of tasks that an earlier release has started.
@@ -154,7 +178,8 @@ fn version_of(mut spec: TaskSpec) -> TaskSpec {
     // A sidecar names the current task of its leader.
     spec.networks.retain(|network| !network.target.starts_with(CONTAINER_PREFIX));
     for file in &mut spec.container.files {
-        if matches!(file.on_update, OnUpdate::Exchange { .. }) {
+        // Docker keeps a container whose mounted file was edited.
+        if matches!(file.on_update, OnUpdate::Exchange { .. }) || file.travels() {
             file.version = 0;
         }
     }

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -23,8 +23,8 @@ use rswarm_netd::handover::Handover;
 use rswarm_overlay::Overlay;
 use rswarm_runtime::volume::{Held, Volumes};
 use rswarm_runtime::{
-    ContainerPlan, ContainerState, DeviceSpecs, NetNs, NodePaths, PlanError, Runtime, Sandbox, States, container_plan,
-    stop_signal,
+    ContainerPlan, ContainerState, DeviceSpecs, Identity, NetNs, NodePaths, PlanError, Runtime, Sandbox, States,
+    container_plan, stop_signal,
 };
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::GossipKeys;
@@ -34,10 +34,9 @@ use rswarm_types::examination::{Examination, ExamineRequest, FastPathState};
 use rswarm_types::host_access::ProcessorChange;
 use rswarm_types::image_fetch::NextImage;
 use rswarm_types::load::LoadQuestion;
-use rswarm_types::log::{Labelled, driver_of};
 use rswarm_types::node::GenericResource;
 use rswarm_types::session::{LogBatch, StreamRequest};
-use rswarm_types::spec::{HostAddress, Resources};
+use rswarm_types::spec::Resources;
 use rswarm_types::template;
 use rswarm_types::units::TimestampMs;
 use rswarm_types::volume::HeldVolume;
@@ -45,20 +44,17 @@ use rswarm_types::{NodeId, TaskId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{mpsc, watch};
 
-use crate::claims::{self, Claim};
 use crate::edge::Edge;
 use crate::enter::{self, BuildOrder, Caller, Ending};
 use crate::examine::{self, Disk};
 use crate::files;
 use crate::health::{Check, ProbeResult, check_of};
 use crate::host::{Containers, FetchFailure, Host, Networks, PrepareError, StartFailure, StopSignal, VolumeRemoval};
-use crate::links;
 use crate::load::Samples;
 use crate::look;
 use crate::neighbours::{self};
 use crate::payload_files::{NodeFacts, PayloadFiles, subject};
 use crate::plan::Container;
-use crate::view::{labels, task_name};
 use crate::volumes::VolumeHost;
 
 mod backups;
@@ -72,6 +68,7 @@ mod mounts;
 mod networks;
 mod outdated;
 mod sandbox;
+mod start;
 mod volumes;
 mod writers;
 
@@ -187,6 +184,11 @@ impl RealHost {
         plan.check_arguments().map(|()| plan)
     }
 
+    /// Returns whether a project's task already has a container, which is about to start again.
+    fn is_again(&self, task: &AssignedTask) -> bool {
+        task.starts_alone && self.runtime.state(&task.id.to_string()).is_some()
+    }
+
     fn stop_signal(&self, task: Option<&AssignedTask>) -> i32 {
         let Some(spec) = task.map(|task| &task.spec.task.container) else { return libc::SIGTERM };
         let image = self.images.get(&spec.image).map(|image| image.config).unwrap_or_default();
@@ -233,7 +235,12 @@ impl Host for RealHost {
             let task = &*expanded;
             self.await_disks(task).await?;
             outdated::check(task).await?;
-            let image = self.newest_image(task).await?;
+            // A container that starts again keeps its image, and needs no manager and no registry for it.
+            let own = self.images.get(&task.spec.task.container.image).filter(|_| self.is_again(task));
+            let image = match own {
+                Some(image) => image,
+                None => self.newest_image(task).await?,
+            };
             self.make_volumes(task, &image).await?;
             // Only check the spec here, so that errors are reported before the start.
             self.plan(task, &image, &no_sandbox(task)).map_err(|error| PrepareError::Rejected(error.to_string()))?;
@@ -290,81 +297,7 @@ impl Host for RealHost {
         task: &'a AssignedTask,
         assignments: &'a Assignments,
     ) -> BoxFuture<'a, Result<(), StartFailure>> {
-        Box::pin(async move {
-            let held = lock(&self.held).remove(&task.id);
-            let failed = |text: String| StartFailure { text, exit_code: None };
-            let expanded = self.expanded(task).map_err(failed)?;
-            let (ordered, task) = (task, &*expanded);
-            if !task.spec.task.container.mounts.is_empty() {
-                // The attempt at the arrival of the orders may have failed.
-                let added = self.add_deployer_folders(&self.deployer_folders(task, &assignments.node.deployer_folders));
-                added.map_err(|error| failed(format!("cannot record the deployers' folders: {error}")))?;
-            }
-            let image = self.bring_image(task).await.map_err(|error| failed(error.to_string()))?;
-            let sandbox = self.sandbox(task, assignments).await.map_err(failed)?;
-            self.check_joined(task, assignments).map_err(failed)?;
-            self.fill_volumes(task, &image, assignments).await.map_err(failed)?;
-            let slot = self.layer_slot(ordered, &image, assignments).map_err(failed)?;
-            let task = &*self.with_volumes_from(task, assignments).map_err(failed)?;
-            let mut plan = self.plan(task, &image, &sandbox).map_err(|error| failed(error.to_string()))?;
-            let image_of =
-                |other: &AssignedTask| self.images.get(&other.spec.task.container.image).map(|image| image.config);
-            plan.env.extend(links::env(task, assignments, |other| image_of(other).unwrap_or_default()));
-            // Hold the lock until the container has started, so that the next one sees which resources are in use.
-            let exclusive = writers::exclusive(task, assignments);
-            let needs_turn = !task.spec.task.generic_resources.is_empty() || !exclusive.is_empty();
-            let _turn = if needs_turn { Some(self.claiming.lock().await) } else { None };
-            writers::check(&self.runtime, task, &exclusive, assignments).map_err(failed)?;
-            let mut devices = task.spec.task.container.devices.clone();
-            if !task.spec.task.generic_resources.is_empty() {
-                let running = self.containers().into_iter().filter(|(id, c)| c.is_running() && *id != task.id);
-                let others: Vec<Vec<String>> = running.map(|(id, _)| self.runtime.env(&id.to_string())).collect();
-                let has: Vec<GenericResource> =
-                    self.devices().1.into_iter().chain(self.generic_resources.clone()).collect();
-                let claims = claims::claims(&task.spec.task.generic_resources, &has, &others).map_err(failed)?;
-                plan.env.extend(claims.iter().map(Claim::variable));
-                devices.extend(claims.iter().flat_map(Claim::devices));
-            }
-            if !devices.is_empty() {
-                self.device_specs.devices().give(&mut plan, &devices).map_err(|error| failed(chain(&error)))?;
-            }
-            let container = Labelled {
-                id: task.id.to_string(),
-                name: if task.is_standalone() { task.spec.name.clone() } else { task_name(task) },
-                // The spec of a standalone container contains the image's id, so use the tag.
-                image: match image.repo_tags.first() {
-                    Some(tag) if task.is_standalone() => tag.clone(),
-                    _ => task.spec.task.container.image.clone(),
-                },
-                image_id: image.id.to_string(),
-                labels: image.config.labels.clone().into_iter().chain(labels(task, self.node)).collect(),
-                created: self.runtime.made_at(&task.id.to_string()).unwrap_or_else(|| self.wall()),
-                ..Labelled::default()
-            };
-            plan.log_to(&driver_of(task.spec.task.log_driver.as_ref(), self.runtime.log_driver()), container);
-            plan.log_owner = logs::owner(task, assignments);
-            if let Some(held) = &held {
-                plan.move_volumes(&held.places);
-            }
-            if task.is_standalone() {
-                lock(&self.standalone).insert(task.id);
-            }
-            let is_again = self.containers().contains_key(&task.id);
-            if is_again {
-                self.overlay.restore(task.id).await.map_err(|error| failed(chain(&error)))?;
-            }
-            self.payloads.write(&subject(task, &self.facts), assignments, plan.host.users.as_ref()).map_err(failed)?;
-            if task.spec.one_off.as_ref().is_some_and(|own| own.is_attached) && !is_again {
-                self.runtime.await_reader(&task.id.to_string());
-            }
-            let started =
-                if is_again { self.runtime.start_again(plan).await } else { self.runtime.start_in(slot, plan).await };
-            self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
-            started.map(drop).map_err(|error| {
-                self.payloads.remove(task.id);
-                StartFailure { exit_code: error.exit_code(), text: chain(&error) }
-            })
-        })
+        Box::pin(self.start_task(task, assignments))
     }
 
     fn check<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Option<Check>> {
@@ -489,6 +422,18 @@ impl Host for RealHost {
         }
         *last = now;
         containers.clone()
+    }
+
+    fn is_after_boot(&self) -> bool {
+        self.runtime.is_after_boot()
+    }
+
+    fn identity(&self, id: TaskId) -> Option<Identity> {
+        self.runtime.identity(&id.to_string())
+    }
+
+    fn discard_layer(&self, id: TaskId) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(self.runtime.discard_layers([id.to_string()].into()))
     }
 
     fn mark_shut_down(&self, id: TaskId) {
@@ -671,19 +616,7 @@ impl Host for RealHost {
         task: &'a AssignedTask,
         assignments: &'a Assignments,
     ) -> BoxFuture<'a, Result<Sandbox, String>> {
-        Box::pin(async move {
-            let mut sandbox = self.network_of(task, assignments).await?;
-            sandbox.host = Arc::clone(&task.host);
-            let hosts = &task.spec.task.container.hosts;
-            if hosts.iter().any(|entry| entry.address == HostAddress::Node) {
-                let addresses = match sandbox.netns {
-                    NetNs::Host => vec![Ipv4Addr::LOCALHOST.into()],
-                    _ => self.overlay.gateway().await.map(|net| net.addr().into()).into_iter().collect(),
-                };
-                sandbox.hosts.push_str(&files::node_hosts(hosts, &addresses));
-            }
-            Ok(sandbox)
-        })
+        Box::pin(self.sandbox_of(task, task.id, assignments))
     }
 
     fn order_build(&self, order: BuildOrder) -> BoxFuture<'_, ()> {
@@ -694,7 +627,8 @@ impl Host for RealHost {
     }
 
     fn volumes(self: Arc<Self>) -> Option<Arc<dyn VolumeHost>> {
-        self.credentials.is_some().then_some(self as _)
+        // A node that is locked or has no address opens its groups for a boot without managers.
+        (self.node != NodeId::default()).then_some(self as _)
     }
 
     fn offer_volumes(&self, order: pb::ReceiveVolumesOrder, caller: Caller) -> BoxFuture<'_, ()> {

@@ -1,15 +1,21 @@
 //! Completes the mounts of a container with what only its node knows.
 
 use std::borrow::Cow;
-use std::path::Path;
+use std::fs;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rswarm_image::{Image, ImageConfig};
 use rswarm_runtime::all_mounts;
-use rswarm_runtime::{ContainerPlan, MountSource};
-use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_runtime::{ContainerPlan, HostPaths, MountSource};
+use rswarm_types::assignment::{AssignedPayload, AssignedTask, Assignments};
 use rswarm_types::errors::chain;
-use rswarm_types::spec::{ANONYMOUS_LABEL, DOCKER_SOCKETS, Mount, MountKind, STACK_LABEL, ServiceSpec, path_name};
+use rswarm_types::limits::CONFIG_BYTES_MAX;
+use rswarm_types::payload::Content;
+use rswarm_types::spec::{
+    ANONYMOUS_LABEL, DOCKER_SOCKETS, Mount, MountKind, Original, STACK_LABEL, ServiceSpec, path_name,
+};
 
 use super::RealHost;
 use crate::project_files;
@@ -18,6 +24,16 @@ use crate::project_files;
 fn project_folder(mount: &Mount) -> Option<&Path> {
     let depth = Path::new(&mount.bind.project_path).components().count().checked_sub(1)?;
     Path::new(&mount.source).ancestors().nth(depth)
+}
+
+/// Reads the file of a secret or config, which may have become anything since its deploy.
+fn read_source(paths: &HostPaths, path: &Path) -> io::Result<Vec<u8>> {
+    let (source, mut bytes) = (paths.open(path)?, Vec::new());
+    if !source.path.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    fs::File::open(&source.path)?.take(CONFIG_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > CONFIG_BYTES_MAX { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
 }
 
 impl RealHost {
@@ -71,6 +87,32 @@ impl RealHost {
                 mount.read_only = !original.is_writable;
             }
         }
+    }
+
+    /// Adds the secrets and configs that the ledger's orders lack, as far as this node has their files. An archive whose
+    /// original is mounted or whose volume exists needs no content.
+    pub(super) async fn with_own_files<'a>(
+        &self,
+        task: &AssignedTask,
+        orders: &'a Assignments,
+    ) -> Result<Cow<'a, Assignments>, String> {
+        let mut whole = Cow::Borrowed(orders);
+        let files = task.spec.task.container.files.iter().filter(|_| task.starts_alone);
+        for file in files.filter(|file| !orders.payloads.contains((file.id, file.version))) {
+            let is_mounted = |own: &Original| own.node == self.node && Path::new(&own.path).exists();
+            let bytes = match task.source_of(file).map(PathBuf::from) {
+                _ if !file.fills.is_empty() || file.original.as_ref().is_some_and(is_mounted) => Vec::new(),
+                Some(path) => {
+                    let (paths, shown) = (self.runtime.host_paths(), path.display().to_string());
+                    let read = rswarm_runtime::blocking(move || read_source(&paths, &path)).await;
+                    read.map_err(io::Error::other).flatten().map_err(|error| format!("{shown}: {error}"))?
+                }
+                None => continue,
+            };
+            let content = Content { bytes: bytes.into(), ..Content::default() };
+            whole.to_mut().payloads.insert(AssignedPayload { id: file.id, version: file.version, content });
+        }
+        Ok(whole)
     }
 
     /// Adds the unnamed volumes of the services in `volumes_from`. The spec already has their other mounts.

@@ -1,14 +1,16 @@
 //! Prepares the network of a container: its namespace, names and files.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use rswarm_metrics::host_file;
 use rswarm_overlay::desired::{Isolation, isolation};
 use rswarm_runtime::{NetNs, Sandbox};
+use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::host_access::{HostAccess, SHAREABLE, joined_container};
 use rswarm_types::parse::network::CONTAINER_PREFIX;
+use rswarm_types::spec::HostAddress;
 
 use super::RealHost;
 use crate::files;
@@ -19,13 +21,41 @@ use crate::plan::Container;
 const SHARED_MAX: usize = 8;
 
 impl RealHost {
-    pub(super) async fn network_of(&self, task: &AssignedTask, assignments: &Assignments) -> Result<Sandbox, String> {
-        let mut task = task;
+    /// Returns the network settings and files for a task. Its host name comes from the id of its `container`.
+    pub(super) async fn sandbox_of(
+        &self,
+        task: &AssignedTask,
+        container: TaskId,
+        assignments: &Assignments,
+    ) -> Result<Sandbox, String> {
+        let mut sandbox = self.network_of(task, container, assignments).await?;
+        sandbox.host = Arc::clone(&task.host);
+        let hosts = &task.spec.task.container.hosts;
+        if hosts.iter().any(|entry| entry.address == HostAddress::Node) {
+            let addresses = match sandbox.netns {
+                NetNs::Host => vec![Ipv4Addr::LOCALHOST.into()],
+                _ => self.overlay.gateway().await.map(|net| net.addr().into()).into_iter().collect(),
+            };
+            sandbox.hosts.push_str(&files::node_hosts(hosts, &addresses));
+        }
+        Ok(sandbox)
+    }
+
+    async fn network_of(
+        &self,
+        task: &AssignedTask,
+        container: TaskId,
+        assignments: &Assignments,
+    ) -> Result<Sandbox, String> {
+        let (mut task, mut container) = (task, container);
         // Limit the steps, because the chain may be a cycle.
         for _ in 0..=SHARED_MAX {
             match isolation(task, &assignments.networks) {
-                Isolation::Shared => task = self.sharer(task, assignments)?,
-                kind => return Ok(self.own_sandbox(task, kind).await),
+                Isolation::Shared => {
+                    task = self.sharer(task, assignments)?;
+                    container = self.container_of(task.id);
+                }
+                kind => return Ok(self.own_sandbox(task, container, kind).await),
             }
         }
         Err("containers share their networks in a loop".into())
@@ -64,7 +94,7 @@ impl RealHost {
         Ok(())
     }
 
-    async fn own_sandbox(&self, task: &AssignedTask, kind: Isolation) -> Sandbox {
+    async fn own_sandbox(&self, task: &AssignedTask, container: TaskId, kind: Isolation) -> Sandbox {
         let spec = &task.spec.task.container;
         if kind == Isolation::Host {
             let own = host_file("/proc/sys/kernel/hostname").trim().to_owned();
@@ -76,7 +106,7 @@ impl RealHost {
                 host: Arc::default(),
             };
         }
-        let hostname = if spec.hostname.is_empty() { task.id.short() } else { spec.hostname.clone() };
+        let hostname = if spec.hostname.is_empty() { container.short() } else { spec.hostname.clone() };
         let mut addresses: Vec<IpAddr> = task.chosen_attachments().flat_map(|a| a.addresses.iter()).collect();
         // Some programs only listen on the address of their hostname. Use the one at which their clients arrive.
         if addresses.is_empty() && task.ports.is_empty() {

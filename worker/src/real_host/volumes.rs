@@ -48,6 +48,9 @@ impl RealHost {
             let VolumeOptions { driver, options, labels, .. } = mount.volume;
             let told = if driver.is_empty() { LOCAL_DRIVER.to_owned() } else { driver.clone() };
             self.managed.check_exists(&mount.source).map_err(PrepareError::Failed)?;
+            if self.is_again(task) && self.volumes.stored(&mount.source).is_err() {
+                return Err(PrepareError::Failed(format!("volume {} no longer exists", mount.source)));
+            }
             // `fill_volumes` creates such a volume, because only a start has its content.
             if task.spec.task.container.files.iter().any(|file| file.fills == mount.source)
                 && self.volumes.stored(&mount.source).is_err()

@@ -18,7 +18,7 @@ pub(crate) type Reports = BTreeMap<GroupId, VolumeReport>;
 /// Each field has one writer, which its comment names.
 #[derive(Debug, Default)]
 pub(crate) struct Channels {
-    /// Written by the agent. The ledger's orders never arrive here, because another node may be the owner by now.
+    /// Written by the agent.
     pub(super) orders: watch::Sender<Option<Orders>>,
     /// Notified by the agent when a container may have ended.
     pub(crate) containers: Notify,
@@ -37,6 +37,8 @@ pub(crate) struct Channels {
 /// The part of a node's orders that concerns volumes.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Orders {
+    /// The orders come from the ledger, so another node may be the owner by now.
+    pub is_remembered: bool,
     pub cluster: ClusterId,
     pub level: u32,
     pub era: u64,
@@ -45,11 +47,18 @@ pub(super) struct Orders {
 }
 
 impl Channels {
-    /// Passes on orders that a manager has just sent.
-    pub(crate) fn order(&self, orders: &Assignments) {
+    pub(crate) fn order(&self, orders: &Assignments, trust: crate::plan::Orders) {
+        let is_remembered = trust == crate::plan::Orders::Remembered;
         let tasks = if orders.volumes.is_empty() { Table::default() } else { orders.tasks.clone() };
         let (cluster, level) = (orders.node.cluster, orders.node.level);
-        let next = Some(Orders { cluster, level, era: orders.log_id.era, volumes: orders.volumes.clone(), tasks });
+        let next = Some(Orders {
+            is_remembered,
+            cluster,
+            level,
+            era: orders.log_id.era,
+            volumes: orders.volumes.clone(),
+            tasks,
+        });
         publish(&self.orders, next);
     }
 }

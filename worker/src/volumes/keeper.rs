@@ -46,6 +46,8 @@ pub(crate) struct Keeper {
     clock: Arc<dyn Host>,
     shared: Arc<Shared>,
     orders: Option<Orders>,
+    /// The ledger's orders, until a manager sends some.
+    remembered: Option<Orders>,
     holdings: BTreeMap<GroupId, Holding>,
     /// Why the last reading of the disk failed.
     unreadable: Option<String>,
@@ -80,6 +82,7 @@ impl Keeper {
             clock,
             shared,
             orders: None,
+            remembered: None,
             holdings: BTreeMap::new(),
             unreadable: None,
             readings: (0, 0),
@@ -135,7 +138,11 @@ impl Keeper {
         }
     }
 
-    fn take_orders(&mut self, orders: Option<Orders>) {
+    fn take_orders(&mut self, mut orders: Option<Orders>) {
+        let remembered = orders.take_if(|orders| orders.is_remembered);
+        if std::mem::replace(&mut self.remembered, remembered).is_some() && orders.is_some() {
+            std::mem::take(&mut self.open).into_keys().for_each(|id| self.host.allow_starts(id, false));
+        }
         let general = |orders: &Orders| (orders.cluster, orders.level, orders.era);
         match self.orders.as_ref().zip(orders.as_ref()).filter(|(old, new)| general(old) == general(new)) {
             Some((old, new)) => {
@@ -191,6 +198,7 @@ impl Keeper {
             }
             self.start_jobs(&orders, due);
         }
+        self.open_alone();
         self.ask_for_leases(now);
         self.read_disk(now);
         if self.active_groups().any(Group::is_working) {
@@ -204,6 +212,23 @@ impl Keeper {
         }
         if *self.shared.volumes.reports.borrow() != self.reports {
             self.shared.volumes.reports.send_replace(self.reports.clone());
+        }
+    }
+
+    /// Opens the groups of tasks that may start without managers. Changes nothing on the disk, and starts no job.
+    fn open_alone(&mut self) {
+        let Some(orders) = self.remembered.as_ref().filter(|_| self.readings.1 > 0) else { return };
+        let marked = orders.tasks.iter().filter(|task| task.starts_alone);
+        let used: BTreeSet<String> = marked.flat_map(|task| task.spec.volume_names(task.service, task.slot)).collect();
+        for volume in orders.volumes.iter().filter(|own| own.group.volumes.iter().any(|name| used.contains(name))) {
+            let (id, holding) = (volume.group.id, self.holdings.get(&volume.group.id));
+            let is_open = self.unreadable.is_none()
+                && holding.is_some_and(|holding| plan::opens_alone(self.node, orders.cluster, volume, holding));
+            if is_open != self.open.contains_key(&id) {
+                self.host.allow_starts(id, is_open);
+                self.open.remove(&id);
+                self.open.extend(is_open.then_some((id, volume.group.entry)));
+            }
         }
     }
 

@@ -28,7 +28,7 @@ pub struct Container {
 impl Container {
     /// Returns the id as Docker's clients show it.
     pub fn id(&self) -> String {
-        self.task.as_ref().map_or(TaskId(self.service.id.0), |task| task.id).container_id()
+        self.task.as_ref().map_or(TaskId(self.service.id.0), Task::container).container_id()
     }
 
     pub fn name(&self) -> String {

@@ -69,7 +69,7 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
     }
     let nodes = node_names(&nodes);
     let record = |own: &Container| {
-        let local = own.task.as_ref().and_then(|task| here.iter().find(|it| it.id == task.id.to_string()));
+        let local = own.task.as_ref().and_then(|task| here.iter().find(|it| it.id == task.container().to_string()));
         let node = own.task.as_ref().and_then(|task| nodes.get(&task.node?)).cloned().unwrap_or_default();
         record(own, local, args.no_trunc).with("Project", &project.name).with("Node", node)
     };

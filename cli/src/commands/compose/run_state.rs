@@ -7,10 +7,11 @@ use rswarm_api::pb::enter_message::{Message, Nothing};
 use rswarm_api::pb::enter_order::What;
 use rswarm_client::deploy::with_dependencies;
 use rswarm_client::message;
+use rswarm_types::command::NewPayload;
 use rswarm_types::service::Service;
 use rswarm_types::signal;
 use rswarm_types::spec::{DependencyCondition, ServiceSpec};
-use rswarm_types::stack::StackVerb;
+use rswarm_types::stack::{ProjectOrigin, StackEdit, StackVerb};
 use rswarm_types::standalone::StopOrder;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
@@ -72,10 +73,24 @@ pub async fn restart(client: &Client, project: &Project, args: &Restart) -> Resu
         services.push(dependent);
     }
     check_jobs(client, project, &all, &services).await?;
-    switch(client, project, StackVerb::Restart, &services, &args.stop.timeout.order()).await?;
+    let (origin, files) = travelling_files(project, &services).unzip();
+    let (verb, order, files) = (StackVerb::Restart, args.stop.timeout.order(), files.unwrap_or_default());
+    send(client, project, &services, origin, StackEdit { verb, order, files, ..StackEdit::default() }).await?;
     within(args.stop.limit.wait_timeout, until_started(client, &services, false, None)).await?;
     tell("Restarted", &services);
     Ok(())
+}
+
+/// Returns the project's folder, and the files in it that travel with these services.
+fn travelling_files(project: &Project, services: &[&Service]) -> Option<(ProjectOrigin, Vec<NewPayload>)> {
+    let files = services.iter().flat_map(|service| &service.spec.task.container.files);
+    let names = Vec::from_iter(files.filter(|file| file.travels()).map(|file| &file.source));
+    let folder = &project.files().ok().filter(|_| !names.is_empty())?.read.first()?.dir;
+    let warn =
+        |error: &Error| note(&format!("warning: other nodes keep their copies of the project's files: {error}\n"));
+    let mut payloads = project.load(rswarm_stack::load).inspect_err(warn).ok()?.payloads;
+    payloads.retain(|new| names.contains(&&new.spec.name));
+    Some((stack::home::origin(folder), payloads))
 }
 
 /// Fails if one of these services waits for a job that has failed, because its next task would never start.
@@ -160,12 +175,22 @@ pub async fn switch(
     services: &[&Service],
     order: &StopOrder,
 ) -> Result<()> {
+    send(client, project, services, None, StackEdit { verb, order: order.clone(), ..StackEdit::default() }).await
+}
+
+async fn send(
+    client: &Client,
+    project: &Project,
+    services: &[&Service],
+    origin: Option<ProjectOrigin>,
+    edit: StackEdit,
+) -> Result<()> {
     if services.is_empty() {
         return Ok(());
     }
     let names = services.iter().map(|service| service.spec.name.clone()).collect();
-    let warnings =
-        client.daemon().switch(&project.name, verb, names, order).await.map_err(|status| client.explain(status))?;
+    let edit = StackEdit { stack: project.name.clone(), names, ..edit };
+    let warnings = client.daemon().switch_from(origin, &edit).await.map_err(|status| client.explain(status))?;
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     Ok(())
 }

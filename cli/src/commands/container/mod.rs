@@ -495,9 +495,7 @@ pub async fn details(client: &Client, name: &str) -> Result<(Json, Option<String
     // Ignore errors: the image may have been removed.
     let image = client.node(image, async |mut c, r| c.inspect_image(r).await).await;
     let image = image.map(|image| image.config).unwrap_or_default();
-    let id = record.id.to_string();
-    // The container name of a service's task ends with the task's id, as in Docker Swarm.
-    let task = record.name().ends_with(&format!(".{id}")).then_some(id);
+    let task = rswarm_client::slot::task_of(&details).map(|id| id.to_string());
     Ok((docker_json::standalone(details, &image)?, task))
 }
 

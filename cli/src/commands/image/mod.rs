@@ -59,7 +59,7 @@ pub async fn run(client: &Client, command: Image) -> Result<()> {
 
 fn transfer(reference: String) -> Result<pb::PullImageRequest> {
     let registry_auth = credentials(&reference)?;
-    Ok(pb::PullImageRequest { reference, registry_auth, all_tags: false, is_implied: false })
+    Ok(pb::PullImageRequest { reference, registry_auth, ..Default::default() })
 }
 
 /// Returns the user's credentials for the registry of an image.

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use rswarm_api::pb;
 use rswarm_client::deploy::{self, Caller, Images, Meaning, Options, Prepared, Project, Reason, Refused};
 use rswarm_client::{Daemon, project_files};
 use rswarm_stack::{Found, Home, Stack};
@@ -115,6 +116,27 @@ impl Caller for CommandLine<'_> {
             return Ok(());
         }
         Error::gather(objections.into_iter().map(Error::Conflict).collect())
+    }
+
+    fn pulls(&self) -> bool {
+        self.local.is_some_and(|local| !local.is_dry_run && !local.folder.is_checkout)
+    }
+
+    async fn pull(&self, request: pb::PullImageRequest) -> Option<String> {
+        let name = request.reference.split('@').next().unwrap_or_default().to_owned();
+        let mut progress =
+            self.client.daemon().node(request, |mut c, r| async move { c.pull_image(r).await }).await.ok()?;
+        let mut is_told = self.local.is_some_and(|local| local.wait.quiet);
+        loop {
+            let step = progress.message().await.ok()??;
+            if !step.done.is_empty() {
+                return Some(step.done);
+            }
+            waits_for(format!("the download of {name} has not ended yet"));
+            if !std::mem::replace(&mut is_told, true) {
+                note(&format!("Pulling image {name}\n"));
+            }
+        }
     }
 
     async fn build(&self, stack: &mut Stack, present: &[ServiceView]) -> Result<Option<Images>> {

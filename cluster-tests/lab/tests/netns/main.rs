@@ -22,6 +22,7 @@ mod enter;
 mod exposure;
 mod follow;
 mod gossip;
+mod home;
 mod hosts;
 mod images;
 mod keys;

@@ -8,7 +8,9 @@ use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::limits::STANDBY_EVERY_MIN_MS;
 use rswarm_types::node::NodeState;
-use rswarm_types::spec::{Availability, Mount, MountKind, NodeSpec, ServiceMode, ServiceSpec};
+use rswarm_types::spec::{
+    Availability, COMPOSE_LABEL, Mount, MountKind, NodeSpec, STACK_LABEL, ServiceMode, ServiceSpec,
+};
 use rswarm_types::volume::{
     FailoverSettings, Phase, Purpose, RestoreSource, StandbySettings, Step, VolumeChange, VolumeGroup, VolumePolicy,
     VolumeSettings,
@@ -18,7 +20,7 @@ use rswarm_worker::MemoryLedger;
 use tokio::time::{Instant, sleep};
 
 use super::storage::{Folders, Storage};
-use super::{MAX_LOSS, VOLUME};
+use super::{MAX_LOSS, Moment, VOLUME};
 use crate::invariants::Violation;
 use crate::sim::cluster::Cluster;
 use crate::sim::dice::Dice;
@@ -60,6 +62,8 @@ pub enum Act {
     Removal,
     /// The cluster is restored from a state that does not know the last move. It must be the last act.
     NewEra,
+    /// The owner boots while it is cut off. The database then belongs to a project.
+    Boot(Moment),
 }
 
 impl Act {
@@ -83,6 +87,12 @@ impl Act {
         let count = Self::ALL.len() as u64;
         [Self::ALL[Dice::new(seed).below(count - 1) as usize], Self::ALL[(seed % count) as usize]]
     }
+
+    /// Like [`Self::of_seed`], for the moments of a boot.
+    pub fn boots_of_seed(seed: u64) -> [Self; 2] {
+        let count = Moment::ALL.len() as u64;
+        [Dice::new(seed).below(count), seed % count].map(|at| Self::Boot(Moment::ALL[at as usize]))
+    }
 }
 
 /// Runs a database through these acts, and reports violations to the cluster's witness.
@@ -91,7 +101,8 @@ pub async fn play(cluster: &Cluster, acts: &[Act]) {
     let storage = Storage::new(cluster.hosts.iter().map(|host| host.id), cluster.dice.fork(), witness, trace);
     cluster.hosts.iter().for_each(|host| host.kernel.attach(storage.clone()));
     cluster.form().await;
-    let stage = Stage { cluster, storage, dice: cluster.dice.fork() };
+    let is_project = acts.iter().any(|act| matches!(act, Act::Boot(_)));
+    let stage = Stage { cluster, storage, dice: cluster.dice.fork(), is_project };
     tokio::select! {
         biased;
         () = stage.write() => {}
@@ -102,12 +113,13 @@ pub async fn play(cluster: &Cluster, acts: &[Act]) {
 }
 
 /// The error says what did not happen.
-type Done<T = ()> = Result<T, String>;
+pub(super) type Done<T = ()> = Result<T, String>;
 
-struct Stage<'a> {
-    cluster: &'a Cluster,
-    storage: Storage,
-    dice: Dice,
+pub(super) struct Stage<'a> {
+    pub cluster: &'a Cluster,
+    pub storage: Storage,
+    pub dice: Dice,
+    is_project: bool,
 }
 
 impl Stage<'_> {
@@ -132,7 +144,7 @@ impl Stage<'_> {
     }
 
     /// Returns the host of each container that can write.
-    fn writers(&self) -> Vec<&Arc<Host>> {
+    pub(super) fn writers(&self) -> Vec<&Arc<Host>> {
         let thawed = self.cluster.hosts.iter().filter(|host| !self.storage.is_frozen(host.id, VOLUME));
         thawed.flat_map(|host| std::iter::repeat_n(host, host.kernel.users(VOLUME).len())).collect()
     }
@@ -143,7 +155,7 @@ impl Stage<'_> {
         for act in acts {
             self.protect(match act {
                 Act::Cut | Act::Restore => true,
-                Act::PowerOff | Act::NewEra => false,
+                Act::PowerOff | Act::NewEra | Act::Boot(_) => false,
                 _ => self.dice.chance(50),
             })
             .await?;
@@ -194,6 +206,7 @@ impl Stage<'_> {
             Act::Restore => self.restore(owner).await,
             Act::Removal => self.remove(owner).await,
             Act::NewEra => self.begin_era().await,
+            Act::Boot(moment) => self.boot_alone(moment).await,
         }
     }
 
@@ -241,7 +254,7 @@ impl Stage<'_> {
         Ok(())
     }
 
-    async fn cut_off(&self, owner: &Arc<Host>) -> Done {
+    pub(super) async fn cut_off(&self, owner: &Arc<Host>) -> Done {
         self.isolate(owner);
         if self.dice.chance(50) {
             owner.kill();
@@ -328,7 +341,7 @@ impl Stage<'_> {
         }
     }
 
-    fn isolate(&self, host: &Host) {
+    pub(super) fn isolate(&self, host: &Host) {
         self.storage.trace.note(format!("{} is cut off", host.name));
         for other in self.cluster.hosts.iter().filter(|other| other.id != host.id) {
             self.cluster.network.cut(host.id, other.id);
@@ -337,7 +350,7 @@ impl Stage<'_> {
     }
 
     /// Hands the volume to the newest copy, unless the leader has already done so.
-    async fn fail_over(&self, owner: &Host, is_owner_off: bool) -> Done {
+    pub(super) async fn fail_over(&self, owner: &Host, is_owner_off: bool) -> Done {
         let node = owner.node();
         let promote = |state: &State| {
             let group = state.group_of_volume(VOLUME).filter(|group| group.owner == Some(node))?;
@@ -352,6 +365,11 @@ impl Stage<'_> {
     async fn create_service(&self) -> Done {
         let mode = ServiceMode::Replicated { replicas: 1 };
         let mut spec = ServiceSpec { name: "db".into(), mode, ..ServiceSpec::default() };
+        if self.is_project {
+            let home = self.dice.pick(&self.cluster.hosts).ok_or("the cluster has no host")?.node();
+            spec.labels.extend([(STACK_LABEL.into(), "shop".into()), (COMPOSE_LABEL.into(), home.to_string())]);
+            spec.name = "shop_db".into();
+        }
         let container = &mut spec.task.container;
         (container.image, container.stop_grace) = ("postgres".into(), Some(STOP_GRACE));
         let (source, target) = (VOLUME.into(), "/data".into());
@@ -368,12 +386,16 @@ impl Stage<'_> {
             failover: is_automatic.then_some(FailoverSettings { max_loss: MAX_LOSS }),
             ..VolumeSettings::default()
         };
+        self.set_settings(settings).await
+    }
+
+    pub(super) async fn set_settings(&self, settings: VolumeSettings) -> Done {
         let policy = Box::new(VolumePolicy { name: VOLUME.into(), stack: String::new(), settings });
         self.order(|_| Some(Body::Volume(Box::new(VolumeChange::SetPolicy(policy.clone()))))).await
     }
 
     /// Waits until the database runs, and a standby has a recent copy.
-    async fn protect(&self, is_automatic: bool) -> Done {
+    pub(super) async fn protect(&self, is_automatic: bool) -> Done {
         self.set_policy(is_automatic).await?;
         let is_protected = |group: &VolumeGroup| {
             let mut copies =
@@ -395,13 +417,13 @@ impl Stage<'_> {
         self.order(update).await
     }
 
-    async fn step(&self, step: Step) -> Done {
+    pub(super) async fn step(&self, step: Step) -> Done {
         let body = step_of(&self.group()?, step.clone());
         if self.cluster.order(body).await { Ok(()) } else { Err(format!("{step:?} is refused")) }
     }
 
     /// Repeats a command until it succeeds, or until there is none to give.
-    async fn order(&self, body: impl Fn(&State) -> Option<Body>) -> Done {
+    pub(super) async fn order(&self, body: impl Fn(&State) -> Option<Body>) -> Done {
         let deadline = Instant::now() + PATIENCE;
         while let Some(body) = body(&self.state()) {
             if self.cluster.order(body.clone()).await {
@@ -416,7 +438,7 @@ impl Stage<'_> {
     }
 
     /// Waits until the database runs, only its owner has an owner's mark, and the cluster has converged.
-    async fn settle(&self) -> Done {
+    pub(super) async fn settle(&self) -> Done {
         let is_alone = |group: &VolumeGroup| {
             let mut others = self.cluster.hosts.iter().filter(|host| group.owner != Some(host.node()));
             others.all(|host| !self.storage.disks().of(host.id).folders.is_in_place())
@@ -438,7 +460,7 @@ impl Stage<'_> {
     }
 
     /// Waits for a condition. Meanwhile, the user removes the old nodes of hosts that have joined again.
-    async fn until(&self, otherwise: &str, holds: impl Fn(&VolumeGroup) -> bool) -> Done {
+    pub(super) async fn until(&self, otherwise: &str, holds: impl Fn(&VolumeGroup) -> bool) -> Done {
         let deadline = Instant::now() + PATIENCE;
         while !self.group().is_ok_and(|group| holds(&group)) {
             if Instant::now() >= deadline {
@@ -450,20 +472,20 @@ impl Stage<'_> {
         Ok(())
     }
 
-    fn state(&self) -> State {
+    pub(super) fn state(&self) -> State {
         self.cluster.witness.newest()
     }
 
-    fn group(&self) -> Done<VolumeGroup> {
+    pub(super) fn group(&self) -> Done<VolumeGroup> {
         let group = self.state().group_of_volume(VOLUME).map(|group| VolumeGroup::clone(group));
         group.ok_or_else(|| "the volume is not managed".to_owned())
     }
 
-    fn host(&self, node: NodeId) -> Done<&Arc<Host>> {
+    pub(super) fn host(&self, node: NodeId) -> Done<&Arc<Host>> {
         self.cluster.hosts.iter().find(|host| host.node() == node).ok_or_else(|| format!("node {node} has no host"))
     }
 
-    fn owner(&self) -> Done<&Arc<Host>> {
+    pub(super) fn owner(&self) -> Done<&Arc<Host>> {
         self.host(self.group()?.owner.ok_or("the volume has no owner")?)
     }
 
@@ -473,7 +495,7 @@ impl Stage<'_> {
     }
 
     /// Returns any host but the owner.
-    fn other(&self) -> Done<&Arc<Host>> {
+    pub(super) fn other(&self) -> Done<&Arc<Host>> {
         let owner = self.owner()?.id;
         let others: Vec<&Arc<Host>> = self.cluster.hosts.iter().filter(|host| host.id != owner).collect();
         self.dice.pick(&others).copied().ok_or_else(|| "the cluster has one host".to_owned())

@@ -7,6 +7,9 @@ mod acts;
 pub use acts::Act;
 pub(super) use acts::play;
 
+mod boots;
+pub use boots::Moment;
+
 mod history;
 mod host;
 mod users;

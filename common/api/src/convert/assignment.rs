@@ -10,7 +10,8 @@ use crate::wire::{Wire, WireError, required, wire_struct};
 
 wire_struct!(LogId => pb::LogId { era, term, index });
 wire_struct!(AssignedTask => pb::AssignedTask {
-    id, service, desired, state, stop_at, attachments, ingress, ports, access, is_pinned, may_resume, priority, registry_auth, fallback_auth, next_image, host;
+    id, service, desired, state, stop_at, attachments, ingress, ports, access, is_pinned, may_resume, starts_alone, priority,
+    source_files, registry_auth, fallback_auth, next_image, host;
     slot, spec
 });
 wire_struct!(AssignedNetwork => pb::AssignedNetwork {
@@ -18,7 +19,7 @@ wire_struct!(AssignedNetwork => pb::AssignedNetwork {
 });
 wire_struct!(AssignedService => pb::AssignedService { id, name, mode, balance, vips, aliases, ports, access, is_stateful, stack });
 wire_struct!(Endpoint => pb::Endpoint {
-    task, service, node, node_number, spec_version, state, addresses, ingress, hostname; slot
+    task, service, node, node_number, spec_version, state, addresses, ingress, hostname, container; slot
 });
 wire_struct!(Peer => pb::Peer { id, number, address, addresses, is_up, ingress, tunnel_keys, path_mtu, site, is_apart, public, control });
 wire_struct!(NodeOrders => pb::NodeOrders {

@@ -121,6 +121,9 @@ impl Wire for Body {
             Self::SetSite(change) => Pb::SetSite(change.to_pb()),
             Self::MoveIngress(subnet) => Pb::MoveIngress(subnet.to_pb()),
             Self::RecordPull(record) => Pb::RecordPull(record.to_pb()),
+            Self::ForgetImages { node, digests } => {
+                Pb::ForgetImages(m::ForgetImages { node: node.to_pb(), digests: digests.clone() })
+            }
             Self::EditStack(edit) => Pb::EditStack(edit.to_pb()),
             Self::Follow(change) => Pb::Follow(change.to_pb()),
             Self::ReportFollow(change) => Pb::ReportFollow(change.to_pb()),
@@ -253,6 +256,7 @@ impl Wire for Body {
             Pb::SetSite(change) => Self::SetSite(Wire::from_pb(change)?),
             Pb::MoveIngress(subnet) => Self::MoveIngress(Wire::from_pb(subnet)?),
             Pb::RecordPull(record) => Self::RecordPull(Wire::from_pb(record)?),
+            Pb::ForgetImages(m) => Self::ForgetImages { node: Wire::from_pb(m.node)?, digests: m.digests },
             Pb::EditStack(edit) => Self::EditStack(Wire::from_pb(edit)?),
             Pb::Follow(change) => Self::Follow(Wire::from_pb(change)?),
             Pb::ReportFollow(change) => Self::ReportFollow(Wire::from_pb(change)?),

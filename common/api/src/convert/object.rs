@@ -13,7 +13,7 @@ use rswarm_types::service::{
     UpdateState, UpdateStatus, VirtualIp,
 };
 use rswarm_types::site::{Doubt, PathState, SiteChange, SitePath, SiteProbe};
-use rswarm_types::task::{Attachment, EndpointState, Slot, TaskStatus};
+use rswarm_types::task::{Attachment, EndpointState, Failover, Slot, Switch, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use crate::pb;
@@ -30,6 +30,8 @@ wire_enum!(StopReason {
     WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12, UpdateWaitsForServices = 13
 });
 wire_enum!(UpdateResult { Other = 0, RolledBack = 1 });
+wire_enum!(Switch { Stop = 0, Start = 1 });
+wire_enum!(Failover { StandIn = 0, Return = 1 });
 wire_enum!(TaskFailure {
     Other = 0, Exit = 1, HostRestarted = 2, Unhealthy = 3, Held = 4
 });
@@ -128,7 +130,7 @@ impl crate::Wire for RunState {
 
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port,
-    image_volumes, fetch, error_kind
+    image_volumes, fetch, error_kind, container, switched
 });
 wire_struct!(Attachment => pb::Attachment { network, addresses, aliases });
 

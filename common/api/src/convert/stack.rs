@@ -17,7 +17,7 @@ wire_enum!(StackVerb {
 wire_enum!(Starting { Keep = 0, All = 1, None = 2 });
 wire_struct!(StackRecord => pb::StackRecord {
     name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,
-    port_sites, left_ports, last_backups, copied_volumes, removed
+    port_sites, left_ports, last_backups, copied_volumes, removed, source_files
 });
 wire_struct!(RemovedGroup => pb::RemovedGroup { volumes, target, repositories, node, writers });
 wire_struct!(ProjectOrigin => pb::ProjectOrigin { host, folder, identity });
@@ -25,7 +25,8 @@ wire_struct!(ListedService => pb::ListedService { name, image_name });
 wire_struct!(ProjectFolder => pb::ProjectFolder { path, source, is_file, is_written, state });
 wire_struct!(SavePoint => pb::SavePoint { deploy, holds_from, asked, backups });
 wire_struct!(SavedGroup => pb::SavedGroup { volumes, target, snapshot, wall, restored });
-wire_struct!(ProjectFacts => pb::ProjectFacts { is_named, vanished, relocates, files, port_sites; origin });
+wire_struct!(ProjectFacts => pb::ProjectFacts { is_named, vanished, relocates, files, port_sites, source_files; origin });
+wire_struct!(rswarm_types::stack::SourceFile => pb::SourceFile { kind, name, id, version, node, path });
 wire_struct!(TakeoverFacts => pb::TakeoverFacts { stopped_data, copied_volumes });
 wire_struct!(CopiedVolume => pb::CopiedVolume { docker_name, last_change_ns });
 
@@ -34,15 +35,15 @@ impl Wire for StackEdit {
     type Pb = pb::StackEdit;
 
     fn to_pb(&self) -> pb::StackEdit {
-        let Self { stack, verb, names, node, order } = self;
-        let order = Some(order.to_pb());
-        pb::StackEdit { stack: stack.clone(), verb: verb.to_pb(), names: names.clone(), node: node.to_pb(), order }
+        let Self { stack, verb, names, node, order, files } = self;
+        let (stack, names, order, files) = (stack.clone(), names.clone(), Some(order.to_pb()), files.to_pb());
+        pb::StackEdit { stack, verb: verb.to_pb(), names, node: node.to_pb(), order, files, origin: None }
     }
 
     fn from_pb(edit: pb::StackEdit) -> Result<Self, WireError> {
-        let pb::StackEdit { stack, verb, names, node, order } = edit;
-        let order = Wire::from_pb(order.unwrap_or_default())?;
-        Ok(Self { stack, verb: Wire::from_pb(verb)?, names, node: Wire::from_pb(node)?, order })
+        let pb::StackEdit { stack, verb, names, node, order, files, origin: _ } = edit;
+        let (order, files) = (Wire::from_pb(order.unwrap_or_default())?, Wire::from_pb(files)?);
+        Ok(Self { stack, verb: Wire::from_pb(verb)?, names, node: Wire::from_pb(node)?, order, files })
     }
 }
 

@@ -328,6 +328,7 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
             state: EndpointState::Ready,
             addresses: vec![(NetworkId(1), six(4).into())],
             hostname: "db-1".into(),
+            container: Some(TaskId(5)),
             ingress: both(5),
         }]
         .into(),

@@ -40,8 +40,16 @@ pub(super) struct Settling<'a> {
     pub refreshed: &'a [String],
 }
 
+/// What a deploy has learned while it chose its images.
+pub(super) struct Settled {
+    /// The services whose images a registry has just named.
+    pub looked_up: Vec<String>,
+    /// The names in the files that no node has, and for which only the cluster's records know a version.
+    pub without_holder: BTreeSet<String>,
+}
+
 impl Daemon {
-    /// Gives each service the exact version of its image, and returns the services for which a registry has named it.
+    /// Gives each service the exact version of its image.
     /// `built` are the images that the caller has built, by their names in the files. Nodes must already have the
     /// other images of services without `image:`.
     pub(super) async fn settle_images(
@@ -51,7 +59,7 @@ impl Daemon {
         built: Option<Images>,
         login: fn(&str) -> Result<String, Status>,
         notes: &mut Vec<String>,
-    ) -> Result<Vec<String>, Status> {
+    ) -> Result<Settled, Status> {
         let mut found = built.unwrap_or_default();
         let is_used = |build: &&Build| stack.services.iter().any(|spec| spec.task.container.image == build.image);
         let unbuilt: Vec<Build> =
@@ -95,7 +103,8 @@ impl Daemon {
             }
         }
         found.extend(self.resolve_images(&stack.name, logins, notes).await?);
-        settling.settle_all(stack, (&found, &kept), &records, notes)
+        let without_holder = searched.into_iter().filter(|image| !found.contains_key(*image)).cloned().collect();
+        Ok(Settled { looked_up: settling.settle_all(stack, (&found, &kept), &records, notes)?, without_holder })
     }
 
     /// Returns the nodes' newest image with this name.

@@ -4,6 +4,7 @@ mod checkout;
 mod checks;
 mod edits;
 mod hidden;
+mod home_images;
 mod images;
 mod origin;
 mod project;
@@ -18,7 +19,7 @@ use std::path::{Path, PathBuf};
 use rswarm_api::{Wire, pb};
 use rswarm_stack::source::{self, Loaded, Uploads};
 use rswarm_stack::{Compose, Home, Pull, Stack, StackError, StackNetwork};
-use rswarm_types::level::{COMMANDS_LEVEL, COMPOSE_LEVEL, PREFLIGHT_LEVEL};
+use rswarm_types::level::{COMMANDS_LEVEL, COMPOSE_LEVEL, HOME_LEVEL, PREFLIGHT_LEVEL};
 use rswarm_types::source::StackSource;
 use rswarm_types::spec::{IMAGE_LABEL, ServiceSpec};
 use rswarm_types::stack::Starting;
@@ -223,6 +224,8 @@ impl<C: Caller> Preparation<'_, C> {
             .warnings
             .retain(|warning| options.selection.is_none() || !warning.contains(rswarm_stack::SKIPPED_PROFILES));
         self.notes.append(&mut stack.warnings);
+        let is_on_home = home.as_ref().is_some_and(|home| home.is_here);
+        daemon.use_home_bridges(&mut stack, is_on_home, &present).await;
         self.check(&stack, &present, meaning).await?;
         let facts =
             self.origin().zip(home.as_ref()).map(|(own, home)| origin::facts(own, &stack, home, options, self.caller));
@@ -261,7 +264,11 @@ impl<C: Caller> Preparation<'_, C> {
         }
         let settling =
             Settling { present: &present, lookup: self.lookup(meaning), is_unattended, refreshed: &refreshed };
-        let looked_up = daemon.settle_images(&mut stack, &settling, built, C::login, &mut self.notes).await?;
+        let settled = daemon.settle_images(&mut stack, &settling, built, C::login, &mut self.notes).await?;
+        if is_on_home && self.caller.pulls() && daemon.check_levels(&[HOME_LEVEL]).await.is_ok() {
+            home_images::bring(daemon, self.caller, (&mut stack, &settled), &present, &mut self.notes).await;
+        }
+        let looked_up = settled.looked_up;
 
         if let Some(own) = &new_folder {
             let has_old_nodes = daemon.check_levels(&[PREFLIGHT_LEVEL]).await.is_err();

@@ -56,6 +56,7 @@ pub(super) fn facts(
         files: files.map(|mount| mount.bind.project_path.clone()).collect(),
         origin: own,
         port_sites: Vec::new(),
+        source_files: stack.source_files.clone(),
     }
 }
 

@@ -169,6 +169,16 @@ pub trait Caller {
         Ok(())
     }
 
+    /// Returns whether the deploy may change the images on the caller's node.
+    fn pulls(&self) -> bool {
+        false
+    }
+
+    /// Has the caller's node pull an image, and returns the image's id. `None`: the node does not have it.
+    async fn pull(&self, _request: rswarm_api::pb::PullImageRequest) -> Option<String> {
+        None
+    }
+
     /// Builds the stack's images. `None`: the caller builds nothing.
     ///
     /// # Errors

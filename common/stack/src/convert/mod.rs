@@ -124,6 +124,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
         name,
         networks,
         payloads,
+        source_files: payloads::source_files(context, tree, &names),
         services,
         volumes,
         backup,

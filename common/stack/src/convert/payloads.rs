@@ -7,6 +7,7 @@ use rswarm_types::command::NewPayload;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{FileRef, OnUpdate};
+use rswarm_types::stack::SourceFile;
 use rswarm_types::validate;
 
 use super::networks::{external_name, own_name};
@@ -51,6 +52,19 @@ pub fn declared(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> 
         }
     }
     (made, names)
+}
+
+/// Returns the files from which the stack's home can read secrets and configs while it has no managers.
+pub fn source_files(context: &Context<'_>, tree: &Node, names: &Names) -> Vec<SourceFile> {
+    let Some(home) = context.compose.map(|compose| &compose.home).filter(|home| home.mounts_originals) else {
+        return Vec::new();
+    };
+    let of = |((kind, key), name): (&(PayloadKind, String), &String)| {
+        let node = tree.get(section(*kind))?.get(key).filter(|node| node.get("template_driver").is_none())?;
+        let path = context.file(node.get("file")?.scalar()?).full.display().to_string();
+        Some(SourceFile { kind: *kind, name: name.clone(), node: home.node, path, ..SourceFile::default() })
+    };
+    names.iter().filter_map(of).collect()
 }
 
 fn own(context: &Context<'_>, path: &str, kind: PayloadKind, entry: &Entry, report: &mut Report<'_>) -> NewPayload {

@@ -87,7 +87,7 @@ fn hidden_task(task: &Task, hides_labels: bool) -> Task {
     #[rustfmt::skip]
     let Task {
         id: _, meta: _, service: _, slot: _, node: _, spec, spec_version: _, status, desired: _, desired_reason: _,
-        reason_kind: _, cause_kind: _,
+        reason_kind: _, cause_kind: _, failover: _,
         stop_at: _, attachments: _, ingress: _, allocated: _, start_after: _, replaces: _, cause: _, leader: _,
         created: _, running_since: _,
     } = &mut shown;

@@ -12,7 +12,7 @@ pub fn of_stack(stack: &StackRecord, selects: Selection) -> Settings {
     let StackRecord {
         backup, without_backup, port_sites,
         name: _, meaning: _, origin: _, services: _, home: _, uses_home: _, folders: _, save_points: _, restoring: _,
-        stays_together: _, left_ports: _, last_backups: _, copied_volumes: _, removed: _,
+        stays_together: _, left_ports: _, last_backups: _, copied_volumes: _, removed: _, source_files: _,
     } = stack;
     let mut all = Settings::new(selects);
     all.one("Backup target", backup);

@@ -66,6 +66,12 @@ impl ServiceSpec {
         self.is_compose() && !rolls_back && !self.has_overlapping_tasks()
     }
 
+    /// Returns whether started tasks get connections while none is healthy, and keep running if they cannot be restarted.
+    #[must_use]
+    pub fn serves_while_unhealthy(&self) -> bool {
+        self.may_start_slowly() && !self.can_sleep()
+    }
+
     /// Returns the constraint for the stack's home.
     #[must_use]
     pub fn home_constraint(&self) -> Option<String> {
@@ -76,6 +82,11 @@ impl ServiceSpec {
     #[must_use]
     pub fn is_at_home(&self) -> bool {
         self.home_constraint().is_some_and(|own| self.task.placement.constraints.contains(&own))
+    }
+
+    /// Returns the names of the home's bridge networks that the tasks join.
+    pub fn home_bridges(&self) -> impl Iterator<Item = &str> {
+        self.task.networks.iter().filter_map(|network| network.target.strip_prefix(crate::network::HOME_BRIDGE_PREFIX))
     }
 
     /// Names something that the tasks use of one particular host. `host_network` is the name or id of that network.
@@ -96,6 +107,7 @@ impl ServiceSpec {
         let has_access = host.privileged || host.shares_pid || host.shares_ipc || !host.device_rules.is_empty();
         path.cloned()
             .or_else(|| is_on_host.then(|| "the host's network".to_owned()))
+            .or_else(|| self.home_bridges().next().map(|name| format!("the bridge network {name}")))
             .or_else(|| port.map(|port| format!("the port {port}")))
             .or_else(|| has_access.then(|| "the host's devices or processes".to_owned()))
     }

@@ -177,6 +177,19 @@ impl ServiceSpec {
         is_service && !is_interchangeable || (is_service || self.is_one_off()) && self.may_have_database_in(mount)
     }
 
+    /// Returns whether tasks write to storage that other nodes may reach too: a file server, or a plugin's volume.
+    pub fn writes_to_file_server(&self) -> bool {
+        self.named_volumes().filter(|mount| !mount.read_only).any(|Mount { volume, .. }| {
+            !volume.driver.is_empty() || volume.options.get("type").is_some_and(|kind| FILE_SERVERS.contains(&&**kind))
+        })
+    }
+
+    /// Returns whether tasks write no volume and no folder of the host, so that two of them can run at once.
+    pub fn is_stateless(&self) -> bool {
+        let mut written = self.task.container.mounts.iter().filter(|mount| !mount.read_only);
+        written.all(|mount| mount.kind != MountKind::Volume) && self.written_folders().next().is_none()
+    }
+
     /// Returns whether two tasks on one node would write to the same files.
     pub fn writes_data(&self) -> bool {
         self.data().any(|mount| !mount.read_only)

@@ -57,6 +57,12 @@ pub enum OnUpdate {
 }
 
 impl FileRef {
+    /// Returns whether this is a project's file or folder of which other nodes mount copies.
+    #[must_use]
+    pub fn travels(&self) -> bool {
+        self.is_archive && self.fills.is_empty()
+    }
+
     /// Returns a reference with Docker's defaults.
     #[must_use]
     pub fn new(kind: PayloadKind, source: &str) -> Self {

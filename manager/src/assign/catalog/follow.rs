@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use rswarm_api::orders::{RowId, peer_row};
 use rswarm_store::{Changed, State};
+use rswarm_types::node::Node;
 use rswarm_types::service::Service;
 use rswarm_types::table::Change;
+use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, NodeId, ServiceId, TaskId};
 
 use super::Catalog;
@@ -18,6 +20,7 @@ use crate::assign::{resume, rows};
 use crate::changes::feed::everything;
 use crate::consensus::machine::Snapshot;
 use crate::orchestrate::gate::rolls_back_with_data;
+use crate::volumes::usage;
 
 /// Number of earlier versions of the peers from which a worker can resume. Enough for 1,000 nodes that fail and return
 /// one by one.
@@ -140,6 +143,14 @@ impl Catalog {
                 tasks.extend(new.tasks_on_node(*id).map(|task| task.id));
             }
         }
+        // The started tasks of a project's service get connections only while it has no healthy one.
+        let of_projects =
+            tasks.iter().filter_map(|id| new.task(*id).or(old.task(*id))).filter(|it| it.spec.is_compose());
+        for id in of_projects.map(|task| task.service).collect::<BTreeSet<_>>() {
+            if rows::has_healthy_task(old, id) != rows::has_healthy_task(new, id) {
+                tasks.extend(new.tasks_of_service(id).map(|task| task.id));
+            }
+        }
         for (source, audience) in self.views.follow((old, new), &services, &tasks, &mut self.journal) {
             let readers = match audience {
                 Audience::Everybody => self.everybody(),
@@ -201,7 +212,12 @@ impl Catalog {
             hint(*id, was.filter(|_| was != is));
             if let Some(task) = new.task(*id).or(old.task(*id)) {
                 resume::predecessors(new, task).for_each(|earlier| hint(earlier.id, earlier.node));
+                let mates = new.tasks_of_slot(task.service, task.slot).filter(|_| task.spec.is_compose());
+                mates.for_each(|mate| hint(mate.id, mate.node));
             }
+        }
+        for task in may_start_otherwise((old, new), changed) {
+            hint(task.id, task.node);
         }
         if changed.payloads || old.level() != new.level() {
             let logins =
@@ -266,17 +282,34 @@ impl Catalog {
     }
 }
 
+/// Returns the tasks for which a change of a node, a stack or a group may concern [`crate::assign::alone`].
+fn may_start_otherwise<'a>((old, new): (&State, &'a State), changed: &Changed) -> Vec<&'a Arc<Task>> {
+    let mut services: Vec<&Arc<Service>> = Vec::new();
+    let is_same = |id: &&NodeId| old.node(**id).zip(new.node(**id)).is_some_and(|(was, is)| has_same_fit(was, is));
+    if changed.access || changed.nodes.iter().any(|id| !is_same(&id)) {
+        services.extend(new.services());
+    } else {
+        services.extend(changed.stacks.iter().flat_map(|stack| new.users_of_data(stack)));
+        let groups =
+            changed.groups.iter().flat_map(|id| old.volume_group(*id).into_iter().chain(new.volume_group(*id)));
+        services.extend(groups.flat_map(|group| usage::services(new, &group.volumes)));
+    }
+    services.retain(|service| service.spec.is_compose());
+    services.into_iter().flat_map(|service| new.tasks_of_service(service.id)).collect()
+}
+
+/// Returns whether the same constraints match two versions of a node, and it has the same availability.
+fn has_same_fit(was: &Node, is: &Node) -> bool {
+    let (before, now) = (&was.description, &is.description);
+    (&was.spec, &was.site, was.membership.role, was.status.address)
+        == (&is.spec, &is.site, is.membership.role, is.status.address)
+        && (&before.hostname, &before.platform, &before.engine_labels)
+            == (&now.hostname, &now.platform, &now.engine_labels)
+}
+
 /// Returns the services whose constraints have gained a second node, or have lost it.
 fn with_other_pins<'a>((old, new): (&State, &'a State), changed: &Changed) -> Vec<&'a Arc<Service>> {
-    let differs = |id: &&NodeId| {
-        old.node(**id).zip(new.node(**id)).is_none_or(|(was, is)| {
-            let (before, now) = (&was.description, &is.description);
-            (&was.spec, &was.site, was.membership.role, was.status.address)
-                != (&is.spec, &is.site, is.membership.role, is.status.address)
-                || (&before.hostname, &before.platform, &before.engine_labels)
-                    != (&now.hostname, &now.platform, &now.engine_labels)
-        })
-    };
+    let differs = |id: &&NodeId| old.node(**id).zip(new.node(**id)).is_none_or(|(was, is)| !has_same_fit(was, is));
     let nodes: Vec<&NodeId> = changed.nodes.iter().filter(differs).collect();
     let has_turned = |service: &&Arc<Service>| {
         let spec = &service.spec;
@@ -319,7 +352,7 @@ fn has_same_tasks(old: Option<&Arc<Service>>, new: Option<&Arc<Service>>) -> boo
             (service.spec_version, started, service.removing)
         };
         files.0 == files.1
-            && old.run_state.order == new.run_state.order
+            && old.run_state == new.run_state
             && update(old) == update(new)
             && old.spec.task.placement == new.spec.task.placement
             && old.spec.endpoint.access == new.spec.endpoint.access

@@ -123,6 +123,7 @@ pub(in crate::control) const CALLS: &[Need] = &[
     read("GetStackData", "stack.data", Who::Deployer),
     read("GetTags", "stack.tags", Who::Deployer),
     write("RecordPull", "image.record", Who::Admin),
+    write("ForgetImages", "image.record", Who::Admin),
     write("EditStack", "stack.update", Who::Deployer),
     // The files and their errors have values that only those may see who can deploy.
     write("GetStackSource", "stack.source", Who::Deployer),

@@ -41,7 +41,11 @@ pub(super) type LogStream = BoxStream<'static, Result<pb::StreamData, Status>>;
 
 /// Returns the service or task that a name means, and its stack. A container's name wins over the beginning of an id.
 fn target_named<'a>(permit: &Permit, state: &'a State, name: &str) -> Result<(Target, Option<&'a str>), Status> {
-    let task = || permit.task(state, name).map(|task| (Target::Task(task.id), stack_of_task(state, task)));
+    let target = |task: &Task| match task.spec.is_compose() && task.container().is_named_by(name) {
+        true => Target::Container(task.service, task.container()),
+        false => Target::Task(task.id),
+    };
+    let task = || permit.task(state, name).map(|task| (target(task), stack_of_task(state, task)));
     let service = match permit.service(state, name) {
         Ok(service) => service,
         Err(error) => return task().map_err(|_| error),
@@ -49,6 +53,10 @@ fn target_named<'a>(permit: &Permit, state: &'a State, name: &str) -> Result<(Ta
     let is_container = service.spec.name != name && service.id.to_string() != name && state.find_slot(name).is_some();
     let container = if is_container { task().ok() } else { None };
     Ok(container.unwrap_or((Target::Service(service.id), rules::stack_of_service(service))))
+}
+
+fn runs_of(state: &State, service: ServiceId, container: TaskId) -> impl Iterator<Item = &std::sync::Arc<Task>> {
+    state.tasks_of_service(service).filter(move |task| task.container() == container)
 }
 
 /// Returns whether the task may have produced output. Tasks that exit immediately are never seen in the state
@@ -80,6 +88,8 @@ fn details(task: &Task) -> BTreeMap<String, String> {
 enum Target {
     Service(ServiceId),
     Task(TaskId),
+    /// All runs of a project's container.
+    Container(ServiceId, TaskId),
     /// The access log of all edges.
     Edges,
 }
@@ -251,6 +261,7 @@ impl Reading {
         let tasks: Vec<_> = match self.target {
             Target::Service(id) => state.tasks_of_service(id).collect(),
             Target::Task(id) => state.task(id).into_iter().collect(),
+            Target::Container(service, id) => runs_of(state, service, id).collect(),
             Target::Edges => {
                 self.ask_edges(state, is_first, merge, taps);
                 Vec::new()
@@ -307,6 +318,9 @@ impl Reading {
         match self.target {
             Target::Edges => self.wanted.follow,
             Target::Service(id) => self.wanted.follow && state.service(id).is_some(),
+            Target::Container(service, id) => {
+                self.wanted.follow && runs_of(state, service, id).any(|task| task.status.state < TaskState::Running)
+            }
             Target::Task(id) => {
                 self.wanted.follow && state.task(id).is_some_and(|task| task.status.state < TaskState::Running)
             }

@@ -18,7 +18,7 @@ use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body, NewPayload};
 use rswarm_types::constraint::Constraint;
-use rswarm_types::network::DEFAULT_BRIDGE;
+use rswarm_types::network::{HOME_BRIDGE_PREFIX, bridge_name};
 use rswarm_types::node::Node;
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::sort::CollectExt;
@@ -75,12 +75,18 @@ pub(super) fn prepare(
     if let Some(Err(message)) = spec.autoscale.as_ref().map(|autoscale| schedule::time_zone(&autoscale.time_zone)) {
         violations.push(validate::Violation { field: "autoscale".into(), message });
     }
+    let members = spec.stack().map(|stack| state.members(stack)).unwrap_or_default();
+    let home_bridges: Vec<&str> = members.iter().flat_map(|member| member.spec.home_bridges()).collect();
     for attachment in &mut spec.task.networks {
         if let Some(id) = own(&attachment.target) {
             attachment.target = id;
             continue;
         }
-        if attachment.target == DEFAULT_BRIDGE {
+        // Only a client on the home can see its bridges. Later deploys from elsewhere mean the same ones.
+        if home_bridges.contains(&attachment.target.as_str()) && state.find_network(&attachment.target).is_err() {
+            attachment.target.insert_str(0, HOME_BRIDGE_PREFIX);
+        }
+        if bridge_name(&attachment.target).is_some() {
             continue;
         }
         match state.find_network(&attachment.target) {
@@ -101,6 +107,10 @@ pub(super) fn prepare(
                 ),
             }),
         }
+    }
+    if spec.home_bridges().next().is_some() && !spec.is_at_home() {
+        let constraint = spec.home_constraint();
+        spec.task.placement.constraints.extend(constraint);
     }
     if violations.is_empty() { Ok(spec) } else { Err(refuse(Refusal::Invalid(violations))) }
 }

@@ -173,10 +173,10 @@ mod tests {
     }
 
     #[test]
-    fn a_service_whose_ports_are_open_only_at_home_returns_by_itself() {
+    fn replicas_whose_ports_are_open_only_at_home_return_by_themselves() {
         for port_sites in [Vec::new(), vec!["attic".to_owned()]] {
             let returns = !port_sites.is_empty();
-            let (mut lab, home, web) = project_at_home(1, port_sites);
+            let (mut lab, home, web) = project_at_home(2, port_sites);
             lab.lose(home);
             lab.run_for(Duration::from_secs(60));
             lab.connect(home);
@@ -186,30 +186,28 @@ mod tests {
                 assert_eq!(changes.len(), usize::from(is_due));
                 lab.run(Body::Reconcile(changes)).unwrap();
             }
-            assert_eq!(lab.running_nodes(web) == [30], returns);
+            assert_eq!(lab.running_nodes(web) == [30, 30], returns);
         }
     }
 
     #[test]
-    fn a_service_that_an_outage_took_from_its_site_is_reported_and_moves_back() {
-        for replicas in [1, 2] {
-            let (mut lab, home, web) = project_at_home(replicas, Vec::new());
-            let is_reported = |lab: &Lab| {
-                let found = crate::troubles::all(&lab.state, TimestampMs(lab.now));
-                found.iter().any(|one| one.advice.ends_with("rswarm service rebalance shop_web"))
-            };
-            lab.lose(home);
-            lab.run_for(Duration::from_secs(60));
-            assert!(!is_reported(&lab) && ask(&mut lab, &[]).moves.is_empty());
-            lab.connect(home);
-            lab.run_for(Duration::from_secs(10));
-            assert!(is_reported(&lab));
-            ask(&mut lab, &["shop_web"]);
-            lab.run_for(Duration::from_secs(60));
-            assert_eq!(over(&lab, web), Some((replicas, String::new())));
-            assert!(lab.running(web).iter().all(|task| task.node == Some(home)));
-            assert!(!is_reported(&lab) && ask(&mut lab, &[]).moves.is_empty());
-        }
+    fn replicas_that_an_outage_took_from_their_site_are_reported_and_move_back() {
+        let (mut lab, home, web) = project_at_home(2, Vec::new());
+        let is_reported = |lab: &Lab| {
+            let found = crate::troubles::all(&lab.state, TimestampMs(lab.now));
+            found.iter().any(|one| one.advice.ends_with("rswarm service rebalance shop_web"))
+        };
+        lab.lose(home);
+        lab.run_for(Duration::from_secs(60));
+        assert!(!is_reported(&lab) && ask(&mut lab, &[]).moves.is_empty());
+        lab.connect(home);
+        lab.run_for(Duration::from_secs(10));
+        assert!(is_reported(&lab));
+        ask(&mut lab, &["shop_web"]);
+        lab.run_for(Duration::from_secs(60));
+        assert_eq!(over(&lab, web), Some((2, String::new())));
+        assert!(lab.running(web).iter().all(|task| task.node == Some(home)));
+        assert!(!is_reported(&lab) && ask(&mut lab, &[]).moves.is_empty());
     }
 
     #[test]

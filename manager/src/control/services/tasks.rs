@@ -1,5 +1,6 @@
 //! API calls for tasks. Lists use the state's indexes, and their pages contain each spec once.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use rswarm_types::message::Reason;
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::task::{Slot, Task};
+use rswarm_types::task_state::DesiredState;
 use rswarm_types::{NetworkId, NodeId, ServiceId, TaskId, TimestampMs};
 use tonic::{Request, Status};
 
@@ -220,7 +222,7 @@ pub(in crate::control) fn selected<'a>(
         };
         // Standalone containers are stored as tasks without a service. Only include them if the client asked for them.
         (!wanted.attachments_of.is_empty() || !wanted.container.is_empty() || !task.is_attachment())
-            && filter.matches(task)
+            && filter.matches(&as_listed(state, task))
             && permit.sees_task(state, task)
             && (labels.is_empty() || *has_labels.entry(Arc::as_ptr(&task.spec)).or_insert_with(check))
     })))
@@ -241,8 +243,18 @@ pub(in crate::control) fn told_without_spec(permit: &Permit, state: &State, task
     }
 }
 
+/// Shows the task that a lost home keeps beside its stand-in as shut down, because clients count one task in a slot.
+fn as_listed<'a>(state: &State, task: &'a Task) -> Cow<'a, Task> {
+    let has_taken_over = |other: &Arc<Task>| other.is_stand_in() && other.is_live() && other.has_run();
+    match state.is_spare(task) && state.tasks_of_slot(task.service, task.slot).any(has_taken_over) {
+        true => Cow::Owned(Task { desired: DesiredState::Shutdown, ..task.clone() }),
+        false => Cow::Borrowed(task),
+    }
+}
+
 fn with_remark(state: &State, task: &Task, now: TimestampMs) -> pb::Task {
     let mut told = without_spec(task);
+    told.desired = as_listed(state, task).desired.to_pb();
     let remark = crate::orchestrate::gate::remark(state, task)
         .or_else(|| depend::remark(state, task))
         .or_else(|| home::remark(state, task, now))

@@ -1,12 +1,13 @@
 //! API calls that list the data of a stack, and change its record.
 
 use rswarm_api::{Wire, pb, status};
-use rswarm_types::Refusal;
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::Body;
 use rswarm_types::stack::StackEdit;
+use rswarm_types::{Refusal, validate};
 use tonic::{Request, Status};
 
+use super::edited_files;
 use crate::control::{ControlService, refuse};
 use crate::volumes::{removed, stack_list};
 
@@ -26,12 +27,23 @@ impl ControlService {
         request: Request<pb::StackEdit>,
     ) -> Result<pb::StackAnswer, Status> {
         let ask = self.ask("EditStack", &request)?;
-        let edit = StackEdit::from_pb(request.into_inner()).map_err(status::from_wire)?;
+        let mut request = request.into_inner();
+        let origin = Wire::from_pb(request.origin.take().unwrap_or_default()).map_err(status::from_wire)?;
+        let mut edit = StackEdit::from_pb(request).map_err(status::from_wire)?;
         match edit.verb.switches_services() {
             true => ask.permit.require("stack.update", AccessRole::Deployer, Some(&edit.stack))?,
             false => ask.permit.require("stack.update", AccessRole::Admin, None)?,
         }
-        let (version, _, warnings) = self.change_services(ask, |_| Ok(Body::EditStack(edit))).await?;
+        let mut unsent = Vec::new();
+        if !edit.files.is_empty() {
+            unsent = edited_files::choose(&self.read().await?.state, &mut edit, &origin);
+        }
+        let violations = Vec::from_iter(edit.files.iter().flat_map(|new| validate::payload(&new.spec, &new.content)));
+        if !violations.is_empty() {
+            return Err(refuse(Refusal::Invalid(violations)));
+        }
+        let (version, _, mut warnings) = self.change_services(ask, |_| Ok(Body::EditStack(edit))).await?;
+        warnings.extend(unsent);
         Ok(pb::StackAnswer { warnings, version, ..Default::default() })
     }
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod compose;
 pub(super) mod data;
+mod edited_files;
 pub(super) mod history;
 pub(super) mod payloads;
 pub(super) mod source;
@@ -61,6 +62,9 @@ impl ControlService {
         self.confine_stack(permit, &mut change).await?;
         if let Some(project) = &mut change.project {
             project.vanished.retain(|stack| permit.sees_values(Some(stack)));
+            // The node reads these files as root.
+            let has_level = self.core.consensus.local().state.level() >= rswarm_types::level::HOME_LEVEL;
+            project.source_files.retain(|file| has_level && permit.rights.is_admin() && file.node == permit.node);
         }
         self.check_external_volumes(&change).await?;
         self.await_removals(subnets(&change)).await;
@@ -175,7 +179,7 @@ fn check_ports(state: &State, change: &StackChange) -> Result<(), Refusal> {
     let mut owners = BTreeMap::new();
     for service in state.users_of_data(&change.name).filter(|own| !change.prune && !change.lists(&own.spec.name)) {
         let is_left = !change.services.iter().any(|listed| listed.spec.name == service.spec.name);
-        let ports = service.ports.iter().filter(|_| is_left).filter(of_mesh);
+        let ports = service.ports.iter().filter(|_| is_left && !service.has_freed_ports(state.level())).filter(of_mesh);
         owners.extend(ports.map(|port| (place(port), (service.spec.name.as_str(), true))));
     }
     for service in &change.services {

@@ -6,6 +6,7 @@ mod heal;
 mod home;
 mod images;
 mod job;
+mod project;
 pub(crate) mod random;
 mod rollback;
 mod scale;

@@ -1,7 +1,10 @@
 //! Checks published ports for conflicts, and allocates numbers for ports without one.
 
+use std::sync::Arc;
+
 use rswarm_types::conflict::PortInUse;
 use rswarm_types::limits::DYNAMIC_PORTS;
+use rswarm_types::service::Service;
 use rswarm_types::spec::{PortConfig, PublishMode, ServiceSpec};
 use rswarm_types::{Refusal, ServiceId};
 
@@ -64,9 +67,14 @@ impl Draft {
         Ok(ports)
     }
 
-    fn check_port(&self, service: ServiceId, port: &PortConfig) -> Result<(), Refusal> {
+    pub(crate) fn check_port(&self, service: ServiceId, port: &PortConfig) -> Result<(), Refusal> {
         let users = self.state.services_of_port(port.published, port.protocol).filter(|other| *other != service);
-        for other in users.filter_map(|other| self.state.service(other)) {
+        let holds_ports = |own: &&Arc<Service>| !own.has_freed_ports(self.state.level());
+        // A stopped service gets its ports at its start.
+        if self.state.service(service).is_some_and(|own| !holds_ports(&own)) {
+            return Ok(());
+        }
+        for other in users.filter_map(|other| self.state.service(other)).filter(holds_ports) {
             let Some(taken) = other.ports.iter().find(|taken| clash(taken, port)) else { continue };
             let name = &other.spec.name;
             let on = port.address.map_or_else(String::new, |address| format!(" on {address}"));

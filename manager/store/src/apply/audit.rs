@@ -161,8 +161,8 @@ impl<'a> Compared<'a> {
                 changed("certificate.retry", &record.name, None, Vec::new())
             }
             Body::Volume(change) => self.volume(change)?,
-            // The node notes the pull itself.
-            Body::RecordPull(_) => return None,
+            // The node notes the pull or the removal itself.
+            Body::RecordPull(_) | Body::ForgetImages { .. } => return None,
             // Only managers and nodes propose these, and they name no author.
             Body::Init { .. }
             | Body::Tick

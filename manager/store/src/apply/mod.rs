@@ -8,6 +8,7 @@ mod compose;
 mod container_networks;
 mod edge;
 mod edge_network;
+mod failover;
 pub(crate) mod first_records;
 mod follow;
 mod guards;
@@ -314,6 +315,7 @@ impl Draft {
             Body::ReportImage(report) => self.report_image(report),
             Body::MoveIngress(subnet) => self.move_ingress(*subnet).map(Answer::Network),
             Body::RecordPull(pull) => Ok(self.record_pull(pull)),
+            Body::ForgetImages { node, digests } => Ok(self.forget_images(*node, digests)),
             Body::RemoveStack { name } => self.remove_stack(name),
             Body::RollBackStack(rollback) => self.roll_back_stack(rollback),
             Body::EndDeploy { stack, number, index, failure } => {

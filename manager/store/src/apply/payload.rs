@@ -32,6 +32,13 @@ impl State {
         with_newest_files(&task.spec, old.as_ref().unwrap_or(&service.spec))
     }
 
+    /// Returns whether a service has a task that mounts a copy of a project's file, and not the original.
+    #[must_use]
+    pub fn mounts_copy(&self, service: ServiceId, file: &FileRef) -> bool {
+        let is_away = |task: &Arc<Task>, home| task.node.is_some_and(|node| node != home) && task.is_live();
+        file.original.as_ref().is_none_or(|own| self.tasks_of_service(service).any(|task| is_away(task, own.node)))
+    }
+
     /// Returns whether a deploy leaves this secret or config as it is, because somebody has updated it by hand and the
     /// stack's file has not changed since the last deploy.
     #[must_use]
@@ -252,6 +259,26 @@ impl Draft {
             }
         }
         Ok((outcomes, updated))
+    }
+
+    /// Gives a service that restarts the edited files of its project. Other services get them with their own restart.
+    pub(super) fn take_edited_files(&mut self, id: ServiceId, edited: &[NewPayload]) -> Result<(), Refusal> {
+        let service = self.service(id)?;
+        let mut spec = Arc::clone(&service.spec);
+        for (at, file) in service.spec.task.container.files.iter().enumerate() {
+            let Some(new) = edited.iter().find(|new| file.travels() && new.spec.name == file.source) else { continue };
+            let payload = self.payload(file.id)?;
+            let labels = payload.spec.labels.clone();
+            let is_own = labels.get(STACK_LABEL).map(String::as_str) == service.spec.stack();
+            if is_own && service.takes_edited_files() && self.state.mounts_copy(id, file) {
+                self.change_payload(payload, &labels, Some(&new.content), true)?;
+                Arc::make_mut(&mut spec).task.container.files[at].version = self.payload(file.id)?.latest();
+            }
+        }
+        if spec != service.spec {
+            self.change_service(id, &spec, None, None)?;
+        }
+        Ok(())
     }
 
     /// Updates services that still use an old version after a stack deploy, such as services outside the stack.

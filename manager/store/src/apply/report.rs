@@ -1,9 +1,10 @@
 //! Applies the task statuses that agents report. States only move forward, and an agent can only report its own tasks,
 //! in its latest session.
 
-use rswarm_types::level::{FETCH_LEVEL, HEALING_LEVEL, RECORD_LEVEL};
+use rswarm_types::level::{FETCH_LEVEL, HEALING_LEVEL, HOME_LEVEL, RECORD_LEVEL};
 use rswarm_types::limits::{FAULT_THRESHOLD, FAULT_WINDOW_MS};
 use rswarm_types::service_data::IMAGE_VOLUMES_MAX;
+use rswarm_types::spec::{Control, Role};
 use rswarm_types::task::{Slot, Task, TaskStatus};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, TaskId, TimestampMs};
@@ -22,9 +23,26 @@ impl Draft {
             // Managers only track the networks of standalone containers, not their status.
             let is_its = |task: &Task| task.node == Some(node) && !task.is_attachment();
             if let Some(task) = self.task(*id).filter(is_its) {
+                let task = self.take_switch(node, task, status);
                 self.take_status(node, task, status);
             }
         }
+    }
+
+    /// Lets a service follow the `stop` or `start` that a user has given for its container without managers.
+    fn take_switch(&mut self, node: NodeId, mut task: Task, reported: &TaskStatus) -> Task {
+        let may_control = self
+            .state
+            .node(node)
+            .is_some_and(|own| own.membership.role == Role::Manager || own.spec.control == Control::Full);
+        let is_news = self.state.level() >= HOME_LEVEL && reported.switched != task.status.switched;
+        if let Some(switch) = reported.switched.filter(|_| is_news && may_control && task.spec.is_compose()) {
+            task.status.switched = Some(switch);
+            self.put_task(task.clone());
+            // The service may have been removed meanwhile.
+            self.follow_switch(task.service, switch).unwrap_or_default();
+        }
+        self.task(task.id).unwrap_or(task)
     }
 
     fn take_status(&mut self, node: NodeId, mut task: Task, reported: &TaskStatus) {
@@ -40,7 +58,16 @@ impl Draft {
         let fetch =
             reported.fetch.clone().or_else(|| task.status.fetch.clone()).filter(|_| self.state.level() >= FETCH_LEVEL);
         let error_kind = reported.error_kind.and_then(|kind| self.state.storable(kind));
-        let reported = &TaskStatus { error_kind, image_port, image_volumes, fetch, ..reported.clone() };
+        let container = reported.container.or(task.status.container).filter(|_| self.state.level() >= HOME_LEVEL);
+        let reported = &TaskStatus {
+            switched: task.status.switched,
+            container,
+            error_kind,
+            image_port,
+            image_volumes,
+            fetch,
+            ..reported.clone()
+        };
         let known = &task.status;
         if known.state.agent_may_report(reported.state) {
             let mut status = reported.clone();

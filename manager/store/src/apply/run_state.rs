@@ -4,6 +4,7 @@ use rswarm_types::command::{RestartHistory, StackChange, StackOutcome};
 use rswarm_types::service::{RunState, Service};
 use rswarm_types::stack::{StackEdit, StackVerb, Starting};
 use rswarm_types::standalone::StopOrder;
+use rswarm_types::task::Switch;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{Refusal, ServiceId, signal};
 
@@ -18,14 +19,28 @@ impl Draft {
         for name in &edit.names {
             let found = self.state.service_named(name).filter(|own| own.spec.stack() == Some(&edit.stack));
             let id = found.ok_or_else(|| Refusal::not_found("service", name))?.id;
-            let is_live = self.state.tasks_of_service(id).any(|task| task.is_live());
-            match edit.verb {
-                StackVerb::Stop => self.stop_service(id, &edit.order)?,
-                StackVerb::Start if is_live && !self.service(id)?.is_stopped() => {}
-                _ => self.restart_service(id, &edit.order)?,
+            if edit.verb == StackVerb::Restart {
+                self.take_edited_files(id, &edit.files)?;
             }
+            self.switch_service(id, edit.verb, &edit.order)?;
         }
         Ok(())
+    }
+
+    pub(super) fn follow_switch(&mut self, id: ServiceId, switch: Switch) -> Result<(), Refusal> {
+        let verb = if switch == Switch::Stop { StackVerb::Stop } else { StackVerb::Start };
+        // A report cannot be refused, so a start that fails must leave no change behind.
+        let before = self.state.clone();
+        self.switch_service(id, verb, &StopOrder::default()).inspect_err(|_| self.state = before)
+    }
+
+    fn switch_service(&mut self, id: ServiceId, verb: StackVerb, order: &StopOrder) -> Result<(), Refusal> {
+        let is_live = self.state.tasks_of_service(id).any(|task| task.is_live());
+        match verb {
+            StackVerb::Stop => self.stop_service(id, order),
+            StackVerb::Start if is_live && !self.service(id)?.is_stopped() => Ok(()),
+            _ => self.restart_service(id, order),
+        }
     }
 
     /// Stops or starts the services of a deploy, and restarts those with `restart: true` on a replaced service.
@@ -38,7 +53,7 @@ impl Draft {
             let service = self.service(*id)?;
             let has_new_tasks = service.spec_version == self.index;
             match change.starting {
-                Starting::All if service.is_stopped() => self.resume_service(service.clone(), &StopOrder::default()),
+                Starting::All if service.is_stopped() => self.resume_service(service.clone(), &StopOrder::default())?,
                 Starting::None if has_new_tasks && service.canary().is_some() => {
                     let name = &service.spec.name;
                     return Err(Refusal::Conflict(format!(
@@ -60,7 +75,7 @@ impl Draft {
                 service.spec.compose.iter().flat_map(|own| &own.restarts_with).any(|it| replaced.contains(it));
             let is_live = || self.state.tasks_of_service(service.id).any(|task| task.is_live());
             if follows && service.spec_version != self.index && !service.is_stopped() && is_live() {
-                self.resume_service(service, &StopOrder::default());
+                self.resume_service(service, &StopOrder::default())?;
             }
         }
         Ok(())
@@ -94,8 +109,7 @@ impl Draft {
         if self.runs_again(&service) {
             service.spec_version = self.index;
         }
-        self.resume_service(service, order);
-        Ok(())
+        self.resume_service(service, order)
     }
 
     /// Returns whether the start of a job begins a new run. Compose repeats even a completed one.
@@ -108,7 +122,8 @@ impl Draft {
     }
 
     /// Lets a service run, with new tasks. A job continues with its present run.
-    fn resume_service(&mut self, mut service: Service, order: &StopOrder) {
+    fn resume_service(&mut self, mut service: Service, order: &StopOrder) -> Result<(), Refusal> {
+        let (id, freed) = (service.id, service.has_freed_ports(self.state.level()).then(|| service.ports.clone()));
         let restarted = if service.spec.mode.is_job() { service.run_state.restarted } else { self.at };
         service.run_state = RunState { is_stopped: false, restarted, order: order.clone() };
         let histories: Vec<RestartHistory> =
@@ -117,6 +132,7 @@ impl Draft {
             self.state.put_restarts(RestartHistory { attempts: 0, times: Vec::new(), ..history });
         }
         self.put_service(service);
+        freed.iter().flatten().filter(|port| port.published != 0).try_for_each(|port| self.check_port(id, port))
     }
 
     /// Removes a one-off job. Ignores other services.

@@ -12,7 +12,7 @@ use rswarm_types::level::TEAMS_LEVEL;
 use rswarm_types::level::{ROLLBACK_LEVEL, SLEEP_LEVEL};
 use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::message::UpdateResult;
-use rswarm_types::network::DEFAULT_BRIDGE;
+use rswarm_types::network::bridge_name;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::{
@@ -495,8 +495,8 @@ impl Draft {
     fn resolved(&self, spec: &Arc<ServiceSpec>) -> Result<Arc<ServiceSpec>, Refusal> {
         let mut targets: Vec<String> = Vec::new();
         for wanted in &spec.task.networks {
-            if wanted.target == DEFAULT_BRIDGE {
-                // The default bridge has no id in the cluster, because each node has its own bridge.
+            if bridge_name(&wanted.target).is_some() {
+                // A bridge has no id in the cluster, because each node has its own.
                 targets.push(wanted.target.clone());
                 continue;
             }

@@ -154,6 +154,8 @@ impl Draft {
         }
         self.follow_all(&updated, &stack.others)?;
         self.switch_deployed(stack, &outcomes)?;
+        self.record_source_files(stack);
+        self.forget_failed_returns(stack);
         self.check_fixed_addresses(&stack.name)?;
         Ok(outcomes)
     }

@@ -12,7 +12,7 @@ use rswarm_types::sort::SortExt;
 use rswarm_types::spec::port_access::LeftAccess;
 use rswarm_types::spec::{COMPOSE_LABEL, Mount, ServiceSpec};
 use rswarm_types::stack::{
-    FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, StackEdit, StackRecord, StackVerb,
+    FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, SourceFile, StackEdit, StackRecord, StackVerb,
 };
 use rswarm_types::task::Task;
 use rswarm_types::volume::{Origin, VolumeGroup};
@@ -89,6 +89,27 @@ impl Draft {
         self.record_stopped_services(&change.name);
         self.settle_data(&change.name);
         Ok(())
+    }
+
+    /// Records the files of a deploy's secrets and configs, and forgets those with other content now. Call this after
+    /// the secrets and configs have changed.
+    pub(super) fn record_source_files(&mut self, change: &StackChange) {
+        let Some(stack) = self.state.stack(&change.name) else { return };
+        let sent = change.project.iter().flat_map(|project| &project.source_files).filter_map(|file| {
+            let payload = self.state.find_payload(file.kind, &file.name).ok()?;
+            Some(SourceFile { id: payload.id, version: payload.latest(), ..file.clone() })
+        });
+        let mut source_files: Vec<SourceFile> = sent.collect();
+        let is_kept = |old: &&SourceFile| {
+            self.state.payload(old.id).is_some_and(|payload| payload.latest() == old.version)
+                && source_files.iter().all(|new| new.id != old.id)
+        };
+        let kept: Vec<SourceFile> = stack.source_files.iter().filter(is_kept).cloned().collect();
+        source_files.extend(kept);
+        source_files.order_by_key(|file| file.id);
+        if source_files != stack.source_files {
+            self.put_stack(StackRecord { source_files, ..stack.clone() });
+        }
     }
 
     /// Records what a takeover says about its data. Call this after its services have changed. The services of a swarm

@@ -19,6 +19,20 @@ impl Draft {
         Answer::Done
     }
 
+    /// Forgets the pulls of images that a user has removed from a node, and the removed services that had them there.
+    pub(super) fn forget_images(&mut self, node: rswarm_types::NodeId, digests: &[String]) -> Answer {
+        let state = &self.state;
+        let is_forgotten = |record: &&TagRecord| {
+            let home = state.stack(&record.stack).and_then(|stack| state.host_of(stack.home?));
+            digests.contains(&record.digest)
+                && state.service_named(&record.service).is_none()
+                && home.is_none_or(|home| home == node)
+        };
+        let keys: Vec<_> = state.tag_records().filter(is_forgotten).map(TagRecord::key).collect();
+        keys.iter().for_each(|key| self.state.remove_tag_record(key));
+        Answer::Done
+    }
+
     /// Records the image that a command has just chosen for a service.
     pub(super) fn record_tag(&mut self, spec: &ServiceSpec, source: TagSource) {
         let Some(record) = TagRecord::of(spec).filter(|_| self.state.level() >= TAGS_LEVEL && !spec.is_one_off())

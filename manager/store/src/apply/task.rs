@@ -36,7 +36,7 @@ impl Draft {
         if service.spec_version != new.spec_version || self.state.task(new.id).is_some() || is_stray {
             return;
         }
-        let is_taken = |mate: &Arc<Task>| mate.is_live() && Some(mate.id) != new.replaces;
+        let is_taken = |mate: &Arc<Task>| mate.is_live() && Some(mate.id) != new.replaces && !self.state.is_spare(mate);
         if self.state.tasks_of_slot(new.service, new.slot).any(is_taken) {
             return;
         }
@@ -152,6 +152,7 @@ impl Draft {
             task.leader = Some(leader.id);
         }
         self.hand_over_addresses(&mut task);
+        task.failover = self.failover_on(&task, node_id);
         task.node = Some(node_id);
         task.status.state = TaskState::Assigned;
         task.status.message = "scheduler assigned task to node".into();

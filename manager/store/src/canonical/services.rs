@@ -33,10 +33,16 @@ records! {
     Attachment { network, addresses, aliases }
     TaskStatus {
         state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port;
-        fetch, error_kind;; image_volumes
+        fetch, error_kind, container, switched;; image_volumes
     }
     Home { node, at, sources }
     RestartHistory { service, slot, spec_version, attempts, times, failures, full_nodes, home, succeeded_at, failed_at }
+}
+
+impl Canonical for rswarm_types::task::Switch {
+    fn write(&self, out: &mut Vec<u8>) {
+        (*self as u16).write(out);
+    }
 }
 
 impl Canonical for TaskState {
@@ -179,6 +185,7 @@ impl Canonical for WithSpec<'_, Task> {
             cause,
             reason_kind,
             cause_kind,
+            failover,
             leader,
             created,
             running_since,
@@ -213,6 +220,10 @@ impl Canonical for WithSpec<'_, Task> {
             "kinds".write(out);
             reason_kind.write(out);
             cause_kind.write(out);
+        }
+        if let Some(failover) = failover {
+            "failover".write(out);
+            (*failover as u16).write(out);
         }
     }
 }

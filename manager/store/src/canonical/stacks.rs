@@ -3,7 +3,7 @@
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
 use rswarm_types::stack::{
     CopiedVolume, FolderState, ListedService, Meaning, ProjectFolder, ProjectOrigin, RemovedGroup, SavePoint,
-    SavedGroup, StackRecord,
+    SavedGroup, SourceFile, StackRecord,
 };
 
 use super::Canonical;
@@ -18,8 +18,9 @@ unit_enums! {
 records! {
     StackRecord {
         name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;;
-        stays_together; port_sites, left_ports, last_backups, copied_volumes, removed
+        stays_together; port_sites, left_ports, last_backups, copied_volumes, removed, source_files
     }
+    SourceFile { kind, name, id, version, node, path }
     RemovedGroup { volumes, target, repositories, node, writers }
     ProjectOrigin { host, folder, identity }
     ListedService { name, image_name }

@@ -162,13 +162,6 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
         return Err(ApiError::invalid(format!("invalid port filter \"{text}\"; allowed: PORT[-PORT][/PROTOCOL]")));
     }
     let mut containers = all(engine, asked.is("size")).await?;
-    // Scripts expect one container for each slot of a project, which has Compose's name.
-    containers.retain(|Listed { container: own, .. }| {
-        own.service.is_empty()
-            || own.pid > 0
-            || !own.compose_name.is_empty()
-            || crate::compose::project_of(&own.labels).is_none()
-    });
     crate::compose::add_tasks(engine, &filters, &mut containers).await?;
     let bound = |key: &str| -> Result<Option<u64>, ApiError> {
         let Some(name) = filters.values(key).last() else { return Ok(None) };
@@ -234,12 +227,11 @@ fn with_container_id(mode: &str) -> String {
     }
 }
 
-/// Returns the task of a service's container, if `name` is the beginning of their common id. `docker inspect ID` looks
+/// Returns the task of a service's container, if `name` is the beginning of either id. `docker inspect ID` looks
 /// for a container first, so the response must also describe the task.
 async fn task_of(engine: &Engine, details: &pb::ContainerDetails, name: &str) -> Option<Json> {
-    let id = facts(details).0;
-    let own_name = details.record.as_ref()?.spec.as_ref()?.name.as_str();
-    let is_named = id.starts_with(name) && own_name.ends_with(&format!(".{id}"));
+    let id = rswarm_client::slot::task_of(details)?.to_string();
+    let is_named = id.starts_with(name) || facts(details).0.starts_with(name);
     let task = is_named.then(|| timeout(PATIENCE, tasks::whole(engine, &id)))?;
     // Ignore errors: a worker may not be allowed to ask the managers.
     task.await.ok()?.ok()

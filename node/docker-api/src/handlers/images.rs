@@ -115,7 +115,8 @@ pub async fn create(engine: &Engine, asked: &Request) -> Result<Response, ApiErr
     };
     // Docker's clients leave out the tag to pull all tags.
     let all_tags = tag.is_empty() && !has_tag(name);
-    let request = pb::PullImageRequest { reference, registry_auth: asked.registry_auth(), all_tags, is_implied: false };
+    let request =
+        pb::PullImageRequest { reference, registry_auth: asked.registry_auth(), all_tags, ..Default::default() };
     let name = request.reference.clone();
     let steps = engine.daemon.node(request, |mut c, r| async move { c.pull_image(r).await }).await?;
     let steps = begun(steps).await.map_err(|status| not_pulled(status, &name))?;
@@ -203,7 +204,7 @@ pub async fn push(engine: &Engine, asked: &Request, name: &str) -> Result<Respon
 /// Starts to push one tag. The last two lines contain the digest, which scripts and libraries look for.
 async fn push_one(daemon: Daemon, reference: String, registry_auth: String) -> Result<Lines, Status> {
     let tag = reference.rsplit(':').next().unwrap_or_default().to_owned();
-    let request = pb::PullImageRequest { reference, registry_auth, all_tags: false, is_implied: false };
+    let request = pb::PullImageRequest { reference, registry_auth, ..Default::default() };
     let steps = daemon.node(request, |mut c, r| async move { c.push_image(r).await }).await?;
     let of_step = move |step: pb::ImageProgress| {
         let lines = if step.done.is_empty() {

@@ -266,7 +266,7 @@ impl ImageStore {
     ///
     /// If the image does not exist, or if the target is not a valid name with a tag.
     pub fn tag(&self, source: &str, target: &str) -> Result<(), ImageError> {
-        self.name(source, target, false)
+        self.name(source, target, Origin::Here, false)
     }
 
     /// Like [`Self::tag`], for the result of a build.
@@ -274,10 +274,18 @@ impl ImageStore {
     /// # Errors
     /// Like [`Self::tag`].
     pub fn tag_built(&self, source: &str, target: &str) -> Result<(), ImageError> {
-        self.name(source, target, true)
+        self.name(source, target, Origin::Here, true)
     }
 
-    fn name(&self, source: &str, target: &str, is_of_build: bool) -> Result<(), ImageError> {
+    /// Like [`Self::tag`], for a name that the image has in its registry.
+    ///
+    /// # Errors
+    /// Like [`Self::tag`].
+    pub fn tag_pulled(&self, source: &str, target: &str) -> Result<(), ImageError> {
+        self.name(source, target, Origin::Registry, false)
+    }
+
+    fn name(&self, source: &str, target: &str, origin: Origin, is_of_build: bool) -> Result<(), ImageError> {
         let target = Reference::parse(target)?;
         let name = match (target.tagged_name(), target.digest()) {
             (Some(name), None) => name,
@@ -286,7 +294,7 @@ impl ImageStore {
         let _lock = self.inner.index.lock();
         let mut record = self.inner.find(source)?;
         record.copy_platforms(source, &name);
-        self.inner.give_name(&mut record, name.clone(), Some(Origin::Here));
+        self.inner.give_name(&mut record, name.clone(), Some(origin));
         record.note_build(is_of_build.then_some(name).as_slice());
         self.inner.index.put(record, &self.inner.folders)
     }

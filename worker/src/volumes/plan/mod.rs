@@ -1,9 +1,9 @@
 //! Plans what a node does for one group, from its orders and its disk. Pure.
 
 use rswarm_types::volume::{
-    CopyId, CopyLabel, EntryId, Invariant, Mark, MarkRole, Origin, Phase, Purpose, VolumeGroup,
+    CopyId, CopyLabel, EntryId, Invariant, Mark, MarkRole, Origin, Phase, Purpose, VolumeGroup, VolumeOrders,
 };
-use rswarm_types::{KeptId, NodeId};
+use rswarm_types::{ClusterId, KeptId, NodeId};
 
 use super::{Holding, Leftover, Source};
 
@@ -171,6 +171,15 @@ pub(super) fn plan(node: NodeId, group: &VolumeGroup, holding: &Holding) -> Plan
         plan.jobs.extend(doomed.map(|kept| Job::RemoveKept(kept.id)));
     }
     plan
+}
+
+/// Returns whether containers may start with a group on the strength of the ledger's orders. A move has sealed the mark
+/// before another node can be the owner, and a failover needs a lease or a standby.
+pub(super) fn opens_alone(node: NodeId, cluster: ClusterId, volume: &VolumeOrders, holding: &Holding) -> bool {
+    let plan =
+        plan_arrival(cluster, &volume.group, holding).unwrap_or_else(|| plan_with_folders(node, volume, holding));
+    let is_owner = owners_mark(holding).is_some_and(|mark| mark.role == MarkRole::Owner && !mark.needs_lease);
+    is_owner && holding.stuck.is_none() && plan.may_start && plan.change.is_none() && plan.kills.is_empty()
 }
 
 /// Plans for a mark whose group is not in the node's orders, which belong to the era `era`. Managers send the group if
