@@ -63,3 +63,14 @@ fn secrets_and_configs_come_from_files_variables_and_the_file_itself() {
         ]
     );
 }
+
+#[test]
+fn a_mode_as_docker_prints_it_is_read_or_gets_a_warning() {
+    for (written, mode, warns) in [("288", 0o440, false), ("0400", 0o400, false), ("256", 0o256, true)] {
+        let secrets = "secrets: {key: {external: true}}";
+        let text = format!("services: {{web: {{image: a, secrets: [{{source: key, mode: {written}}}]}}}}\n{secrets}");
+        let stack = load(&input(&[file("1.yml", &text)], &env(&[]), &lying(&[]))).unwrap();
+        assert_eq!(stack.services[0].task.container.files[0].mode, mode);
+        assert_eq!(stack.warnings.iter().any(|text| text.contains("Docker reads it as 0400")), warns, "{written}");
+    }
+}
