@@ -301,6 +301,11 @@ async fn warn_of_ports(client: &Client, trackers: &[Option<Tracker>]) {
     }
 }
 
+/// Reads the `--wait-timeout` of `up` and `start`. As in Compose, 0 means no limit.
+pub fn compose_limit(wait_timeout: Option<Duration>) -> Option<Duration> {
+    wait_timeout.filter(|limit| !limit.is_zero())
+}
+
 /// Returns the error for a service that has not converged within `--timeout`.
 fn too_late(frame: &Frame, verdict: &Verdict) -> String {
     let why = match verdict {

@@ -55,7 +55,7 @@ pub async fn start(client: &Client, project: &Project, args: &Start) -> Result<(
     switch(client, project, StackVerb::Start, &services, &StopOrder::default()).await?;
     // The commands for ordinary stacks wait until their services are stable.
     let is_stable = args.wait || services.iter().any(|service| !service.spec.is_compose());
-    until_started(client, &services, is_stable, args.wait_timeout).await?;
+    until_started(client, &services, is_stable, wait::compose_limit(args.wait_timeout)).await?;
     tell("Started", &services);
     Ok(())
 }

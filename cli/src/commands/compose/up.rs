@@ -83,7 +83,11 @@ pub async fn up(client: &Client, project: &Project, args: &Up, progress: Progres
     let flags = &args.create.deploy;
     project.outlined(&[&args.attach[..], &args.no_attach, args.exit_code_from.as_slice()].concat())?;
     let is_attached = !args.detach && !args.wait && !dry_run;
-    let wait = WaitFlags { detach: is_attached, timeout: args.wait_timeout, ..WaitFlags::default() };
+    let wait = WaitFlags {
+        detach: is_attached,
+        timeout: crate::wait::compose_limit(args.wait_timeout),
+        ..WaitFlags::default()
+    };
     let is_start_enough = !args.wait && !flags.rollback_on_failure;
     let deployment =
         Deployment { is_start_enough, is_dry_run: dry_run, ..deployment(project, &args.create, progress, wait)? };
@@ -180,7 +184,8 @@ impl Session<'_> {
     async fn until_running(&self) -> Result<()> {
         // A container that fails is a result for these flags, and no error of the start.
         if !self.aborts() {
-            until_started(self.client, &self.services, false, self.args.wait_timeout).await?;
+            until_started(self.client, &self.services, false, crate::wait::compose_limit(self.args.wait_timeout))
+                .await?;
         }
         hush();
         Ok(())

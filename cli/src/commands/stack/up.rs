@@ -30,7 +30,8 @@ const SHOWN_MAX: usize = 12;
 pub async fn up(client: &Client, args: Up) -> Result<()> {
     args.later.refuse()?;
     let project = compose::Project::open(&args.project, &args.deploy.services)?;
-    let wait = WaitFlags { detach: args.no_wait, quiet: args.quiet, timeout: args.wait_timeout, only_ready: None };
+    let timeout = crate::wait::compose_limit(args.wait_timeout);
+    let wait = WaitFlags { detach: args.no_wait, quiet: args.quiet, timeout, only_ready: None };
     let flags = &args.deploy;
     let is_whole = flags.services.is_empty() && flags.scale.is_empty() && !flags.no_recreate;
     let mut deployment = project.deployment(flags, &args.progress, wait)?;
