@@ -16,6 +16,7 @@ use super::sandboxes::Sandboxes;
 use super::self_managed::is_admin;
 use super::{Desired, DnsPorts, PATH_MTU, View};
 use crate::model::{Link, LinkKind, Mac, NamespaceKey, names};
+use crate::nfnl::expression::Draw;
 
 /// Which parts of the fast path this node uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -143,6 +144,13 @@ pub(super) fn add(view: &View<'_>, reach: &Reach, sandboxes: &Sandboxes, desired
         let Some(fast) = add_network(view, network, desired) else { continue };
         let containers = sandboxes.bridges.get(&network.id).map(|ports| ports.stations.clone()).unwrap_or_default();
         plan.networks.insert(network.id, FastNetwork { containers, ..fast });
+    }
+    // To the hooks, a gateway is a virtual address whose only backend is the node.
+    for (vni, address, host) in view.tasks.iter().flat_map(|task| super::sandbox::ways_to_host(view, task)) {
+        if !plan.virtual_addresses.contains_key(&address) {
+            plan.virtual_addresses.insert(address, (vni, Pool { draw: Draw::Random, slots: vec![host] }));
+            plan.backends.insert(host);
+        }
     }
     plan.mesh = view.ingress().filter(|(network, _)| !network.encrypted).map(|(network, _)| FastNetwork {
         vni: network.vni,

@@ -191,9 +191,9 @@ pub fn dns(ports: DnsPorts) -> Table {
 
 /// Adds a rule to a table from [`dns`] that sends the container's connections for one address to another one.
 pub(super) fn redirect(dns: &mut Table, from: IpAddr, to: IpAddr) {
-    for chain in dns.chains.values_mut() {
-        chain.rules.push(rule().destination_is(from).dnat_to_address(to).rule());
-    }
+    let new = rule().destination_is(from).dnat_to_address(to).rule();
+    // A table that was read from the kernel may have it already.
+    dns.chains.values_mut().filter(|chain| !chain.rules.contains(&new)).for_each(|chain| chain.rules.push(new.clone()));
 }
 
 pub(super) fn mark(node: u16) -> Vec<u8> {

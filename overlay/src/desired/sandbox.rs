@@ -93,7 +93,7 @@ pub(super) fn sandbox(
     let entrance = bridges::add_to_sandbox(view, task, &mut namespace);
     if has_gateway(task, &view.assignments.networks) {
         add_gateway(view, task, &mut namespace)?;
-        if let Some(table) = redirection.as_mut().filter(|_| task.spec.is_compose()) {
+        if let Some(table) = redirection.as_mut() {
             lead_to_host(view, task, table, &mut namespace);
         }
     }
@@ -101,14 +101,25 @@ pub(super) fn sandbox(
     Ok((namespace, entrance))
 }
 
-/// Lets a project's container reach its node at the gateway address of each overlay network, as on Compose's bridges.
-/// The host cannot have these addresses itself, because its LAN may use them.
-fn lead_to_host(view: &View<'_>, task: &AssignedTask, table: &mut Arc<Table>, namespace: &mut Namespace) {
-    let networks = task.chosen_attachments().filter_map(|place| view.assignments.networks.get(place.network));
+/// Returns the gateway addresses at which a project's container reaches its node, as on Compose's bridges. Each comes
+/// with its network's VNI and the node's real address. The host cannot have these addresses, because its LAN may use them.
+pub(super) fn ways_to_host<'a>(
+    view: &'a View<'_>,
+    task: &'a AssignedTask,
+) -> impl Iterator<Item = (u32, IpAddr, IpAddr)> {
+    let places = task.chosen_attachments().filter(|_| task.spec.is_compose());
+    let networks = places.filter_map(|place| view.assignments.networks.get(place.network));
     let networks = networks.filter(|network| network.driver == NetworkDriver::Overlay && !network.internal);
-    for address in networks.flat_map(|network| &network.blocks).map(|block| block.gateway) {
+    let gateways = networks.flat_map(|network| network.blocks.iter().map(|block| (network.vni, block.gateway)));
+    gateways.filter_map(|(vni, address)| {
         let mut hosts = view.facts.gateway.nets().map(|net| net.addr());
-        let Some(host) = hosts.find(|host| Version::of(*host) == Version::of(address)) else { continue };
+        Some((vni, address, hosts.find(|host| Version::of(*host) == Version::of(address))?))
+    })
+}
+
+/// Translates the [`ways_to_host`] in a sandbox that does not use the socket hooks.
+fn lead_to_host(view: &View<'_>, task: &AssignedTask, table: &mut Arc<Table>, namespace: &mut Namespace) {
+    for (_, address, host) in ways_to_host(view, task) {
         rules::redirect(Arc::make_mut(table), address, host);
         // The route gives these connections the container's address on the gateway as their source.
         let (via, device) = (Some(host), gateway_interface(task));
