@@ -180,6 +180,10 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
         Some(watch) => watch.follow(client, answer.version, &awaited, &specs, wait).await,
         None => edge::converge(client, &awaited, &specs, wait).await,
     };
+    for request in prepared.late_tags {
+        // This fails if no task has got the image here, and then there is nothing to tag.
+        super::prepare::pull(client, request, true).await;
+    }
     warn_of_covered(client, &specs).await;
     // After Ctrl-C, a backup could save a migration halfway.
     if converged? { data::after_deploy(client, &name, &specs, protects, wait).await } else { Ok(()) }

@@ -57,6 +57,23 @@ impl CommandLine<'_> {
     }
 }
 
+/// Asks this node for a project's image, and returns its id.
+pub(super) async fn pull(client: &Client, request: pb::PullImageRequest, is_quiet: bool) -> Option<String> {
+    let name = request.reference.split('@').next().unwrap_or_default().to_owned();
+    let mut progress = client.daemon().node(request, |mut c, r| async move { c.pull_image(r).await }).await.ok()?;
+    let mut is_told = is_quiet;
+    loop {
+        let step = progress.message().await.ok()??;
+        if !step.done.is_empty() {
+            return Some(step.done);
+        }
+        waits_for(format!("the download of {name} has not ended yet"));
+        if !std::mem::replace(&mut is_told, true) {
+            note(&format!("Pulling image {name}\n"));
+        }
+    }
+}
+
 fn print(notes: &mut Vec<String>) {
     notes.drain(..).for_each(|text| note(&shortened(&format!("{text}\n"))));
 }
@@ -123,20 +140,7 @@ impl Caller for CommandLine<'_> {
     }
 
     async fn pull(&self, request: pb::PullImageRequest) -> Option<String> {
-        let name = request.reference.split('@').next().unwrap_or_default().to_owned();
-        let mut progress =
-            self.client.daemon().node(request, |mut c, r| async move { c.pull_image(r).await }).await.ok()?;
-        let mut is_told = self.local.is_some_and(|local| local.wait.quiet);
-        loop {
-            let step = progress.message().await.ok()??;
-            if !step.done.is_empty() {
-                return Some(step.done);
-            }
-            waits_for(format!("the download of {name} has not ended yet"));
-            if !std::mem::replace(&mut is_told, true) {
-                note(&format!("Pulling image {name}\n"));
-            }
-        }
+        pull(self.client, request, self.local.is_some_and(|local| local.wait.quiet)).await
     }
 
     async fn build(&self, stack: &mut Stack, present: &[ServiceView]) -> Result<Option<Images>> {

@@ -17,13 +17,14 @@ use crate::daemon::{Daemon, reference};
 use crate::view::ServiceView;
 
 /// Pulls and tags the chosen images. A service keeps its running digest if the new one means the same image.
+/// Returns the requests that tag the other images after the tasks have got them.
 pub(super) async fn bring<C: Caller>(
     daemon: &Daemon,
     caller: &C,
     (stack, settled): (&mut Stack, &Settled),
     present: &[ServiceView],
     notes: &mut Vec<String>,
-) {
+) -> Vec<pb::PullImageRequest> {
     let requests: BTreeMap<&String, pb::PullImageRequest> = (stack.services.iter())
         .filter_map(|spec| Some((&spec.task.container.image, request::<C>(spec, stack, settled)?)))
         .fold(BTreeMap::new(), |mut all, (image, new)| {
@@ -34,8 +35,16 @@ pub(super) async fn bring<C: Caller>(
             }
             all
         });
-    let pull = async |(image, request): (&String, _)| Some((image.clone(), caller.pull(request).await?));
-    let ids: BTreeMap<String, String> = join_all(requests.into_iter().map(pull)).await.into_iter().flatten().collect();
+    let pull = async |(image, request): (&&String, &pb::PullImageRequest)| {
+        Some((String::clone(image), caller.pull(request.clone()).await?))
+    };
+    let ids: BTreeMap<String, String> = join_all(requests.iter().map(pull)).await.into_iter().flatten().collect();
+    let only_tag = |request: pb::PullImageRequest| pb::PullImageRequest {
+        project: request.project.map(|own| pb::ProjectPull { may_download: false, ..own }),
+        ..request
+    };
+    let missing = requests.into_iter().filter(|(image, _)| !ids.contains_key(*image));
+    let late_tags = missing.map(|(_, request)| only_tag(request)).collect();
     for spec in &mut stack.services {
         let (new, name) = (&spec.task.container.image, spec.labels.get(IMAGE_LABEL).cloned().unwrap_or_default());
         let running = present.iter().map(|view| &view.service.spec).find(|old| old.name == spec.name);
@@ -48,6 +57,7 @@ pub(super) async fn bring<C: Caller>(
             notes.retain(|note| *note != pulled_note(&name));
         }
     }
+    late_tags
 }
 
 /// Returns the request for a service's image, unless that was built or has no digest.

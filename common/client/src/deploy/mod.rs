@@ -51,6 +51,8 @@ pub struct Prepared {
     /// The settings whose values a plan must not show.
     pub hidden: Hidden,
     pub has_builds: bool,
+    /// Requests for this node that tag the images which it only gets with its tasks.
+    pub late_tags: Vec<pb::PullImageRequest>,
 }
 
 /// A consequence of a deploy that the user may not expect.
@@ -265,8 +267,10 @@ impl<C: Caller> Preparation<'_, C> {
         let settling =
             Settling { present: &present, lookup: self.lookup(meaning), is_unattended, refreshed: &refreshed };
         let settled = daemon.settle_images(&mut stack, &settling, built, C::login, &mut self.notes).await?;
+        let mut late_tags = Vec::new();
         if is_on_home && self.caller.pulls() && daemon.check_levels(&[HOME_LEVEL]).await.is_ok() {
-            home_images::bring(daemon, self.caller, (&mut stack, &settled), &present, &mut self.notes).await;
+            late_tags =
+                home_images::bring(daemon, self.caller, (&mut stack, &settled), &present, &mut self.notes).await;
         }
         let looked_up = settled.looked_up;
 
@@ -295,7 +299,7 @@ impl<C: Caller> Preparation<'_, C> {
         }
         let public_ports = if options.can_ask { PublicPorts::find(daemon, &stack, &change).await? } else { None };
         let notes = std::mem::take(&mut self.notes);
-        Ok(Prepared { change, notes, questions, public_ports, hidden, has_builds: !stack.builds.is_empty() })
+        Ok(Prepared { change, notes, questions, public_ports, hidden, has_builds: !stack.builds.is_empty(), late_tags })
     }
 
     /// Converts the files with the meaning that the stack has.
