@@ -52,6 +52,11 @@ impl PayloadFiles {
         }
     }
 
+    /// Returns whether a container's files have been written.
+    pub fn has_all(&self, task: TaskId, files: &[FileRef]) -> bool {
+        files.len().checked_sub(1).is_none_or(|last| self.of(task).join(last.to_string()).exists())
+    }
+
     /// Writes the files of a container, and replaces existing ones. `users` is the map of its user namespace.
     ///
     /// # Errors
@@ -85,7 +90,7 @@ impl PayloadFiles {
         let written = match contents(subject, orders) {
             // Without a manager, the orders do not contain the secrets. If a user restarts the container then, keep its
             // existing files.
-            Err(_) if path(files.len() - 1).exists() => Ok(()),
+            Err(_) if self.has_all(subject.task, files) => Ok(()),
             contents => replace(contents?),
         };
         written

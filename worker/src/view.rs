@@ -74,9 +74,11 @@ pub struct NetworkView {
 }
 
 impl ContainerView {
-    pub(crate) fn with_identity(self, identity: Option<Identity>) -> Self {
+    pub(crate) fn with_identity(mut self, identity: Option<Identity>) -> Self {
         let Some(Identity { id, created_ms, run, .. }) = identity else { return self };
-        Self { id: id.parse().unwrap_or(self.id), created_at_ms: created_ms, run, ..self }
+        let id = id.parse().unwrap_or(self.id);
+        self.labels.extend(container_label(id, self.task));
+        Self { id, created_at_ms: created_ms, run, ..self }
     }
 
     /// Orders the runs of a slot: the latest one has the highest key.
@@ -200,6 +202,11 @@ pub(crate) fn without_earlier_runs(mut views: Vec<ContainerView>) -> Vec<Contain
 
 pub(crate) fn task_name(task: &AssignedTask) -> String {
     format!("{}.{}.{}", task.spec.name, task.slot, task.id)
+}
+
+/// Returns the label that ties a task's labels to the container that the task continues.
+pub(crate) fn container_label(container: TaskId, task: TaskId) -> Option<(String, String)> {
+    (container != task).then(|| (rswarm_types::spec::CONTAINER_LABEL.to_owned(), container.to_string()))
 }
 
 /// Returns the container's own labels. Containers of services also have Docker's Swarm labels, by which tools find

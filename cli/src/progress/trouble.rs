@@ -63,7 +63,7 @@ fn never_healthy(task: &Task) -> Option<Verdict> {
     (is_unhealthy && task.is_live()).then(|| Verdict::Struggles {
         since: task.meta.updated_at,
         why: format!(
-            "task {}: {}\n       it keeps running, and gets requests once it is healthy; look at: rswarm service logs {}",
+            "task {}: {}\n       it keeps running; look at: rswarm service logs {}",
             task.short_name(),
             task.status.error,
             task.spec.name

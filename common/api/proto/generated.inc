@@ -5636,6 +5636,8 @@ pub struct AssignedTask {
     pub starts_alone: bool,
     #[prost(message, repeated, tag = "7001")]
     pub source_files: ::prost::alloc::vec::Vec<SourceFile>,
+    #[prost(bytes = "bytes", optional, tag = "7002")]
+    pub moved_container: ::core::option::Option<::prost::bytes::Bytes>,
     /// Only stored on the node itself, never sent to another node.
     #[prost(message, optional, boxed, tag = "690")]
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,

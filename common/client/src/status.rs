@@ -46,6 +46,9 @@ pub fn reason(tasks: &[Task]) -> Option<String> {
         _ if state == TaskState::Preparing && !next.status.error.is_empty() => {
             format!("{name} is {state}: {}", next.status.error)
         }
+        _ if next.status.failure() == rswarm_types::message::TaskFailure::Unhealthy => {
+            format!("{name} runs: {}", next.status.error)
+        }
         Some(failed) => format!("{name} failed and starts again: {}", bare_error(&failed.status.error)),
         None => format!("{name} is {state}"),
     })

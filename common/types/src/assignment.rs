@@ -59,6 +59,8 @@ pub struct AssignedTask {
     pub starts_alone: bool,
     /// The files on this node from which it can read the task's secrets and configs without managers.
     pub source_files: Vec<crate::stack::SourceFile>,
+    /// The container that has written the task's data on another node. The task takes its id and its host name.
+    pub moved_container: Option<TaskId>,
     /// The service's present priority.
     pub priority: crate::pressure::Priority,
     pub registry_auth: RegistryAuth,

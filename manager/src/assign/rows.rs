@@ -22,7 +22,7 @@ use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::template::{self, Subject};
 use rswarm_types::volume::{Phase, VolumeGroup, VolumeOrders, Writers};
-use rswarm_types::{NetworkId, NodeId, ServiceId, Table, level};
+use rswarm_types::{NetworkId, NodeId, ServiceId, Table, TaskId, level};
 
 use crate::volumes::usage;
 
@@ -111,11 +111,23 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         may_resume: super::resume::may_resume(state, task),
         starts_alone: super::alone::starts_alone(state, task),
         source_files: super::alone::source_files(state, task),
+        moved_container: moved_container(state, task),
         registry_auth: service.map_or_else(Default::default, |s| state.login_for(s, &task.spec)),
         fallback_auth: service.map_or_else(Default::default, |s| state.fallback_login(s, &task.spec)),
         next_image: state.next_image(task).map(Box::new),
         host,
     })
+}
+
+/// Returns the container that a project's task continues on another node. Programs such as RabbitMQ keep their data
+/// under their host name.
+pub(crate) fn moved_container(state: &State, task: &Task) -> Option<TaskId> {
+    if !task.spec.is_compose() || task.spec.is_stateless() || task.has_started() || state.level() < level::HOME_LEVEL {
+        return None;
+    }
+    let started = state.tasks_of_slot(task.service, task.slot).filter(|other| other.has_started());
+    let last = started.max_by_key(|other| other.created)?;
+    (last.node != task.node && last.spec_version == task.spec_version).then(|| last.container())
 }
 
 /// Returns whether a slot waits for its node without a limit, or its constraints match no second node.

@@ -30,7 +30,7 @@ use super::update::{self, Rollout};
 /// The reason for stopping a task that has moved.
 const MOVED: &str = "moved to a node with fewer tasks";
 /// The reason for stopping a task that returns to its project.
-pub(super) const RETURNED: &str = "moved back to its project";
+const RETURNED: &str = "moved back to its project";
 /// Time after which a node that came back counts as stable, because its former tasks are running on it again.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 /// Time after a node's arrival during which tasks are moved automatically.
@@ -184,6 +184,7 @@ pub(super) fn is_move(service: &Service, task: &Task) -> bool {
 pub(super) fn reason(service: &Service, old: &Task, new: &Task) -> Reason {
     match new.cause.as_str() {
         "" if is_move(service, new) => Reason::other(MOVED),
+        "" if super::stand_in::is_return(old, new) => Reason::other(RETURNED),
         "" if old.spec_version == new.spec_version => Reason::other("replaced while its node was unavailable"),
         "" => update::reason(service),
         _ => new.cause_of_stop(),

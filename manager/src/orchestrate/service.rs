@@ -239,7 +239,8 @@ fn settle(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
     // A replacement that is only being prepared waits until the old task has stopped. A running replacement takes over
     // the slot.
     let is_start_first = replacement.desired == DesiredState::Running && !replacement.is_running();
-    let kept = is_start_first.then(|| older.iter().find(|at| slot.views[**at].is_running()).unwrap_or(&older[0]));
+    let stays = is_start_first || older.iter().any(|at| stand_in::awaits_image(&slot.views[*at], replacement));
+    let kept = stays.then(|| older.iter().find(|at| slot.views[**at].is_running()).unwrap_or(&older[0]));
     let stopped: Vec<usize> = older.iter().filter(|at| Some(*at) != kept).copied().collect();
     let new = replacement.task;
     for at in stopped {
@@ -256,7 +257,8 @@ fn settle(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
 /// If both tasks would write to the same data, the old one always keeps its slot until the replacement runs.
 fn has_returned(service: &Service, old: &TaskView<'_>, replacement: &TaskView<'_>) -> bool {
     let is_same = old.task.spec_version == replacement.task.spec_version;
-    let is_wanted_back = old.is_running() && is_same && !rebalance::is_move(service, replacement.task);
+    let is_move = rebalance::is_move(service, replacement.task) || stand_in::is_return(old.task, replacement.task);
+    let is_wanted_back = old.is_running() && is_same && !is_move;
     !replacement.is_running() && !old.is_drained && (service.spec.writes_data() || is_wanted_back)
 }
 
@@ -314,6 +316,9 @@ fn acknowledge_ends(p: &mut Proposal<'_>, slot: &mut SlotView<'_>) {
 /// Starts a prepared task after its delay, when the slot's old tasks have stopped and the service's dependencies are
 /// met. A task of a version that has already run does not wait for them.
 fn promote(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
+    if slot.live().any(|old| slot.live().any(|new| stand_in::awaits_image(old, new))) {
+        return;
+    }
     let is_stopping = slot.is_stopping();
     let Some(view) = slot.views.iter_mut().find(|m| m.is_live() && m.desired == DesiredState::Ready) else { return };
     if p.waits_for.is_some() && !heal::is_proven(p.state, service, view.task) {

@@ -11,9 +11,10 @@ use rswarm_store::State;
 use rswarm_types::message::Reason;
 use rswarm_types::service::Service;
 use rswarm_types::task::{Failover, Slot, Task};
+use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, ServiceId};
 
-use super::proposal::Proposal;
+use super::proposal::{Birth, Proposal};
 use super::slots::{SlotView, TaskView};
 use super::update::Rollout;
 use super::{health, rebalance};
@@ -26,7 +27,7 @@ pub(super) fn is_kept(state: &State, service: &Service, view: &TaskView<'_>) -> 
     let task = view.task;
     let is_on_home = || state.preferred_home(&service.spec).is_some_and(|home| task.node == Some(home));
     state.is_spare(task)
-        && view.is_running()
+        && task.has_started()
         && is_on_home()
         && task.node.and_then(|id| state.node(id)).is_some_and(|node| health::may_return(node))
         && task.spec_version == service.spec_version
@@ -37,16 +38,38 @@ pub(super) fn is_kept(state: &State, service: &Service, view: &TaskView<'_>) -> 
 /// Returns whether a task that has served on the home through an outage takes its slot back.
 pub(super) fn yields(state: &State, service: &Service, new: &TaskView<'_>, old: &TaskView<'_>) -> bool {
     new.task.is_stand_in()
-        && old.is_running()
+        && old.task.has_started()
         && !old.is_drained
         && old.task.spec_version == new.task.spec_version
         && service.spec.is_stateless()
         && state.preferred_home(&service.spec).is_some_and(|home| old.task.node == Some(home))
 }
 
+/// Returns whether a new task may bring a stand-in's slot back to the home. Its node decides that.
+pub(super) fn is_return(old: &Task, new: &Task) -> bool {
+    old.is_stand_in() && !new.is_stand_in() && old.spec_version == new.spec_version
+}
+
+/// Returns whether a stand-in goes on serving, because the home has not prepared its successor yet.
+pub(super) fn awaits_image(old: &TaskView<'_>, new: &TaskView<'_>) -> bool {
+    is_return(old.task, new.task) && old.is_running() && new.task.status.state < TaskState::Ready
+}
+
+/// Removes the ended stand-ins of a task that has served through an outage. They would hide how that task ends.
+fn remove_ended(p: &mut Proposal<'_>, slot: &mut SlotView<'_>) {
+    let Some(own) = slot.views.iter().position(|view| view.is_live() && !view.is_spare()) else { return };
+    if slot.views[own].task.is_stand_in() {
+        return;
+    }
+    for view in slot.views[own..].iter_mut().filter(|view| view.task.is_stand_in() && !view.is_live()) {
+        p.stop(view, DesiredState::Remove, &Reason::default());
+    }
+}
+
 /// Replaces a stand-in with a task on the home, if the home can run it.
 pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>], cluster: &Cluster) {
     let state = p.state;
+    slots.iter_mut().for_each(|slot| remove_ended(p, slot));
     let is_due = |slot: &&mut SlotView<'_>| {
         let is_alone = slot.live().count() == 1 && slot.spare().is_none() && !slot.is_stopping();
         let is_current =
@@ -66,7 +89,9 @@ pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotVie
     }
     let has_room = cluster.with_room(service.id, &service.spec, &[home.id]).next().is_some();
     if has_room && !is_data_away(state, service, home.id) {
-        Rollout::of_moves(service).replace(p, slot, false, &Reason::other(rebalance::RETURNED));
+        let (replaces, is_start_first) =
+            (slot.live().map(|view| view.task.id).next(), Rollout::of_moves(service).starts_first());
+        p.create(service, slot, Birth { replaces, is_start_first, ..Birth::default() });
     } else {
         p.wake(p.now.after(LOOK_PERIOD));
     }

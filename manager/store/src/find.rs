@@ -180,9 +180,10 @@ impl State {
             .filter(|task| !task.is_attachment());
         match one("task", text, found, |t| t.name()) {
             // The record of a container's first task is removed after some restarts.
-            Err(missing @ Refusal::NotFound { .. }) => {
+            Err(Refusal::NotFound { .. }) => {
                 let is_named = |task: &&Arc<Task>| task.status.container.is_some_and(|id| id.is_named_by(text));
-                self.tasks().find(is_named).map(|task| self.latest_run(task)).ok_or(missing)
+                let latest = self.tasks().filter(is_named).filter(|task| self.latest_run(task).id == task.id);
+                one("task", text, latest, |t| t.name())
             }
             found => found,
         }

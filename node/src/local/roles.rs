@@ -100,7 +100,8 @@ impl Roles {
 
 /// Returns the id of a container's service. An image can give a standalone container any label, but cannot know its id.
 fn service_of<'a>(container: &str, labels: &'a Labels) -> Option<&'a String> {
-    labels.get(SERVICE_LABEL).filter(|_| labels.get(TASK_LABEL).is_some_and(|task| task == container))
+    let names_it = |label: &str| labels.get(label).is_some_and(|id| id == container);
+    labels.get(SERVICE_LABEL).filter(|_| names_it(TASK_LABEL) || names_it(rswarm_types::spec::CONTAINER_LABEL))
 }
 
 /// Hides the credentials in a container's labels. Proxies on the read-only socket need them.
@@ -366,6 +367,12 @@ mod tests {
         let task = |service| [(SERVICE_LABEL, service), (TASK_LABEL, "t1")];
         assert_eq!(exec_seen("deployer", &task("s1")).await.as_deref(), Some("exec_start: login hunter2"));
         assert_eq!(exec_seen("deployer", &task("s2")).await.as_deref(), Some("exec_start"));
+    }
+
+    #[tokio::test]
+    async fn a_container_stays_in_its_stack_after_a_restart() {
+        let next_run = [(SERVICE_LABEL, "s1"), (TASK_LABEL, "t2"), (rswarm_types::spec::CONTAINER_LABEL, "t1")];
+        assert_eq!(exec_seen("viewer:shop", &next_run).await.as_deref(), Some("exec_start"));
     }
 
     #[tokio::test]

@@ -109,18 +109,19 @@ impl Runtime {
         crate::blocking(adopt).await?
     }
 
-    /// Returns the identity for the next run in a slot: that of the stopped container whose layer it will get, or else
+    /// Returns the identity for the run `id` in a slot: that of the stopped container whose layer it will get, or else
     /// a new one. `has_crashed` tells whether the restart policy follows the end of that run.
     ///
     /// # Errors
     /// If a record cannot be read.
     pub async fn next_identity(
         &self,
+        id: String,
         new: Identity,
         slot: LayerSlot,
         has_crashed: impl Fn(&str) -> bool,
     ) -> io::Result<Identity> {
-        let (inner, id) = (Arc::clone(&self.inner), new.id.clone());
+        let inner = Arc::clone(&self.inner);
         let find = move || {
             let _slot = lock_slot(&inner, &slot.name)?;
             let earlier = records(&inner, |layer| layer.slot == slot.name)?;

@@ -17,16 +17,16 @@ impl Agent {
     pub(super) fn take_back_end(&mut self, id: TaskId) {
         let Some(mut orders) = self.orders.as_deref().cloned() else { return };
         let Some(task) = orders.tasks.get(id).cloned() else { return };
-        if self.trust == Orders::Remembered && self.host.is_after_boot() {
+        // Only the first daemon knows of a boot.
+        let is_empty = || !orders.tasks.iter().any(|own| self.is_running(own.id));
+        if self.trust == Orders::Remembered && (self.host.is_after_boot() || is_empty()) {
             // The managers may have given the addresses of other nodes' tasks to other services by now.
             let runs = |own: &&Endpoint| self.tasks.get(own.task).is_some_and(|it| it.is_running() || it.is_reviving);
             orders.endpoints = orders.endpoints.iter().filter(runs).cloned().collect();
         } else if task.state.is_terminal() {
             // The task's own addresses are free again, so it must not meet other nodes with them.
-            let is_own = |network| task.attachments.iter().any(|own| own.network == network);
-            let meets =
-                |other: &&Endpoint| other.node != orders.node.id && other.addresses.iter().any(|(id, _)| is_own(*id));
-            orders.endpoints = orders.endpoints.iter().filter(|other| !meets(other)).cloned().collect();
+            let stays = |other: &&Endpoint| !revival::is_peer(&task, other, &orders);
+            orders.endpoints = orders.endpoints.iter().filter(stays).cloned().collect();
         }
         orders.endpoints.extend(endpoint(&task, &orders, self.tasks.get(id)));
         // The node reports its own state again to the next session.
@@ -64,6 +64,13 @@ impl Agent {
         if orders.node.role != Role::Manager && orders.node.control != Control::Full {
             return Err(refusal("this worker may not change services"));
         }
+        if orders
+            .tasks
+            .iter()
+            .any(|other| other.service == task.service && other.slot != task.slot && other.starts_alone)
+        {
+            return Err(refusal("its replicas stop and start together"));
+        }
         let must_start = switch == Switch::Start && !local.is_running() && !local.is_reviving;
         if must_start || !task.starts_alone {
             if let Some(why) = revival::obstacle(task, &local, (&orders, &self.tasks), self.trust) {
@@ -84,6 +91,13 @@ impl Agent {
             self.local(task.id).stopped_by_hand = Some(crate::plan::grace(task));
         }
         Ok(())
+    }
+
+    /// Fails with a task's error if it has ended before its program ran.
+    pub(super) fn check_start(&mut self, id: TaskId) -> Result<(), CallError> {
+        let Local { status, was_seen_running, .. } = &*self.local(id);
+        let has_failed = matches!(status.state, TaskState::Failed | TaskState::Rejected) && !was_seen_running;
+        if has_failed { Err(CallError::Conflict(status.error.clone())) } else { Ok(()) }
     }
 
     /// Returns why a project's container that its policy would restart stays down.

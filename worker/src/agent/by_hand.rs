@@ -43,6 +43,7 @@ impl Agent {
                 Ok(())
             }
             Call::Switch(_, switch) => self.switch(task, switch),
+            Call::CheckStart(_) => self.check_start(id),
             Call::Kill(..) | Call::Restart(..) if !is_running => Err(not_running()),
             Call::Kill(_, libc::SIGKILL) => {
                 self.signal(id, StopSignal::Kill);
@@ -87,7 +88,9 @@ impl Agent {
 
     /// Returns the stopped runs and containers that a project's container hides. They would appear after its removal.
     fn earlier_runs(&self, task: &AssignedTask) -> Vec<TaskId> {
-        let run = |id| self.host.identity(id).map_or(0, |identity| identity.run);
+        // Containers from before feature level 7 have no numbers.
+        let ended = |id| self.found.get(&id).and_then(super::wall_ms);
+        let run = |id| (self.host.identity(id).map_or(0, |identity| identity.run), ended(id));
         let is_earlier = |other: &&Arc<AssignedTask>| {
             (other.service, other.slot) == (task.service, task.slot)
                 && self.found.get(&other.id).is_some_and(|container| !container.is_running())

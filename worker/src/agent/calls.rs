@@ -37,12 +37,15 @@ pub enum Call {
     Restart(TaskId, StopOrder, oneshot::Sender<Result<(), StartFailure>>),
     /// Records a `stop` of a project's container, or starts it, while no manager answers.
     Switch(TaskId, rswarm_types::task::Switch),
+    /// Fails if such a start has failed.
+    CheckStart(TaskId),
 }
 
 impl Call {
     pub(super) fn id(&self) -> TaskId {
         match self {
             Self::Create(record) => record.id,
+            Self::CheckStart(id) => *id,
             Self::Start(id) | Self::Stop(id, _) | Self::Kill(id, _) | Self::Remove { id, .. } => *id,
             Self::Join(id, _) | Self::Change(id, _) | Self::Restart(id, ..) | Self::Switch(id, _) => *id,
         }
@@ -93,7 +96,9 @@ impl Agent {
             return self.call_on_task(&task, call);
         }
         match call {
-            Call::Restart(id, ..) | Call::Switch(id, _) => Err(CallError::NotFound(id.to_string())),
+            Call::Restart(id, ..) | Call::Switch(id, _) | Call::CheckStart(id) => {
+                Err(CallError::NotFound(id.to_string()))
+            }
             Call::Create(record) => self.create(*record),
             Call::Start(id) => {
                 let record = self.record(id)?;

@@ -34,6 +34,7 @@ impl Agent {
         let node = self.merged.as_ref().map(|table| table.node.id).unwrap_or_default();
         let container = &task.spec.task.container;
         let mut attributes = labels(task, node);
+        attributes.extend(crate::view::container_label(facts.container, id));
         let image = self.standalones.image(id).unwrap_or(&container.image);
         attributes.insert("image".into(), image.to_owned());
         let name = if task.is_standalone() { task.spec.name.clone() } else { task_name(task) };

@@ -635,18 +635,7 @@ impl Agent {
                 let more: Vec<(&str, String)> = attributes.iter().map(|(key, value)| (&**key, value.clone())).collect();
                 self.tell_deed(id, &action, &more);
             }
-            Event::Wellness(id, wellness) => {
-                self.tell_health(id, &wellness);
-                let has_session = self.shared.news.borrow().connected.is_some();
-                if let Some(local) = self.tasks.get_mut(id) {
-                    local.is_spared = match local.wellness {
-                        Wellness::Unhealthy(_) => local.is_spared,
-                        Wellness::Healthy => !has_session,
-                        _ => true,
-                    };
-                    local.wellness = wellness;
-                }
-            }
+            Event::Wellness(id, wellness) => self.take_wellness(id, wellness),
             Event::View(answer) => {
                 self.act();
                 let now = self.host.wall();

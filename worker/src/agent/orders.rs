@@ -16,7 +16,6 @@ impl Agent {
             tracing::warn!(known = seen.index, got = orders.log_id.index, "ignored outdated orders");
             return;
         }
-        self.detach_ended(&mut orders);
         let was_fresh = self.trust == Orders::Fresh;
         // Also flush the ledger if only the managers have changed. Otherwise, the node might not find them after a
         // restart.
@@ -26,6 +25,7 @@ impl Agent {
         if !is_same_work {
             self.ledger.flush().await;
         }
+        self.detach_ended(&mut orders);
         // The ledger must know of a move or a restore before the keeper acts on it.
         self.shared.volumes.order(&orders, Orders::Fresh);
         if !orders.managers.is_empty() {

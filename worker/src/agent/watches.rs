@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rswarm_metrics::recorded::HEALTH_CHECKS;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
+use rswarm_types::level::HOME_LEVEL;
 use rswarm_types::message::TaskFailure;
 use rswarm_types::task_state::TaskState;
 use tokio::sync::mpsc;
@@ -19,6 +20,26 @@ use crate::plan::{Wellness, Work};
 use crate::shared::Shared;
 
 impl Agent {
+    pub(super) fn take_wellness(&mut self, id: TaskId, wellness: Wellness) {
+        self.tell_health(id, &wellness);
+        let has_session = self.shared.news.borrow().connected.is_some();
+        let has_level = self.orders.as_ref().is_some_and(|orders| orders.node.level >= HOME_LEVEL);
+        let spec =
+            self.assigned.get(&id).map(|task| &task.spec).filter(|own| has_level && own.serves_while_unhealthy());
+        let Some(local) = self.tasks.get_mut(id) else { return };
+        match local.wellness {
+            // The restart for its health has begun, so a late recovery must not make that end look like a normal one.
+            Wellness::Unhealthy(_) if local.stop_sent_ms.is_some() => return,
+            Wellness::Unhealthy(_) => {}
+            // A project's container is only stopped if it has been healthy, and a manager will start it again.
+            Wellness::Healthy => {
+                local.is_spared = spec.is_some_and(|spec| !has_session || !spec.is_restarted_after(TaskState::Failed));
+            }
+            _ => local.is_spared = spec.is_some(),
+        }
+        local.wellness = wellness;
+    }
+
     /// Starts a health check for each running container without one.
     pub(super) fn watch_health(&mut self) {
         let is_unwatched = |id: &&TaskId| {

@@ -209,7 +209,17 @@ impl Worker {
             }
         };
         timeout(CALL_TIMEOUT, starting).await.map_err(|_| too_long(id))??;
-        self.until_container(id, |now| now.is_some_and(Container::is_running) || now != before.as_ref()).await
+        let running = async {
+            loop {
+                let now = self.inner.host.containers().get(&id).cloned();
+                self.call(Call::CheckStart(id)).await?;
+                if now.as_ref().is_some_and(Container::is_running) || now != before {
+                    return Ok(());
+                }
+                sleep(CONTAINER_POLL).await;
+            }
+        };
+        timeout(CALL_TIMEOUT, running).await.map_err(|_| too_long(id))?
     }
 
     /// Publishes an event of a container. Does nothing if the worker is stopping.

@@ -132,7 +132,7 @@ pub struct Local {
     pub is_reviving: bool,
     /// An earlier task of the slot that this node has restarted. The managers may believe that it has ended.
     pub predecessor: Option<TaskId>,
-    /// Set if the container is unhealthy, but did not turn from healthy to unhealthy while this node had managers.
+    /// Set if a failing health check must not stop this container of a project.
     pub is_spared: bool,
 }
 
@@ -468,12 +468,7 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
 /// Returns whether a failing health check ends the task.
 fn is_replaced_as_unhealthy(task: &AssignedTask, local: &Local) -> bool {
     let is_first_start = local.status.state < TaskState::Running && task.spec.may_start_slowly();
-    // A project's container is only stopped if a manager will start it again.
-    let would_stay_down = local.is_spared || !task.spec.is_restarted_after(TaskState::Failed);
-    matches!(local.wellness, Wellness::Unhealthy(_))
-        && !task.is_standalone()
-        && !is_first_start
-        && !(would_stay_down && task.spec.serves_while_unhealthy())
+    matches!(local.wellness, Wellness::Unhealthy(_)) && !task.is_standalone() && !is_first_start && !local.is_spared
 }
 
 /// Sends the stop signal and, after the grace period, SIGKILL.

@@ -5,7 +5,7 @@
 //!
 //! Managers mark the tasks of projects for which this also holds after a boot, and after they have recorded the end.
 
-use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
 use rswarm_types::message::TaskFailure;
 use rswarm_types::spec::FileRef;
 use rswarm_types::task::Switch;
@@ -117,8 +117,24 @@ pub(crate) fn obstacle(
     if leader.is_some_and(|id| !orders.tasks.get(id).is_some_and(|own| keeps_running(own, tasks))) {
         return Some(format!("it runs beside {}", task.spec.task.container.host.leader));
     }
+    if cuts_off_others(task, orders, tasks) {
+        return Some("its address may belong to another task by now".into());
+    }
     let is_taken = is_overtaken(task, orders, tasks, trust) || has_lost_address(task, orders, tasks);
     is_taken.then(|| "another task has taken its place".into())
+}
+
+/// Returns whether an endpoint is on another node, and in one of a task's networks.
+pub(crate) fn is_peer(task: &AssignedTask, other: &Endpoint, orders: &Assignments) -> bool {
+    let is_own = |network| task.attachments.iter().any(|own| own.network == network);
+    other.node != orders.node.id && other.addresses.iter().any(|(network, _)| is_own(*network))
+}
+
+/// Returns whether a running container needs one of the peers that this node must forget for an ended task's start.
+fn cuts_off_others(task: &AssignedTask, orders: &Assignments, tasks: &Locals) -> bool {
+    let running = || orders.tasks.iter().filter(|own| !own.is_standalone() && keeps_running(own, tasks));
+    let mut peers = orders.endpoints.iter().filter(|other| is_peer(task, other, orders));
+    task.state.is_terminal() && peers.any(|peer| running().any(|own| is_peer(own, peer, orders)))
 }
 
 /// Returns whether the managers have given an address of an ended task to another container of this node.

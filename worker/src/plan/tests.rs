@@ -462,13 +462,9 @@ fn after_a_boot_a_marked_container_starts_when_the_managers_are_late() {
 }
 
 #[test]
-fn an_unhealthy_container_of_a_project_stops_only_if_a_manager_will_restart_it() {
-    use rswarm_types::spec::RestartCondition::{Any, None};
-
-    let reported = "running (unhealthy container: slow)";
-    for (condition, is_spared, expected) in [(Any, false, "Stop"), (Any, true, reported), (None, false, reported)] {
-        let mut task = of_project(DesiredState::Running);
-        Arc::make_mut(&mut task.spec).task.restart.condition = condition;
+fn an_unhealthy_container_that_is_spared_runs_on_and_says_so() {
+    for (is_spared, expected) in [(false, "Stop"), (true, "running (unhealthy container: slow)")] {
+        let task = of_project(DesiredState::Running);
         let local = Local { wellness: Wellness::Unhealthy("slow".into()), is_spared, ..up(TaskState::Running) };
         assert_eq!(words(&decide(Some(task), local, Orders::Fresh, 0)), expected);
     }

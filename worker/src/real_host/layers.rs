@@ -86,8 +86,9 @@ impl RealHost {
                 && matches!(self.runtime.state(run), Some(ContainerState::Exited(_)))
                 && !self.runtime.was_shut_down(run)
         };
-        let new = Identity { id: task.id.to_string(), created_ms: self.wall().0, ..Identity::default() };
-        let next = self.runtime.next_identity(new, slot.clone(), has_crashed).await;
+        let id = task.moved_container.unwrap_or(task.id).to_string();
+        let new = Identity { id, created_ms: self.wall().0, ..Identity::default() };
+        let next = self.runtime.next_identity(task.id.to_string(), new, slot.clone(), has_crashed).await;
         next.map(Some).map_err(|error| format!("cannot keep the container's files: {error}"))
     }
 

@@ -97,8 +97,11 @@ impl RealHost {
         orders: &'a Assignments,
     ) -> Result<Cow<'a, Assignments>, String> {
         let mut whole = Cow::Borrowed(orders);
-        let files = task.spec.task.container.files.iter().filter(|_| task.starts_alone);
-        for file in files.filter(|file| !orders.payloads.contains((file.id, file.version))) {
+        let files = &task.spec.task.container.files;
+        if !task.starts_alone || self.payloads.has_all(task.id, files) {
+            return Ok(whole);
+        }
+        for file in files.iter().filter(|file| !orders.payloads.contains((file.id, file.version))) {
             let is_mounted = |own: &Original| own.node == self.node && Path::new(&own.path).exists();
             let bytes = match task.source_of(file).map(PathBuf::from) {
                 _ if !file.fills.is_empty() || file.original.as_ref().is_some_and(is_mounted) => Vec::new(),

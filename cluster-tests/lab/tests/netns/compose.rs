@@ -165,13 +165,14 @@ fn sidecars_follow(cluster: &Cluster) {
     let network = |name: &str| rswarm(cluster.manager(), &format!("exec {name} ip -o address")).stdout;
     assert_eq!(network("box_app"), network("box_vpn"));
     for is_crash in [false, true] {
-        let old = cluster.container("w1", "box_app");
+        let task = || cluster.running("box_app").pop().map(|task| task.id);
+        let old = task();
         match cluster.container("w1", "box_vpn").filter(|_| is_crash) {
             Some(id) => must(cluster.host("w1"), &format!("kill {id}")),
             None => cluster.run("service update --quiet --force box_vpn"),
         };
         cluster.until("a new sidecar has joined the new leader", || {
-            cluster.container("w1", "box_app") != old
+            task().is_some_and(|new| Some(new) != old)
                 && network("box_app").contains("eth0")
                 && network("box_app") == network("box_vpn")
         });

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use rswarm_lab::cluster::{BUSYBOX, Cluster, must, rswarm};
+use rswarm_lab::cluster::{BUSYBOX, Cluster, must, rswarm, start};
 
 use super::prepare::Project;
 
@@ -60,8 +60,8 @@ fn the_host_is_where_compose_has_it(cluster: &Cluster) {
     let wiki = Project::new(cluster, "wiki", keys, rest);
     wiki.says("rswarm network create --driver bridge proxy; rswarm compose up -d", "");
     let name = wiki.says("rswarm compose exec -T web hostname", "");
-    wiki.says(&format!("rswarm run --rm --network proxy {BUSYBOX} wget -T 20 -qO- web/hostname"), name.trim());
-    wiki.says("rswarm compose exec -T web wget -T 20 -qO- 10.77.0.1:8090/hostname", name.trim());
+    wiki.says(&format!("rswarm run --rm --network proxy {BUSYBOX} timeout 20 wget -qO- web/hostname"), name.trim());
+    wiki.says("rswarm compose exec -T web timeout 20 wget -qO- 10.77.0.1:8090/hostname", name.trim());
     wiki.says("rswarm compose up -d; rswarm compose exec -T web hostname", name.trim());
     wiki.says("rswarm join-token worker", "8090/tcp: rswarm service update --port-site");
     let other = Project::new(cluster, "other", "ports: ['8090:80']", "");
@@ -77,7 +77,7 @@ fn a_restart_sends_edited_files(cluster: &Cluster) {
     news.says("echo one > motd; rswarm compose up -d; rswarm compose exec -T web sh -c 'echo kept > /own'", "");
     news.says("echo two > motd; rswarm compose restart", "");
     reads("two");
-    let copy = "mkdir copy; cp compose.yaml copy; cd copy; echo three > motd";
+    let copy = "mkdir copy; cp compose.yml copy; cd copy; echo three > motd";
     news.says(&format!("{copy}; rswarm compose -p news restart"), "/motd in news_web differs");
     reads("two");
 }
@@ -86,7 +86,7 @@ fn an_unhealthy_container_serves(cluster: &Cluster) {
     let keys = "command: [sh, -c, 'echo run >>/etc/runs; exec httpd -f -h /etc'], ports: ['8091:80'], \
                 healthcheck: {test: test ! -e /ill, interval: 200ms, retries: 1}";
     let blog = Project::new(cluster, "blog", keys, "");
-    blog.says("rswarm compose up -d --wait; rswarm compose exec -T web touch /ill", "");
+    blog.says("rswarm compose up -d --wait --wait-timeout 0; rswarm compose exec -T web touch /ill", "");
     cluster.until("it serves after one restart", || cluster.visit("w1", 8091, "runs").as_deref() == Some("run\nrun"));
     blog.says("rswarm compose exec -T web rm /ill", "");
     cluster.until("it is healthy again", || cluster.running("blog_web").len() == 1);
@@ -111,7 +111,7 @@ secrets: {{key: {{file: key}}}}"
     let up = format!("up -p shop --project-directory {}", folder.display());
     cluster.until("the worker may deploy", || rswarm(home, &up).is_success());
     let name = || cluster.visit("w1", 8080, "hostname");
-    let reads_key = || rswarm(home, "exec shop-web-1 wget -T 1 -qO- db/key").stdout == "secret";
+    let reads_key = || rswarm(home, "exec shop-web-1 timeout 5 wget -qO- db/key").stdout == "secret";
     let first = name().unwrap();
 
     for is_orderly in [true, false] {
@@ -119,6 +119,7 @@ secrets: {{key: {{file: key}}}}"
         cluster.until("a stand-in runs", || cluster.nodes_of("shop_web").contains(cluster.manager().name()));
         cluster.lab.cut("w1", cluster.manager().name()).unwrap();
         home.power_on().unwrap();
+        start(home).unwrap();
         cluster.until("the home serves alone", || name().as_ref() == Some(&first) && reads_key());
         assert_eq!(cluster.visit("w1", 8080, "motd").as_deref(), Some("open"));
         must(home, "stop shop-db-1");

@@ -134,7 +134,7 @@ fn a_restart_keeps_the_files(cluster: &Cluster) {
     assert_eq!(files(cluster), "key rows");
     let old = cluster.run("ps -q").trim().to_owned();
     cluster.run(&format!("kill {old}"));
-    cluster.until("the history has dropped the task", || !cluster.run("ps -aq").contains(&old));
+    cluster.until("the history has dropped the task", || !cluster.run("service ps -q shop_db").contains(&old));
     assert_eq!(files(cluster), "key rows");
     stop(cluster);
     cluster.run("service scale -d shop_db=1");

@@ -9,6 +9,8 @@ use crate::task::Slot;
 
 /// Label of such a service. Its value is the id of the stack's home, which managers copy from the stack's record.
 pub const COMPOSE_LABEL: &str = "rswarm.stack.compose";
+/// Label with a container's own id, which a node shows where that is not the id of the container's task.
+pub const CONTAINER_LABEL: &str = "rswarm.container.id";
 /// Name of the outermost entry in the archive of a project's file or folder.
 pub const ARCHIVE_ROOT: &str = "item";
 /// Paths of Docker's socket.

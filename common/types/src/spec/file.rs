@@ -63,6 +63,12 @@ impl FileRef {
         self.is_archive && self.fills.is_empty()
     }
 
+    /// Returns whether this file [travels](Self::travels) in this secret or config.
+    #[must_use]
+    pub fn travels_in(&self, payload: &crate::payload::PayloadSpec) -> bool {
+        self.travels() && (self.kind, &self.source) == (payload.kind, &payload.name)
+    }
+
     /// Returns a reference with Docker's defaults.
     #[must_use]
     pub fn new(kind: PayloadKind, source: &str) -> Self {

@@ -33,8 +33,7 @@ pub(super) fn choose(state: &State, edit: &mut StackEdit, origin: &ProjectOrigin
 /// Returns whether a container of the service mounts a copy of `new` with other content.
 fn has_outdated_copy(state: &State, service: &Service, file: &FileRef, new: &NewPayload) -> bool {
     let copy = || state.payload(file.id)?.version(file.version);
-    file.travels()
-        && file.source == new.spec.name
+    file.travels_in(&new.spec)
         && state.mounts_copy(service.id, file)
         && copy().is_some_and(|copy| copy.content != new.content)
 }

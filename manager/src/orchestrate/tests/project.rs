@@ -2,7 +2,7 @@
 
 use rswarm_types::command::{StackChange, StackService};
 use rswarm_types::parse::{parse_mount, parse_publish};
-use rswarm_types::spec::{COMPOSE_LABEL, FOREVER, STACK_LABEL, ServiceSpec};
+use rswarm_types::spec::{COMPOSE_LABEL, FOREVER, STACK_LABEL, ServiceSpec, UpdateOrder};
 use rswarm_types::stack::{StackEdit, StackVerb, Starting};
 use rswarm_types::task::{EndpointState, Switch, Task, TaskStatus};
 
@@ -67,8 +67,42 @@ fn the_task_that_served_through_an_outage_stays_and_its_stand_in_goes() {
     assert_eq!(live_nodes(&lab).len(), 2, "the stand-in is restarted beside the home's task");
     lab.connect(HOME);
     lab.run_for(MINUTE);
-    assert_eq!(lab.running(WEB).iter().map(|task| task.id).collect::<Vec<_>>(), [own]);
+    assert_eq!(lab.tasks(WEB).iter().map(|task| task.id).collect::<Vec<_>>(), [own]);
+    assert_eq!(lab.running_nodes(WEB), [2]);
     lab.assert_converged();
+}
+
+#[test]
+fn a_task_that_was_not_healthy_yet_also_stays_through_an_outage() {
+    let mut lab = project(|_| {});
+    assert!(switch(&mut lab, StackVerb::Stop));
+    let edit = StackEdit { stack: "shop".into(), verb: StackVerb::Start, ..StackEdit::default() };
+    lab.run(Body::EditStack(StackEdit { names: vec!["shop_web".into()], ..edit })).unwrap();
+    lab.pass();
+    let own = lab.tasks(WEB).into_iter().find(|task| task.is_live()).unwrap();
+    report(&mut lab, &own, TaskStatus { state: TaskState::Starting, pid: 7, ..TaskStatus::default() });
+    lab.lose(HOME);
+    lab.run_for(MINUTE);
+    lab.connect(HOME);
+    lab.run_for(MINUTE);
+    assert_eq!(lab.tasks(WEB).iter().filter(|task| task.is_live()).map(|it| it.id).collect::<Vec<_>>(), [own.id]);
+}
+
+#[test]
+fn a_container_that_moves_with_its_data_keeps_its_id() {
+    let mut lab = project(|spec| spec.task.container.mounts = vec![parse_mount("src=rows,dst=/d").unwrap()]);
+    let first = lab.running(WEB)[0].clone();
+    let next = |node| Task {
+        id: rswarm_types::TaskId(9),
+        node: Some(node),
+        status: TaskStatus::default(),
+        running_since: TimestampMs(0),
+        ..Task::clone(&first)
+    };
+    assert_eq!(rows::moved_container(&lab.state, &next(NodeId(3))), Some(first.id));
+    assert_eq!(rows::moved_container(&lab.state, &next(HOME)), None);
+    assert!(switch(&mut lab, StackVerb::Stop));
+    assert_eq!(rows::moved_container(&lab.state, &next(NodeId(3))), Some(first.id));
 }
 
 #[test]
@@ -93,8 +127,9 @@ fn the_task_on_a_lost_home_yields_to_an_update_and_to_a_stop() {
 
 #[test]
 fn a_service_returns_after_a_drain_and_a_failed_return_waits_for_up() {
-    for fails in [false, true] {
-        let mut lab = project(|_| {});
+    let orders = [UpdateOrder::StopFirst, UpdateOrder::StartFirst];
+    for (fails, order) in [false, true].into_iter().flat_map(|fails| orders.map(|order| (fails, order))) {
+        let mut lab = project(|spec| spec.update.get_or_insert_default().order = order);
         lab.avail(HOME, Availability::Drain);
         lab.run_for(MINUTE);
         let away = live_nodes(&lab);
@@ -103,11 +138,25 @@ fn a_service_returns_after_a_drain_and_a_failed_return_waits_for_up() {
         lab.run_for(10 * MINUTE);
         assert_eq!(live_nodes(&lab), if fails { away } else { vec![2] });
         assert_eq!(lab.tasks(WEB).iter().filter(|task| task.ended_by_itself()).count(), usize::from(fails));
+        assert!(deploy(&mut lab, "shop", WEB, |spec| spec.update.get_or_insert_default().order = order));
+        assert_eq!(lab.tasks(WEB).iter().filter(|task| task.ended_by_itself()).count(), 2 * usize::from(fails));
         lab.fate = Box::new(|_| Fate::Runs);
-        assert!(deploy(&mut lab, "shop", WEB, |_| {}));
+        assert!(deploy(&mut lab, "shop", WEB, |spec| spec.update.get_or_insert_default().order = order));
         assert_eq!(live_nodes(&lab), [2]);
         lab.assert_converged();
     }
+}
+
+#[test]
+fn a_stand_in_serves_until_the_home_has_prepared_its_successor() {
+    let mut lab = project(|_| {});
+    lab.avail(HOME, Availability::Drain);
+    lab.run_for(MINUTE);
+    let stand_in = lab.running(WEB)[0].id;
+    lab.fate = Box::new(|_| Fate::Rejected);
+    lab.avail(HOME, Availability::Active);
+    lab.run_for(MINUTE);
+    assert_eq!(lab.running(WEB).iter().map(|task| task.id).collect::<Vec<_>>(), [stand_in]);
 }
 
 #[test]
@@ -174,6 +223,10 @@ fn a_stopped_service_holds_no_port_and_cannot_start_while_another_one_has_it() {
     assert!(switch(&mut lab, StackVerb::Stop));
     assert!(deploy(&mut lab, "blog", ServiceId(51), publish));
     assert!(!switch(&mut lab, StackVerb::Start) && !deploy(&mut lab, "shop", WEB, publish));
+    assert!(!deploy(&mut lab, "shop", WEB, |spec| {
+        publish(spec);
+        spec.labels.remove(COMPOSE_LABEL);
+    }));
     lab.run(Body::RemoveStack { name: "blog".into() }).unwrap();
     assert!(switch(&mut lab, StackVerb::Start));
 }

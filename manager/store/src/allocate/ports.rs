@@ -44,6 +44,8 @@ impl Draft {
         old: &[PortConfig],
     ) -> Result<Vec<PortConfig>, Refusal> {
         let mut ports = with_kept_numbers(&spec.endpoint.ports, old);
+        let is_checked_at_start =
+            spec.is_compose() && self.state.service(service).is_some_and(|own| own.has_freed_ports(self.state.level()));
         for (at, port) in ports.iter().enumerate().filter(|(_, port)| port.published != 0) {
             if ports[..at].iter().any(|other| other.meets(port)) {
                 return Err(Refusal::invalid(
@@ -51,7 +53,9 @@ impl Draft {
                     format!("port {}/{} is published twice", port.published, port.protocol),
                 ));
             }
-            self.check_port(service, port)?;
+            if !is_checked_at_start {
+                self.check_port(service, port)?;
+            }
             let of_tunnels =
                 self.state.cluster().map(|cluster| (cluster.spec.encrypted_port, rswarm_types::spec::Protocol::Udp));
             let is_reserved = rswarm_types::spec::cluster::is_reserved(port.published, self.state.has_far_nodes());
@@ -70,10 +74,6 @@ impl Draft {
     pub(crate) fn check_port(&self, service: ServiceId, port: &PortConfig) -> Result<(), Refusal> {
         let users = self.state.services_of_port(port.published, port.protocol).filter(|other| *other != service);
         let holds_ports = |own: &&Arc<Service>| !own.has_freed_ports(self.state.level());
-        // A stopped service gets its ports at its start.
-        if self.state.service(service).is_some_and(|own| !holds_ports(&own)) {
-            return Ok(());
-        }
         for other in users.filter_map(|other| self.state.service(other)).filter(holds_ports) {
             let Some(taken) = other.ports.iter().find(|taken| clash(taken, port)) else { continue };
             let name = &other.spec.name;

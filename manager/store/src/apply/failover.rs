@@ -29,12 +29,13 @@ impl Draft {
     pub(super) fn failover_on(&self, task: &Task, node: NodeId) -> Option<Failover> {
         let state = &self.state;
         let home = state.node(state.preferred_home(&task.spec).filter(|_| state.level() >= HOME_LEVEL)?)?;
-        let earlier = state.tasks_of_slot(task.service, task.slot);
-        let last = earlier.filter(|other| other.status.state >= TaskState::Assigned).max_by_key(|other| other.created);
+        let earlier =
+            || state.tasks_of_slot(task.service, task.slot).filter(|other| other.status.state >= TaskState::Assigned);
+        let last = earlier().max_by_key(|other| other.created);
         if node == home.id {
-            return last
-                .filter(|last| last.is_stand_in() && last.desired != DesiredState::Remove)
-                .map(|_| Failover::Return);
+            let has_served = last.is_some_and(|last| last.is_stand_in() && last.desired != DesiredState::Remove);
+            return (has_served || earlier().any(|other| other.is_stand_in() && other.is_live()))
+                .then_some(Failover::Return);
         }
         let is_under_way =
             last.is_some_and(|last| last.is_stand_in() || last.failover.is_some() && last.ended_by_itself());

@@ -169,6 +169,10 @@ impl State {
         }
         let mut result = draft.run(&command.body);
         if result.is_ok() {
+            let rights = draft.token.and_then(|token| self.rights_of(self.token(token)?, command.wall));
+            if rights.is_some_and(|rights| !rights.is_admin()) {
+                draft.forget_source_files(self);
+            }
             draft.refresh_stacks();
             draft.open_save_points(self, &command.body);
             draft.refresh_stacks();

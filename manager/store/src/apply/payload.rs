@@ -266,7 +266,7 @@ impl Draft {
         let service = self.service(id)?;
         let mut spec = Arc::clone(&service.spec);
         for (at, file) in service.spec.task.container.files.iter().enumerate() {
-            let Some(new) = edited.iter().find(|new| file.travels() && new.spec.name == file.source) else { continue };
+            let Some(new) = edited.iter().find(|new| file.travels_in(&new.spec)) else { continue };
             let payload = self.payload(file.id)?;
             let labels = payload.spec.labels.clone();
             let is_own = labels.get(STACK_LABEL).map(String::as_str) == service.spec.stack();

@@ -58,7 +58,11 @@ impl Draft {
         let fetch =
             reported.fetch.clone().or_else(|| task.status.fetch.clone()).filter(|_| self.state.level() >= FETCH_LEVEL);
         let error_kind = reported.error_kind.and_then(|kind| self.state.storable(kind));
-        let container = reported.container.or(task.status.container).filter(|_| self.state.level() >= HOME_LEVEL);
+        let is_of_slot = |id: &TaskId| {
+            self.state.task(*id).is_none_or(|first| (first.service, first.slot) == (task.service, task.slot))
+        };
+        let has_container = task.spec.is_compose() && self.state.level() >= HOME_LEVEL;
+        let container = reported.container.filter(is_of_slot).or(task.status.container).filter(|_| has_container);
         let reported = &TaskStatus {
             switched: task.status.switched,
             container,

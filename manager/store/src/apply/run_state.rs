@@ -29,6 +29,10 @@ impl Draft {
 
     pub(super) fn follow_switch(&mut self, id: ServiceId, switch: Switch) -> Result<(), Refusal> {
         let verb = if switch == Switch::Stop { StackVerb::Stop } else { StackVerb::Start };
+        // The node may not have known of further replicas.
+        if self.service(id)?.spec.tasks_at_most() > 1 {
+            return Ok(());
+        }
         // A report cannot be refused, so a start that fails must leave no change behind.
         let before = self.state.clone();
         self.switch_service(id, verb, &StopOrder::default()).inspect_err(|_| self.state = before)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, StackChange};
 use rswarm_types::history::Deploy;
-use rswarm_types::level::RECORD_LEVEL;
+use rswarm_types::level::{HOME_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::ServiceData;
 use rswarm_types::sort::SortExt;
@@ -19,6 +19,7 @@ use rswarm_types::volume::{Origin, VolumeGroup};
 use rswarm_types::{NodeId, Refusal};
 
 use super::Draft;
+use crate::State;
 use crate::settle::settle_mount;
 
 impl Draft {
@@ -91,13 +92,25 @@ impl Draft {
         Ok(())
     }
 
+    /// Forgets the files of the stacks whose containers a deployer has changed, so that later edits do not reach them.
+    pub(super) fn forget_source_files(&mut self, before: &State) {
+        let is_changed = |new: &&Arc<Service>| before.service(new.id).is_none_or(|old| old.spec.task != new.spec.task);
+        let changed = self.changed.services.iter().filter_map(|id| self.state.service(*id)).filter(is_changed);
+        let stacks = changed.filter_map(|service| self.state.stack_of(&service.spec));
+        for stack in stacks.filter(|stack| !stack.source_files.is_empty()).cloned().collect::<Vec<_>>() {
+            self.put_stack(StackRecord { source_files: Vec::new(), ..stack });
+        }
+    }
+
     /// Records the files of a deploy's secrets and configs, and forgets those with other content now. Call this after
     /// the secrets and configs have changed.
     pub(super) fn record_source_files(&mut self, change: &StackChange) {
         let Some(stack) = self.state.stack(&change.name) else { return };
         let sent = change.project.iter().flat_map(|project| &project.source_files).filter_map(|file| {
             let payload = self.state.find_payload(file.kind, &file.name).ok()?;
-            Some(SourceFile { id: payload.id, version: payload.latest(), ..file.clone() })
+            // After an update by hand, the file has the old content.
+            let is_source = payload.replaced_deploy.is_empty();
+            is_source.then(|| SourceFile { id: payload.id, version: payload.latest(), ..file.clone() })
         });
         let mut source_files: Vec<SourceFile> = sent.collect();
         let is_kept = |old: &&SourceFile| {
@@ -321,6 +334,10 @@ impl Draft {
         let is_saved = old.open_save_point().is_some() && stack.open_save_point().is_none();
         if is_saved || !old.restoring.is_empty() && stack.restoring.is_empty() {
             self.changed.services.extend(self.state.users_of_data(&stack.name).map(|service| service.id));
+        }
+        // Nodes read these for a boot without managers.
+        if (&old.source_files, old.home) != (&stack.source_files, stack.home) && self.state.level() >= HOME_LEVEL {
+            self.changed.stacks.insert(stack.name.clone());
         }
         self.touch_stack(&stack.name);
         self.state.put_stack(stack);

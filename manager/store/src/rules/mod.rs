@@ -186,9 +186,12 @@ impl Deployer<'_> {
                 }) {
                     findings.refuse(&format!("service {name}"), "its name lacks the stack's prefix", "ask an admin");
                 }
-                let sent = edit.files.iter().filter_map(|new| after.find_payload(new.spec.kind, &new.spec.name).ok());
-                sent.for_each(|payload| findings.changed_payload(payload));
-                findings.followers(before, &BTreeSet::new());
+                if !edit.files.is_empty() {
+                    let sent =
+                        edit.files.iter().filter_map(|new| after.find_payload(new.spec.kind, &new.spec.name).ok());
+                    sent.for_each(|payload| findings.changed_payload(payload));
+                    findings.followers(before, &BTreeSet::new());
+                }
             }),
             Body::Note(_) => Ok(()),
             Body::Init { .. }
