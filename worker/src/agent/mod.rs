@@ -645,6 +645,10 @@ impl Agent {
                 let others = self.tasks.iter().filter(|(id, _)| !standings.contains_key(id));
                 let views = others.filter_map(|(id, local)| {
                     let task = self.assigned.get(&id).map(|task| self.host.filled_in(task));
+                    // A task that starts again has no container yet, but users must still find the stopped one.
+                    let stopped = || Local { container: self.found.get(&id).cloned(), ..local.clone() };
+                    let reviving = local.is_reviving.then(stopped);
+                    let local = reviving.as_ref().unwrap_or(local);
                     let mut view = view(id, local, task.as_deref(), &self.host.argv(id), node, networks, now)?;
                     view.status.extend(self.why_down(id, &merged).map(|why| format!(" (waits: {why})")));
                     Some(view.with_identity(self.host.identity(id)))
