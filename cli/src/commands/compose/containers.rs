@@ -31,6 +31,11 @@ impl Container {
         self.task.as_ref().map_or(TaskId(self.service.id.0), Task::container).container_id()
     }
 
+    /// Returns the id of the container's last run. Unlike [`Self::id`], it means nothing on a node that the container has left.
+    pub fn run_id(&self) -> String {
+        self.task.as_ref().map_or_else(|| self.id(), |task| task.id.container_id())
+    }
+
     pub fn name(&self) -> String {
         self.service.spec.container_name(self.slot)
     }

@@ -13,7 +13,7 @@ use crate::errors::{Error, Result};
 pub async fn exec(client: &Client, project: &Project, args: Exec) -> Result<()> {
     let Exec { process, index, privileged, service_and_command: mut words } = args;
     if let Some(first) = words.first_mut() {
-        *first = containers::running(client, project, first, index).await?.id();
+        *first = containers::running(client, project, first, index).await?.run_id();
     }
     let exec = of_container::Exec {
         interactive: process.has_input(),
@@ -48,7 +48,7 @@ pub async fn copy(client: &Client, project: &Project, args: &Cp) -> Result<()> {
         _ => {}
     }
     for container in found {
-        let there = format!("{}:{path}", container.id());
+        let there = format!("{}:{path}", container.run_id());
         let (source, destination) =
             if is_upload { (args.source.clone(), there) } else { (there, args.destination.clone()) };
         let Cp { archive, follow_link, .. } = *args;

@@ -151,7 +151,10 @@ fn folders_keep_data(cluster: &Cluster) {
     cluster.run("service rollback shop_db");
     assert_eq!(add(3), "123");
     refused(cluster.manager(), &project.line("up -p twin")).says(4, &["data is outdated"]);
+    let ask_name = "compose -p shop exec -T db hostname";
+    let name = cluster.run(ask_name);
     cluster.run("volume move shop_folder.data w1");
+    cluster.until("the moved container has its name", || rswarm(cluster.manager(), ask_name).stdout == name);
     project.run("down");
     assert!(project.run("up").contains("shop_db runs on w1"));
     assert_eq!(add(4), "1234");
