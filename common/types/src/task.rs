@@ -75,7 +75,7 @@ pub struct TaskStatus {
     pub fetch: Option<Box<ImageFetch>>,
     /// The earlier task whose container this one continues. Read it with [`Task::container`].
     pub container: Option<TaskId>,
-    /// The last command that a user has given for the container while its node had no managers.
+    /// A user's last `stop` or `start` of the container while its node had no managers.
     pub switched: Option<Switch>,
 }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Inner, Runtime};
 use crate::logs;
 
-/// What a container keeps until it is recreated.
+/// A container's id, creation time and counters, which it keeps until it is recreated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The id of the container's first run.

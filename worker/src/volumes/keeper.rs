@@ -721,7 +721,7 @@ fn is_replaced(orders: &Orders, holding: &Holding) -> bool {
     orders.volumes.iter().any(|other| other.group.volumes.iter().any(|name| names.contains(name)))
 }
 
-/// What happens with a group after its turn.
+/// The keeper's next step for a group that it has just tended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
     /// The next round tends it again.

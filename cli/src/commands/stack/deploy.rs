@@ -181,7 +181,7 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
         None => edge::converge(client, &awaited, &specs, wait).await,
     };
     for request in prepared.late_tags {
-        // This fails if no task has got the image here, and then there is nothing to tag.
+        // The node refuses the tag if no task has downloaded the image there. The deploy does not need it.
         super::prepare::pull(client, request, true).await;
     }
     warn_of_covered(client, &specs).await;

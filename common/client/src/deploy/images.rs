@@ -40,7 +40,7 @@ pub(super) struct Settling<'a> {
     pub refreshed: &'a [String],
 }
 
-/// What a deploy has learned while it chose its images.
+/// The facts about the images that a deploy has chosen.
 pub(super) struct Settled {
     /// The services whose images a registry has just named.
     pub looked_up: Vec<String>,

@@ -77,7 +77,7 @@ fn with_number(mut spec: Arc<ServiceSpec>, current: Option<&ServiceSpec>) -> Arc
     spec
 }
 
-/// Who returns a service to an earlier spec, with the message for its status.
+/// The origin of a rollback, with the message for the service's update status.
 #[derive(Clone, Copy)]
 pub(super) enum Rollback<'a> {
     Requested(&'a str),
