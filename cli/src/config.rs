@@ -119,6 +119,12 @@ pub fn path() -> Result<PathBuf> {
     }
 }
 
+/// Returns the format that the user has chosen for the lists of containers in Docker's client.
+pub fn ps_format() -> Option<String> {
+    let docker = Config::load(&docker_folder()?.join("config.json")).ok()?;
+    Some(docker.others.get("psFormat")?.as_str()?.to_owned()).filter(|format| !format.is_empty())
+}
+
 /// Returns the folder with the files of Docker's client: `$DOCKER_CONFIG`, or `.docker` in `$HOME`.
 pub fn docker_folder() -> Option<PathBuf> {
     let given = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);

@@ -22,6 +22,7 @@ mod enter;
 mod errors;
 #[cfg(test)]
 mod every_field;
+mod failure;
 mod files;
 mod filter;
 mod host;

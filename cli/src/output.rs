@@ -55,15 +55,25 @@ pub fn can_redraw() -> bool {
     USES_ANSI.get().copied().unwrap_or_else(|| io::stderr().is_terminal())
 }
 
+/// Returns whether all output goes to a terminal, so that it may differ from the lines that scripts read.
+pub fn is_for_person() -> bool {
+    io::stdout().is_terminal() && can_redraw()
+}
+
+/// Writes bytes to stderr. Ignores errors, because there is no other place to report them.
+pub fn write_errors(bytes: &[u8]) {
+    if !bytes.is_empty() {
+        patience::heard();
+    }
+    let _ = io::stderr().lock().write_all(bytes);
+}
+
 /// Writes a message to stderr. Escapes control characters other than line breaks.
 pub fn note(text: &str) {
     draw(&visible_lines(text));
 }
 
-/// Writes to stderr, including codes for the terminal. Ignores errors, because there is no other place to report them.
+/// Writes to stderr, including codes for the terminal.
 pub fn draw(text: &str) {
-    if !text.is_empty() {
-        patience::heard();
-    }
-    let _ = io::stderr().lock().write_all(text.as_bytes());
+    write_errors(text.as_bytes());
 }

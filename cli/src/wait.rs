@@ -17,6 +17,7 @@ use crate::args::service_flags::WaitFlags;
 use crate::client::Client;
 use crate::commands::some_nodes;
 use crate::errors::{Error, Result};
+use crate::failure::Failure;
 use crate::human::now;
 use crate::output::{can_redraw, draw, note};
 use crate::patience::{SILENCE_MAX, hush, waits_for};
@@ -33,6 +34,25 @@ pub struct Awaited {
     pub version: Option<u64>,
 }
 
+/// The deploy that a command waits for.
+#[derive(Clone, Debug)]
+pub struct Deployed {
+    pub stack: String,
+    /// The names of the compose files; empty = unknown.
+    pub files: String,
+    /// A typed rollback would undo the deploy.
+    pub suggests_rollback: bool,
+    /// A person reads the output, and gets a summary in place of each service's progress.
+    pub is_brief: bool,
+}
+
+impl Deployed {
+    /// Returns a service's name in the files.
+    pub fn key<'a>(&self, service: &'a str) -> &'a str {
+        service.strip_prefix(&self.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(service)
+    }
+}
+
 /// The form in which progress is shown.
 enum Display {
     Nowhere,
@@ -47,11 +67,9 @@ const SERVICES_TOLD: usize = 5;
 /// Maximum number of warnings about ports that do not answer.
 const PORTS_TOLD: usize = 10;
 /// Maximum time to ask the managers for advice or for warnings about ports.
-const HELP_WITHIN: Duration = Duration::from_secs(1);
+pub const HELP_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum time to ask the managers for the names of nodes.
 const NAMES_WITHIN: Duration = Duration::from_secs(5);
-/// Maximum number of lines of advice.
-const HELP_LINES: usize = 3;
 /// Default width of a terminal that does not report its width.
 const WIDTH: usize = 80;
 
@@ -107,8 +125,13 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
         return Ok(true);
     }
     // Compose's commands show no bars, but still say what they wait for if that takes long.
-    let mut display =
-        if flags.only_ready.is_some() { Display::Nowhere } else { Display::of(services.len(), flags.quiet) };
+    let brief = flags.deploy.as_ref().filter(|deploy| deploy.is_brief);
+    let has_bars = flags.only_ready.is_none() && brief.is_none();
+    let mut display = if has_bars { Display::of(services.len(), flags.quiet) } else { Display::Nowhere };
+    let prefix = |index: usize| match brief.zip(services.get(index)) {
+        Some((deploy, service)) => format!("{}: ", deploy.key(&service.name)),
+        None => prefix(services, index),
+    };
     let streams = services.iter().enumerate().map(|(index, s)| messages(client.clone(), index, s.id.clone()));
     let mut incoming = stream::select_all(streams);
     let mut trackers: Vec<Option<Tracker>> = services.iter().map(|_| None).collect();
@@ -132,18 +155,28 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
         frames.truncate(services.len());
         let is_late = end.is_some_and(|end| end <= Instant::now());
         let is_over = is_late || matches!(outcome, Outcome::Over(_));
-        waits_for(summary(services, &frames, &verdicts));
-        show(&mut display, &frames, &|index| prefix(services, index), began.elapsed(), is_over);
+        waits_for(summary(&prefix, &frames, &verdicts));
+        show(&mut display, &frames, &prefix, began.elapsed(), is_over);
         let wake = match outcome {
             Outcome::Over(failed) => {
                 if failed.is_empty() {
                     warn_of_ports(client, &trackers[..services.len()]).await;
                 }
-                return failure(client, services, &watched, failed).await.map(|()| true);
+                for (at, frame) in frames.iter().enumerate().filter(|(_, frame)| frame.has_remark && brief.is_some()) {
+                    note(&format!("{}{}\n", prefix(at), frame.overall.trim_start_matches("overall progress: ")));
+                }
+                let mut errors = Vec::new();
+                for (at, why) in failed {
+                    let start = if at < services.len() { prefix(at) } else { format!("{}: ", watched[at]) };
+                    let failure = Failure { service: &watched[at], start, why, tracker: trackers[at].as_ref() };
+                    errors.push(failure.explain(client, flags.deploy.as_ref()).await);
+                }
+                return Error::gather(errors).map(|()| true);
             }
             Outcome::Wait(_) if is_late => {
+                let flag = if flags.has_composes_limit { "--wait-timeout" } else { "--timeout" };
                 let late = pending(&frames, &verdicts).map(|(at, frame, verdict)| {
-                    Error::Failed(format!("{}{}", prefix(services, at), too_late(frame, verdict)))
+                    Error::Failed(format!("{}{}", prefix(at), too_late(frame, verdict, flag)))
                 });
                 return Error::gather(late.collect()).map(|()| true);
             }
@@ -224,51 +257,12 @@ fn pending<'a>(frames: &'a [Frame], verdicts: &'a [Verdict]) -> impl Iterator<It
 }
 
 /// Summarizes the state of the first services that have not converged.
-fn summary(services: &[Awaited], frames: &[Frame], verdicts: &[Verdict]) -> String {
+fn summary(prefix: &dyn Fn(usize) -> String, frames: &[Frame], verdicts: &[Verdict]) -> String {
     let told = pending(frames, verdicts).take(SERVICES_TOLD).map(|(at, frame, verdict)| match verdict {
-        Verdict::Blocked { why, .. } => format!("{}{}", prefix(services, at), why.lines().next().unwrap_or_default()),
-        _ => format!("{}{}", prefix(services, at), frame.summary()),
+        Verdict::Blocked { why, .. } => format!("{}{}", prefix(at), why.lines().next().unwrap_or_default()),
+        _ => format!("{}{}", prefix(at), frame.summary()),
     });
     told.collect::<Vec<_>>().join("; ")
-}
-
-/// Returns the errors of the failed services, or success if there are none. `watched` contains the names of all
-/// services, and `failed` the indexes and reasons.
-async fn failure(
-    client: &Client,
-    services: &[Awaited],
-    watched: &[String],
-    failed: Vec<(usize, String)>,
-) -> Result<()> {
-    let mut errors = Vec::new();
-    for (at, why) in failed {
-        let name = &watched[at];
-        let start = if at < services.len() { prefix(services, at) } else { format!("{name}: ") };
-        errors.push(Error::Failed(format!("{start}{}", with_help(client, name, why).await)));
-    }
-    Error::gather(errors)
-}
-
-/// If an error suggests a command that explains the tasks, replaces the suggestion with the advice of that command.
-async fn with_help(client: &Client, service: &str, why: String) -> String {
-    let Some((reason, _)) = why.split_once(&format!("\n       look at: rswarm service ps --explain {service}")) else {
-        return why;
-    };
-    let of = pb::ListTasksRequest { service: service.to_owned(), ..Default::default() };
-    let asked = client.read(of, async |mut c, r| c.explain_tasks(r).await);
-    let told = tokio::time::timeout(HELP_WITHIN, asked).await.ok().and_then(Result::ok).unwrap_or_default();
-    let mut advice: Vec<String> = Vec::new();
-    for text in told.explanations.into_iter().flat_map(|one| one.advice) {
-        if !advice.contains(&text) {
-            advice.push(text);
-        }
-    }
-    match advice.is_empty() {
-        true => why,
-        false => {
-            advice.iter().take(HELP_LINES).fold(reason.to_owned(), |all, text| format!("{all}\n       help: {text}"))
-        }
-    }
 }
 
 /// Warns about nodes where another program uses a published port of these services, because that program answers there.
@@ -307,7 +301,7 @@ pub fn compose_limit(wait_timeout: Option<Duration>) -> Option<Duration> {
 }
 
 /// Returns the error for a service that has not converged within `--timeout`.
-fn too_late(frame: &Frame, verdict: &Verdict) -> String {
+fn too_late(frame: &Frame, verdict: &Verdict, flag: &str) -> String {
     let why = match verdict {
         Verdict::Struggles { why, .. } | Verdict::Blocked { why, .. } => why.clone(),
         _ => {
@@ -315,7 +309,7 @@ fn too_late(frame: &Frame, verdict: &Verdict) -> String {
             frame.summary() + &error.map(|error| format!(" ({error})")).unwrap_or_default()
         }
     };
-    format!("not running within --timeout; the cluster continues: {why}")
+    format!("not running within {flag}; the cluster continues: {why}")
 }
 
 fn show(display: &mut Display, frames: &[Frame], prefix: &dyn Fn(usize) -> String, elapsed: Duration, is_over: bool) {

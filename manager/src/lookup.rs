@@ -42,6 +42,8 @@ pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Resul
             node.public().into_iter().chain(node.data_path()).chain(node.description.addresses.clone()).any(is_public)
         });
     }
+    let is_project = |name: &String| state.stack(name).is_some_and(|stack| stack.meaning == Meaning::Compose);
+    reply.projects = request.stacks.into_iter().filter(is_project).collect();
     for volume in request.volumes {
         if let Some(node) = other_node_with(state, &volume, asker) {
             reply.elsewhere.insert(volume, state.node_name(node));

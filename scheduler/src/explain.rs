@@ -158,7 +158,12 @@ fn by_constraint(cluster: &Cluster, wants: &Wants, nodes: &[(Index, Reason)]) ->
     let described = places.iter().map(|(place, nodes)| {
         let constraint = wants.spec.task.placement.constraints.get(usize::from(*place));
         let names = named(cluster, nodes, |node, _| node.display_name());
-        format!("\"{}\": {names}", constraint.map_or("", String::as_str))
+        // The user's file does not have the constraint for a project's home.
+        match (constraint == wants.spec.home_constraint().as_ref(), wants.spec.host_need("host")) {
+            (true, Some(need)) => format!("it uses {need} on the project's home: {names}"),
+            (true, None) => format!("it stays on the project's home: {names}"),
+            (false, _) => format!("\"{}\": {names}", constraint.map_or("", String::as_str)),
+        }
     });
     described.collect::<Vec<_>>().join(", ")
 }

@@ -11,12 +11,15 @@ use rswarm_types::parse::parse_publish;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Mount, NetworkAttachment, PortConfig, PublishMode};
 use rswarm_types::task::swarm_labels;
+use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::units::TimestampMs;
 use rswarm_types::{NetworkId, NodeId, Table, TaskId};
 
 use crate::agent::wall_ms;
 use crate::local::standing::{Phase, Standing};
 use crate::plan::{Container, Local, Wellness};
+
+const CREATED: &str = "created";
 
 /// One container of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +40,7 @@ pub struct ContainerView {
     pub command: String,
     /// Wall time in milliseconds since 1970, or 0 if unknown.
     pub created_at_ms: u64,
-    /// `running`, `exited` or `dead`.
+    /// `created`, `running`, `exited` or `dead`.
     pub state: String,
     /// `Up 3 minutes (healthy)`, `Exited (1) 2 hours ago`.
     pub status: String,
@@ -82,8 +85,8 @@ impl ContainerView {
     }
 
     /// Orders the runs of a slot: the latest one has the highest key.
-    pub fn recency(&self) -> (bool, u64, u64) {
-        (self.pid > 0, self.run, self.created_at_ms)
+    pub fn recency(&self) -> (bool, bool, u64, u64) {
+        (self.pid > 0, self.state != CREATED, self.run, self.created_at_ms)
     }
 
     /// Adds exposed ports such as `80/tcp`, unless they are published. Does nothing if the container does not run, or
@@ -142,7 +145,7 @@ pub fn view(
         Container::Running { pid, started_at_ms } => (*pid, *started_at_ms),
         _ => (0, 0),
     };
-    Some(ContainerView {
+    let mut view = ContainerView {
         id,
         task: id,
         run: 0,
@@ -181,6 +184,37 @@ pub fn view(
             Wellness::Unknown | Wellness::Unchecked => "none",
         }
         .into(),
+    };
+    view.expose(task.map_or(&[], |task| &task.exposed));
+    Some(view)
+}
+
+/// Returns the view of a project's task that is prepared, and waits for its start. Compose has a container by then.
+pub(crate) fn created_view(
+    local: &Local,
+    task: &AssignedTask,
+    node: NodeId,
+    networks: &Table<AssignedNetwork>,
+) -> Option<ContainerView> {
+    let (spec, container) = (&task.spec, &task.spec.task.container);
+    let waits = matches!(local.status.state, TaskState::Ready | TaskState::Starting);
+    (waits && spec.is_compose() && task.desired <= DesiredState::Running).then(|| ContainerView {
+        id: task.id,
+        task: task.id,
+        name: task_name(task),
+        compose_name: spec.container_name(task.slot),
+        image: container.image.clone(),
+        command: command_text(&[container.entrypoint().unwrap_or_default(), &container.args].concat()),
+        created_at_ms: local.status.at.0,
+        state: CREATED.into(),
+        status: "Created".into(),
+        service: spec.name.clone(),
+        labels: labels(task, node),
+        mounts: container.mounts.clone(),
+        networks: network_names(task, networks),
+        places: places(task, networks, false),
+        health: "none".into(),
+        ..ContainerView::default()
     })
 }
 
@@ -204,6 +238,15 @@ pub(crate) fn task_name(task: &AssignedTask) -> String {
     format!("{}.{}.{}", task.spec.name, task.slot, task.id)
 }
 
+/// Returns the name of a task's container in events.
+pub(crate) fn event_name(task: &AssignedTask) -> String {
+    match () {
+        () if task.is_standalone() => task.spec.name.clone(),
+        () if task.spec.is_compose() => task.spec.container_name(task.slot),
+        () => task_name(task),
+    }
+}
+
 /// Returns the label that ties a task's labels to the container that the task continues.
 pub(crate) fn container_label(container: TaskId, task: TaskId) -> Option<(String, String)> {
     (container != task).then(|| (rswarm_types::spec::CONTAINER_LABEL.to_owned(), container.to_string()))
@@ -216,6 +259,7 @@ pub(crate) fn labels(task: &AssignedTask, node: NodeId) -> BTreeMap<String, Stri
     if !task.is_standalone() {
         labels.extend(swarm_labels(task.service, &task.spec.name, task.id, task_name(task), node));
         labels.extend(task.spec.compose_labels(task.slot));
+        labels.extend(task.project_labels.clone());
     }
     labels
 }
@@ -331,7 +375,7 @@ fn places(task: &AssignedTask, networks: &Table<AssignedNetwork>, runs: bool) ->
 }
 
 /// Returns all published ports. Those in host mode have the numbers that this node chose.
-fn all_ports(task: Option<&AssignedTask>, local: &Local) -> Vec<PortConfig> {
+pub(crate) fn all_ports(task: Option<&AssignedTask>, local: &Local) -> Vec<PortConfig> {
     let of_cluster = task.into_iter().flat_map(|t| &t.ports);
     let others = of_cluster.filter(|p| p.mode == rswarm_types::spec::PublishMode::Ingress);
     others.chain(&local.host_ports).copied().collect()

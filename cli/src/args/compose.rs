@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use rswarm_types::standalone::StopOrder;
 
 use super::build::ProgressFlag;
+use super::compose_containers::{Attach, Commit, Events, Export, Services, Stats, Wait};
 use super::compose_run::{Exec, Run};
 use super::later::{Later, later};
 use super::service_flags::seconds_or_duration;
@@ -18,12 +19,11 @@ pub const PROGRAM: &str = "docker-compose";
 /// The argument with which Docker's client asks a plugin to describe itself.
 pub const PLUGIN_QUESTION: &str = "docker-cli-plugin-metadata";
 
-later!(LaterCompose { "all-resources", "compatibility" });
-later!(LaterUp { "menu", "renew-anon-volumes", "watch" });
-later!(LaterBuild { "builder" = VALUE, "check", "memory" = VALUE, "print", "provenance" = VALUE, "sbom" = VALUE });
+later!(LaterCompose { "all-resources" });
+later!(LaterUp { "watch" });
+later!(LaterBuild { "builder" = VALUE, "check", "print", "provenance" = VALUE, "sbom" = VALUE });
 later!(LaterConfig {
-    "hash" = VALUE, "lock-image-digests", "models", "no-consistency", "no-env-resolution", "no-normalize",
-    "no-path-resolution", "resolve-image-digests", "variables"
+    "hash" = VALUE, "lock-image-digests", "no-env-resolution", "no-path-resolution", "resolve-image-digests"
 });
 
 /// Returns whether a command line's first word has Compose's name.
@@ -56,6 +56,15 @@ pub struct Compose {
     /// When to redraw the progress with ANSI control codes
     #[arg(long, value_name = "WHEN", value_parser = ["auto", "always", "never"], hide = true)]
     pub ansi: Option<String>,
+    /// The same as --ansi never
+    #[arg(long, hide = true)]
+    pub no_ansi: bool,
+    /// No effect: there are no further messages (accepted for compatibility with Compose)
+    #[arg(long, hide = true)]
+    pub verbose: bool,
+    /// No effect: compose files come from no registry (accepted for compatibility with Compose)
+    #[arg(long, value_name = "REGISTRY", hide = true)]
+    pub insecure_registry: Vec<String>,
     /// No effect: the cluster decides how much it does at once (accepted for compatibility with Compose)
     #[arg(long, value_name = "NUMBER", hide = true)]
     pub parallel: Option<i32>,
@@ -63,7 +72,7 @@ pub struct Compose {
     #[arg(long, global = true)]
     pub dry_run: bool,
     /// Print the version
-    #[arg(long = "version", id = "shows_version")]
+    #[arg(long = "version", short = 'v', id = "shows_version")]
     pub shows_version: bool,
     #[command(flatten)]
     pub later: Later<LaterCompose>,
@@ -91,14 +100,34 @@ pub enum Verb {
     Create(Box<Create>),
     Rm(Rm),
     Kill(Kill),
+    /// Pause all processes of services
+    #[command(after_help = "Example:\n  rswarm compose pause worker")]
+    Pause(Services),
+    /// Let the processes of paused services go on
+    #[command(after_help = "Example:\n  rswarm compose unpause worker")]
+    Unpause(Services),
+    Scale(Scale),
+    Wait(Wait),
     Pull(Pull),
+    Push(Push),
     Build(Build),
     Ps(Ps),
     Ls(Ls),
     Logs(Logs),
+    /// Show the processes in the project's containers
+    #[command(after_help = "Example:\n  rswarm compose top web")]
+    Top(Services),
+    Stats(Stats),
+    Events(Events),
+    Attach(Attach),
     Cp(Cp),
+    Export(Export),
+    Commit(Commit),
     Port(Port),
     Images(Images),
+    /// List the project's volumes
+    #[command(after_help = "Example:\n  rswarm compose volumes --quiet")]
+    Volumes(Images),
     Config(Config),
     Version(Version),
     Link(Link),
@@ -115,8 +144,12 @@ pub struct Timeout {
 }
 
 impl Timeout {
+    pub fn grace(self) -> Option<Duration> {
+        self.timeout.map(|seconds| Duration::from_secs(seconds.into()))
+    }
+
     pub fn order(self) -> StopOrder {
-        StopOrder { grace: self.timeout.map(|seconds| Duration::from_secs(seconds.into())), ..StopOrder::default() }
+        StopOrder { grace: self.grace(), ..StopOrder::default() }
     }
 }
 
@@ -168,9 +201,11 @@ pub struct Up {
     /// Show timestamps
     #[arg(long)]
     pub timestamps: bool,
-    /// Seconds to wait before a container is killed, when this command stops the services
-    #[arg(long, short, value_name = "SECONDS", conflicts_with_all = ["detach", "wait"])]
-    pub timeout: Option<u32>,
+    #[command(flatten)]
+    pub timeout: Timeout,
+    /// No effect: there is no menu (accepted for compatibility with Compose)
+    #[arg(long, hide = true)]
+    pub menu: bool,
     #[command(flatten)]
     pub later: Later<LaterUp>,
 }
@@ -187,6 +222,18 @@ pub struct Create {
     /// No effect: only --accept-data agrees to other data (accepted for compatibility with Compose)
     #[arg(long, short, hide = true)]
     pub yes: bool,
+}
+
+/// Set the number of replicas of services, until the next up
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm compose scale worker=3")]
+pub struct Scale {
+    /// Leave out the services on which the named ones depend
+    #[arg(long)]
+    pub no_deps: bool,
+    /// Service by its name in the files, and its number of replicas
+    #[arg(value_name = "SERVICE=NUMBER", required = true, value_parser = super::up::scale)]
+    pub services: Vec<(String, u64)>,
 }
 
 #[derive(Args, Clone, Copy, Debug, Default)]
@@ -263,6 +310,9 @@ pub struct Rm {
     /// Do not ask for confirmation
     #[arg(long, short)]
     pub force: bool,
+    /// No effect: the containers of run are always included (accepted for compatibility with Compose)
+    #[arg(long, short, hide = true)]
+    pub all: bool,
     /// Stop the services first
     #[arg(long, short)]
     pub stop: bool,
@@ -305,8 +355,29 @@ pub struct Pull {
     #[arg(long)]
     pub include_deps: bool,
     /// Pull always, or only missing images [default: as each pull_policy says, or always]
-    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing"])]
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "if_not_present", "never"], hide_possible_values = true)]
     pub policy: Option<String>,
+    /// No effect: images are pulled one by one (accepted for compatibility with Compose)
+    #[arg(long, alias = "no-parallel", hide = true)]
+    pub parallel: bool,
+    /// Suppress progress output
+    #[arg(long, short)]
+    pub quiet: bool,
+    /// Services by their names in the files [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
+}
+
+/// Push the images that the project builds
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  rswarm compose push web")]
+pub struct Push {
+    /// Succeed even if some images cannot be pushed
+    #[arg(long)]
+    pub ignore_push_failures: bool,
+    /// Also push the images of the services' dependencies
+    #[arg(long)]
+    pub include_deps: bool,
     /// Suppress progress output
     #[arg(long, short)]
     pub quiet: bool,
@@ -341,8 +412,11 @@ pub struct Build {
     #[arg(long)]
     pub with_dependencies: bool,
     /// No effect: builds leave no containers (accepted for compatibility with Compose)
-    #[arg(long, alias = "parallel", hide = true)]
+    #[arg(long, aliases = ["compress", "no-rm", "parallel"], hide = true)]
     pub force_rm: bool,
+    /// No effect, as in Compose with BuildKit
+    #[arg(long, short, value_name = "BYTES", hide = true)]
+    pub memory: Option<String>,
     #[command(flatten)]
     pub progress: ProgressFlag,
     #[command(flatten)]
@@ -484,15 +558,24 @@ pub struct Config {
     /// Only print the variables for ${...}
     #[arg(long)]
     pub environment: bool,
-    /// Format of the output
-    #[arg(long, value_name = "FORMAT", default_value = "yaml", value_parser = ["yaml", "json"])]
-    pub format: String,
+    /// Format of the output [default: yaml, or a table for --variables]
+    #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json"])]
+    pub format: Option<String>,
     /// Only print the names of the images
     #[arg(long)]
     pub images: bool,
+    /// Only print the names of the models
+    #[arg(long)]
+    pub models: bool,
     /// Only print the names of the networks
     #[arg(long)]
     pub networks: bool,
+    /// Check only the syntax of the files
+    #[arg(long)]
+    pub no_consistency: bool,
+    /// Do not add defaults
+    #[arg(long)]
+    pub no_normalize: bool,
     /// Do not replace variables
     #[arg(long)]
     pub no_interpolate: bool,
@@ -508,6 +591,9 @@ pub struct Config {
     /// Only print the names of the services
     #[arg(long = "services")]
     pub only_services: bool,
+    /// Only print the variables that the files use, with their defaults
+    #[arg(long)]
+    pub variables: bool,
     /// Only print the names of the volumes
     #[arg(long)]
     pub volumes: bool,

@@ -84,7 +84,7 @@ pub struct Run {
     #[arg(long, value_name = "FILE")]
     pub env_from_file: Vec<PathBuf>,
     /// Set a label on the container
-    #[arg(long, short, value_name = "KEY=VALUE")]
+    #[arg(long, short, alias = "labels", value_name = "KEY=VALUE")]
     pub label: Vec<String>,
     /// Name of the container
     #[arg(long, value_name = "NAME")]
@@ -96,7 +96,7 @@ pub struct Run {
     #[arg(long, short, value_name = "[PUBLISHED:]TARGET", conflicts_with = "service_ports")]
     pub publish: Vec<String>,
     /// Pull policy: always, missing or never
-    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never", "policy"], hide_possible_values = true)]
+    #[arg(long, value_name = "WHEN", value_parser = super::up::PULL_POLICIES, hide_possible_values = true)]
     pub pull: Option<String>,
     /// Suppress progress output
     #[arg(long, short, aliases = ["quiet-build", "quiet-pull"])]
@@ -114,7 +114,7 @@ pub struct Run {
     #[arg(long)]
     pub use_aliases: bool,
     /// Mount a volume, or a path of this host
-    #[arg(long, short, value_name = "SOURCE:TARGET[:OPTIONS]")]
+    #[arg(long, short, alias = "volumes", value_name = "SOURCE:TARGET[:OPTIONS]")]
     pub volume: Vec<String>,
     /// Send registry authentication details to the nodes
     #[arg(long)]

@@ -11,10 +11,7 @@ use crate::errors::{Error, Result};
 /// Unsupported commands by group.
 pub(super) const COMMANDS: &[(&str, &[&str])] =
     &[("rswarm", &["plugin"]), ("context", &["export", "import"]), ("compose", COMPOSE_COMMANDS)];
-const COMPOSE_COMMANDS: &[&str] = &[
-    "attach", "bridge", "commit", "events", "export", "pause", "publish", "push", "scale", "stats", "top", "unpause",
-    "volumes", "wait", "watch",
-];
+const COMPOSE_COMMANDS: &[&str] = &["alpha", "bridge", "publish", "watch"];
 /// Heading of unsupported flags in help texts.
 pub const HEADING: &str = "Not supported";
 

@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod cluster_volume;
 pub mod completion;
 pub mod compose;
+pub mod compose_containers;
 pub mod compose_run;
 pub mod container;
 pub mod container_flags;

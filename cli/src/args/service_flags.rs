@@ -235,6 +235,12 @@ pub struct WaitFlags {
     /// With this list, the command waits only until the containers have started. The listed services must be ready.
     #[arg(skip)]
     pub only_ready: Option<Vec<String>>,
+    /// The flag for `timeout` has Compose's name.
+    #[arg(skip)]
+    pub has_composes_limit: bool,
+    /// Set if the command waits for the deploy of a stack.
+    #[arg(skip)]
+    pub deploy: Option<crate::wait::Deployed>,
 }
 
 /// Parses a duration such as `90s`, or a plain number of seconds as in other Docker commands.

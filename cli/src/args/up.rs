@@ -9,7 +9,10 @@ use super::build::ProgressFlag;
 use super::later::{Later, later};
 use super::service_flags::seconds_or_duration;
 
-later!(LaterUp { "abort-on-container-exit", "renew-anon-volumes", "watch" });
+later!(LaterUp { "abort-on-container-exit", "watch" });
+
+/// The values of `--pull`. `if_not_present` and `policy` mean `missing`.
+pub const PULL_POLICIES: [&str; 6] = ["always", "build", "if_not_present", "missing", "never", "policy"];
 
 /// Flags that select a compose project.
 #[derive(Args, Clone, Debug, Default)]
@@ -21,7 +24,7 @@ pub struct Project {
     #[arg(long, short, value_name = "NAME")]
     pub project_name: Option<String>,
     /// Folder at which relative paths start [default: that of the first file]
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, alias = "workdir", value_name = "FOLDER")]
     pub project_directory: Option<PathBuf>,
     /// File with variables for ${...}; can be repeated [default: .env in the project's folder]
     #[arg(long, value_name = "FILE")]
@@ -29,6 +32,9 @@ pub struct Project {
     /// Enable the services of a profile; can be repeated
     #[arg(long, value_name = "NAME")]
     pub profile: Vec<String>,
+    /// Name containers as Compose's first version did, e.g. shop_db_1 [default: COMPOSE_COMPATIBILITY]
+    #[arg(long)]
+    pub compatibility: bool,
 }
 
 /// Flags for a deploy with Compose's meaning.
@@ -41,7 +47,7 @@ pub struct ProjectFlags {
     #[arg(long)]
     pub here: bool,
     /// Pull policy for all services of a compose project: always or never; missing keeps their own
-    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never", "policy"], hide_possible_values = true)]
+    #[arg(long, value_name = "WHEN", value_parser = PULL_POLICIES, hide_possible_values = true)]
     pub pull: Option<String>,
     /// Turn a folder of a compose project into a managed volume; its services stop during the copy
     #[arg(long, value_name = "FOLDER")]
@@ -76,6 +82,9 @@ pub struct DeployFlags {
     /// With --force-recreate, also replace the tasks of the named services' dependencies
     #[arg(long)]
     pub always_recreate_deps: bool,
+    /// Recreate the named services, and delete their unnamed volumes
+    #[arg(long, short = 'V', conflicts_with = "no_recreate")]
+    pub renew_anon_volumes: bool,
     /// Set the number of a service's replicas; can be repeated
     #[arg(long, value_name = "SERVICE=NUMBER", value_parser = scale)]
     pub scale: Vec<(String, u64)>,
@@ -93,7 +102,7 @@ pub struct DeployFlags {
     pub services: Vec<String>,
 }
 
-fn scale(text: &str) -> Result<(String, u64), &'static str> {
+pub(super) fn scale(text: &str) -> Result<(String, u64), &'static str> {
     let parts = text.split_once('=').and_then(|(service, number)| Some((service.to_owned(), number.parse().ok()?)));
     parts.ok_or("must be SERVICE=NUMBER, e.g. web=3")
 }

@@ -30,6 +30,8 @@ pub enum Style {
     Plain,
     /// A list of steps that is drawn over itself.
     Terminal,
+    /// Like `Terminal`, and the list disappears after a success.
+    Fleeting,
     /// Only errors.
     Quiet,
 }
@@ -51,6 +53,15 @@ impl Style {
             }
         };
         Ok(if is_quiet { Self::Quiet } else { style })
+    }
+
+    /// Like [`Self::of`], for the builds of a deploy, whose summary says which images have changed.
+    ///
+    /// # Errors
+    /// See [`Self::of`].
+    pub fn of_deploy(flag: &ProgressFlag, is_quiet: bool) -> Result<Self> {
+        let (style, is_chosen) = (Self::of(flag, is_quiet)?, flag.progress.as_deref() == Some("tty"));
+        Ok(if style == Self::Terminal && !is_chosen && output::is_for_person() { Self::Fleeting } else { style })
     }
 }
 
@@ -125,7 +136,10 @@ impl Progress {
             };
             let mut this = progress.borrow_mut();
             match this.style {
-                Style::Terminal => output::draw(&screen.draw(&this.steps, result.as_ref().map(Result::is_ok))),
+                Style::Fleeting if matches!(result, Some(Ok(_))) => output::draw(&screen.clear()),
+                Style::Terminal | Style::Fleeting => {
+                    output::draw(&screen.draw(&this.steps, result.as_ref().map(Result::is_ok)))
+                }
                 Style::Plain | Style::Quiet => output::draw(&std::mem::take(&mut this.plain)),
             }
             // A step may be silent for long, and its title already says what the command waits for.

@@ -32,6 +32,14 @@ impl Screen {
         Self { began: Instant::now(), lines: 0 }
     }
 
+    /// Returns the text that removes the previous drawing.
+    pub fn clear(&mut self) -> String {
+        match std::mem::take(&mut self.lines) {
+            0 => String::new(),
+            lines => format!("\x1b[{lines}A\r\x1b[J"),
+        }
+    }
+
     /// Returns the text that replaces the previous drawing. `outcome` is set for the last one, and true for success.
     pub fn draw(&mut self, steps: &[Step], outcome: Option<bool>) -> String {
         let (width, height) = match rustix::termios::tcgetwinsize(io::stderr()) {

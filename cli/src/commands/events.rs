@@ -31,7 +31,7 @@ pub async fn run(client: &Client, args: Events) -> Result<()> {
 }
 
 /// Parses the value of `--since` or `--until`: a time, or how long ago.
-fn moment(flag: &str, text: Option<&str>) -> Result<u64> {
+pub(super) fn moment(flag: &str, text: Option<&str>) -> Result<u64> {
     let Some(text) = text else { return Ok(0) };
     time(text, jiff::Timestamp::now()).map(|at| at.max(1)).ok_or_else(|| {
         Error::Usage(format!(

@@ -93,7 +93,7 @@ fn a_file_that_is_written_from_specs_has_every_field() {
     #[rustfmt::skip]
     let exceptions = [
         "ServiceSpec.one_off", "ComposeService.key", "ComposeService.container_name", "ComposeService.restarts_with",
-        "TaskSpec.force_update", "Resources.limit_swap", "Resources.swappiness", "Placement.platforms",
+        "ComposeService.exposed", "TaskSpec.force_update", "Resources.limit_swap", "Resources.swappiness", "Placement.platforms",
         "ContainerSpec.host", "Privileges.no_new_privileges", "Privileges.seccomp_unconfined",
         "Privileges.selinux_disabled", "Privileges.apparmor", "VolumeOptions.driver", "VolumeOptions.options",
         "FileRef.version", "FileRef.original",

@@ -18,6 +18,7 @@ use rswarm_types::task_state::{DesiredState, TaskState};
 use crate::view::{NodeNames, Progress, ServiceView};
 use crate::visible::one_line;
 
+mod culprit;
 mod dependencies;
 mod patience;
 mod plain;
@@ -39,6 +40,8 @@ pub struct Frame {
     pub bars: Vec<Bar>,
     /// The line `verify: …`, once all tasks are running.
     pub verify: Option<String>,
+    /// `overall` says more than a number of tasks, so even a brief output has it.
+    pub has_remark: bool,
 }
 
 /// The progress of one slot.
@@ -236,7 +239,7 @@ impl Tracker {
                 false => format!("overall progress: {good} out of {total} tasks"),
             },
             bars: bars(view, &slots, total, nodes),
-            verify: None,
+            ..Frame::default()
         };
         let mut old = self.present.tasks.iter().filter(|task| task.is_live());
         if let Some(task) = old.find(|task| task.stop_reason() == StopReason::WaitsForImage) {
@@ -314,14 +317,17 @@ impl Tracker {
                 let name = &view.service.spec.name;
                 let [on, back] = [promote_command(name), Action::Rollback(0).command(name)];
                 frame.overall = format!("overall progress: the canaries run; go on with: {on}, or back with: {back}");
+                frame.has_remark = true;
                 return (frame, Verdict::Converged);
             }
             let trial = view.service.update.as_ref().and_then(|status| status.trial);
             if let Some(trial) = trial.filter(|_| self.has_seen_canaries) {
                 frame.overall = format!("{}; {}", frame.overall, trial.evidence());
+                frame.has_remark = true;
             }
             if total == 0 && view.service.spec.mode == ServiceMode::Global {
                 frame.overall.push_str(", because no available node meets the service's constraints");
+                frame.has_remark = true;
             }
             frame.verify = Some(format!("verify: Service {} converged", view.service.id));
             return (frame, Verdict::Converged);

@@ -612,7 +612,7 @@ fn plain_progress_of_a_large_service_shows_only_errors() {
     let frame = Frame {
         overall: "overall progress: 0 out of 300 tasks".into(),
         bars: (1..=300).map(bar).collect(),
-        verify: None,
+        ..Frame::default()
     };
     let lines = Plain::default().lines(&frame, "");
     assert_eq!(lines, "overall progress: 0 out of 300 tasks\n1/300: pending (no node)\n");
@@ -623,7 +623,7 @@ fn terminal_progress_is_redrawn_in_place() {
     let frame = Frame {
         overall: "overall progress: 0 out of 1 tasks".into(),
         bars: vec![Bar { name: "1/1".into(), state: "ready".into(), step: 6, error: "why".into() }],
-        verify: None,
+        ..Frame::default()
     };
     let mut screen = Screen::default();
     let first = screen.draw(&[(String::new(), frame.clone())], 100, false);

@@ -50,6 +50,7 @@ mod tests {
             why: "no node fits".into(),
             size,
             is_managed: true,
+            folders: Default::default(),
         };
         let mut groups = vec![group(Fate::Moves, Some(2_000)), group(Fate::Impossible, Some(5_000))];
         let text = preview(&groups, "n2");

@@ -55,6 +55,7 @@ fn check(bytes: &[u8]) -> bool {
         files: &files,
         env_files: &[],
         profiles: &[],
+        selected: &[],
         is_strict: false,
         compose: None,
         env: &env,

@@ -55,15 +55,7 @@ const INTENDED: &[Excuse] = &[
 ];
 
 /// Faults of rswarm that are not repaired yet.
-const KNOWN_FAILURES: &[Excuse] = &[
-    Excuse { name: "volumes lack Compose's labels", effect: Allows(&[Kind::VolumeLabel]), applies: |_| true },
-    Excuse { name: "top is refused", effect: Refuses, applies: |it| it.step.ends_with(" top") },
-    Excuse {
-        name: "a bare dollar sign is refused",
-        effect: Refuses,
-        applies: |it| it.file.to_string().contains("$\""),
-    },
-];
+const KNOWN_FAILURES: &[Excuse] = &[];
 
 pub fn all() -> impl Iterator<Item = &'static Excuse> {
     INTENDED.iter().chain(KNOWN_FAILURES)

@@ -84,6 +84,8 @@ struct Game<'a> {
     of_rswarm: Observer,
     /// rswarm's standard error in the previous step, if that was a successful `up`.
     last_up: Option<String>,
+    /// The differences in the tags of images that an earlier release has left.
+    old_tags: BTreeSet<String>,
     played: Played,
 }
 
@@ -113,8 +115,20 @@ impl<'a> Game<'a> {
         }
         let (registry, docker) =
             (Registry::create(lab.client())?, Engine::start(lab.host("docker"), Program::Docker(dockerd))?);
-        let (of_docker, of_rswarm, played) = Default::default();
-        Ok(Self { lab, script, registry, docker, rswarm, earlier, of_docker, of_rswarm, last_up: None, played })
+        let (of_docker, of_rswarm, old_tags, played) = Default::default();
+        Ok(Self {
+            lab,
+            script,
+            registry,
+            docker,
+            rswarm,
+            earlier,
+            of_docker,
+            of_rswarm,
+            last_up: None,
+            old_tags,
+            played,
+        })
     }
 
     fn play(mut self) -> Result<Played> {
@@ -235,10 +249,14 @@ impl<'a> Game<'a> {
             ours.extend(problems.map(|line| ((Kind::Finding, String::new()), line.trim().to_owned())).take(1));
         }
         let mut all = differences_of(&theirs, &ours);
-        // Before its upgrade, an earlier release only has to run the same containers on the same data.
-        all.retain(|one| {
-            self.rswarm.program == Program::Present || [Kind::Process, Kind::MountedRows].contains(&one.kind)
-        });
+        if self.rswarm.program == Program::Present {
+            // An upgrade adds no tag to the images that the earlier release has pulled by their digests.
+            all.retain(|one| one.kind != Kind::Image || !self.old_tags.contains(&one.text));
+        } else {
+            // Before its upgrade, an earlier release only has to run the same containers on the same data.
+            self.old_tags = all.iter().filter(|one| one.kind == Kind::Image).map(|one| one.text.clone()).collect();
+            all.retain(|one| [Kind::Process, Kind::MountedRows].contains(&one.kind));
+        }
         Ok(all)
     }
 }

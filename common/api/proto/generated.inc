@@ -2722,6 +2722,8 @@ pub struct ComposeService {
     pub container_name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub restarts_with: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7000")]
+    pub exposed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OneOff {
@@ -3238,6 +3240,8 @@ pub struct UpdateStatus {
     pub placed: ::core::option::Option<u64>,
     #[prost(enumeration = "UpdateResult", optional, tag = "7000")]
     pub result: ::core::option::Option<i32>,
+    #[prost(uint64, optional, tag = "7001")]
+    pub stop_grace: ::core::option::Option<u64>,
 }
 /// See `Trial` in common/types/src/service.rs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3384,6 +3388,8 @@ pub struct RunState {
     pub restarted: u64,
     #[prost(message, optional, tag = "3")]
     pub order: ::core::option::Option<StopOrder>,
+    #[prost(bool, tag = "7000")]
+    pub is_restart: bool,
 }
 /// limit: maximum number of tasks that the cluster moves by itself. 0 = a user started this, without a limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3730,6 +3736,10 @@ pub struct StackChange {
     pub takeover: ::core::option::Option<TakeoverFacts>,
     #[prost(string, repeated, tag = "7000")]
     pub port_sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7001")]
+    pub replaced_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "7002")]
+    pub stop_grace: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `StackChange`.
 pub mod stack_change {
@@ -3828,6 +3838,8 @@ pub struct StackRecord {
     pub copied_volumes: ::prost::alloc::vec::Vec<CopiedVolume>,
     #[prost(message, repeated, tag = "7000")]
     pub source_files: ::prost::alloc::vec::Vec<SourceFile>,
+    #[prost(string, repeated, tag = "7001")]
+    pub compose_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `StackRecord`.
 pub mod stack_record {
@@ -5638,6 +5650,13 @@ pub struct AssignedTask {
     pub source_files: ::prost::alloc::vec::Vec<SourceFile>,
     #[prost(bytes = "bytes", optional, tag = "7002")]
     pub moved_container: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(btree_map = "string, string", tag = "7003")]
+    pub project_labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(string, repeated, tag = "7004")]
+    pub exposed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Only stored on the node itself, never sent to another node.
     #[prost(message, optional, boxed, tag = "690")]
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
@@ -8324,6 +8343,9 @@ pub struct LookupRequest {
     pub slots: ::prost::alloc::vec::Vec<ServiceSlot>,
     #[prost(bool, tag = "7000")]
     pub asks_for_ports: bool,
+    /// Names of stacks; see `LookupReply.projects`.
+    #[prost(string, repeated, tag = "7001")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// tasks: empty unless the project is a stack with Compose's meaning.
 /// elsewhere: the name of the node with the data, by volume. ended: slots that no longer need their layer.
@@ -8344,6 +8366,9 @@ pub struct LookupReply {
     /// The asking node has a public address.
     #[prost(bool, tag = "7001")]
     pub is_public: bool,
+    /// The asked stacks that have Compose's meaning.
+    #[prost(string, repeated, tag = "7002")]
+    pub projects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServiceSlot {
@@ -11167,7 +11192,7 @@ pub mod drained_task {
 }
 /// to: name of the node to which the volumes move.
 /// why: the reason why they are left behind, or cannot move.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DrainedVolumes {
     #[prost(string, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -11183,6 +11208,12 @@ pub struct DrainedVolumes {
     pub size: ::core::option::Option<u64>,
     #[prost(bool, tag = "7")]
     pub is_managed: bool,
+    /// The folders of projects that volumes stand for, by volume.
+    #[prost(btree_map = "string, string", tag = "7000")]
+    pub folders: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// Nested message and enum types in `DrainedVolumes`.
 pub mod drained_volumes {
@@ -11948,6 +11979,9 @@ pub struct StackPlan {
     pub restores: u64,
     #[prost(message, optional, tag = "7000")]
     pub stack: ::core::option::Option<PlannedStack>,
+    /// The services that must stop before the deploy, so that it can replace their networks.
+    #[prost(string, repeated, tag = "7001")]
+    pub on_replaced_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Between the leader and the confined process that deploys a commit. Both run the same program.
 /// root: the checkout. folder: the project's folder in it.
@@ -12178,6 +12212,9 @@ pub struct NodeContents {
 /// volumes, secrets: the stack's volumes that may have data, and its secrets.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackHome {
+    /// The cluster has no other node.
+    #[prost(bool, tag = "7100")]
+    pub is_only_node: bool,
     #[prost(bytes = "bytes", tag = "1")]
     pub node: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]

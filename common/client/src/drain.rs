@@ -14,9 +14,17 @@ pub fn moves(group: &pb::DrainedVolumes) -> bool {
 
 /// Returns a sentence about a group of volumes on this node.
 pub fn sentence(group: &pb::DrainedVolumes, node: &str) -> String {
-    let (names, services) = (group.volumes.join(", "), group.services.join(", "));
-    let (subject, s) = if group.volumes.len() == 1 { ("volume", "s") } else { ("volumes", "") };
+    let names = Vec::from_iter(group.volumes.iter().map(|name| group.folders.get(name).unwrap_or(name).as_str()));
+    let (names, services) = (names.join(", "), group.services.join(", "));
+    let (subject, s) = match (group.volumes.len(), group.folders.is_empty()) {
+        (1, true) => ("volume", "s"),
+        (_, true) => ("volumes", ""),
+        (_, false) => ("the data in", "s"),
+    };
     one_line(&match group.fate() {
+        Fate::Moves | Fate::Moving if !group.folders.is_empty() => {
+            format!("{subject} {names} moves to {}, and the services no longer use these folders", group.to)
+        }
         Fate::Moves | Fate::Moving => format!("{subject} {names} move{s} to {}", group.to),
         Fate::Waits if services.is_empty() => format!("{subject} {names} stay{s} on {node}"),
         Fate::Waits => format!("{subject} {names} stay{s} on {node}: the task of {services} waits for the node"),

@@ -26,6 +26,7 @@ pub mod left_data;
 pub mod lists;
 pub mod plan;
 pub mod project_files;
+mod project_labels;
 mod registry_login;
 pub mod resolve;
 pub mod service;

@@ -90,6 +90,7 @@ impl Daemon {
             origins: records.into_iter().filter_map(|record| Some((record.name, record.origin?))).collect(),
             is_relocated: false,
             mounts_originals: known.stays_together && !known.has_deployers,
+            is_only_node: known.is_only_node,
             is_here: false,
             node: if known.is_removed { Default::default() } else { Wire::from_pb(known.node).map_err(unreadable)? },
             node_name: known.node_name,

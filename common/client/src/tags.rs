@@ -8,7 +8,10 @@ use crate::daemon::{Daemon, unreadable};
 
 impl Daemon {
     /// Returns the records of a stack's services, and those of the last pulls of `names`.
-    pub(crate) async fn tags(&self, stack: &str, names: Vec<String>) -> Result<Vec<TagRecord>, Status> {
+    ///
+    /// # Errors
+    /// If the managers do not answer.
+    pub async fn tags(&self, stack: &str, names: Vec<String>) -> Result<Vec<TagRecord>, Status> {
         match self.read(pb::TagsRequest { stack: stack.to_owned(), names }, |mut c, r| c.get_tags(r)).await {
             Ok(list) => Wire::from_pb(list.records).map_err(unreadable),
             // Managers before 0.6.0 keep no records, and the deploy itself explains a lack of rights.

@@ -45,6 +45,8 @@ pub struct Home {
     pub is_relocated: bool,
     /// Tasks on that node mount the files that travel with the stack from the client's folder.
     pub mounts_originals: bool,
+    /// The cluster has no other node.
+    pub is_only_node: bool,
 }
 
 /// The kind of a path on the client's machine.
@@ -87,6 +89,17 @@ pub enum Pull {
 #[must_use]
 pub fn variable(input: &Input<'_>, dir: &Path, name: &str) -> Option<String> {
     variables(input, dir).remove(name).filter(|value| !value.is_empty())
+}
+
+/// The variable that gives containers the names of Compose's first version, such as `shop_db_1`.
+pub const COMPATIBILITY: &str = "COMPOSE_COMPATIBILITY";
+
+/// Returns whether a variable turns one of Compose's switches on.
+#[must_use]
+pub fn is_on(variables: &BTreeMap<String, String>, name: &str) -> bool {
+    variables
+        .get(name)
+        .is_some_and(|value| ["1", "t", "true", "y", "yes"].contains(&&*value.trim().to_ascii_lowercase()))
 }
 
 /// Returns the caller's variables together with those in the project's files of variables.

@@ -133,7 +133,7 @@ impl Reading<'_> {
 
     fn set(&mut self, name: String, at: usize, value: String) {
         let lookup = |name: &str| self.budget.copy(self.outer.get(name).or_else(|| self.variables.get(name)));
-        match expand(&value, Dollars::OfEnvFiles, &lookup, &mut Vec::new()) {
+        match expand(&value, Dollars::EnvFile, &lookup, &mut Vec::new()) {
             _ if self.budget.is_exceeded() && value.contains('$') => {
                 let limit = COPIED_BYTES_MAX >> 20;
                 self.fault(at, format!("variables add more than {limit} MiB to the values of this file"));

@@ -18,7 +18,8 @@ pub fn node(node: &mut Node, path: &str, env: &BTreeMap<String, String>, report:
     match &mut node.value {
         Value::Text(text) if text.contains('$') => {
             let mut unset = Vec::new();
-            let expanded = expand(text, Dollars::OfComposeFiles, &|name| report.budget.copy(env.get(name)), &mut unset);
+            let dollars = if report.is_compose { Dollars::Project } else { Dollars::Stack };
+            let expanded = expand(text, dollars, &|name| report.budget.copy(env.get(name)), &mut unset);
             if !report.check_budget(place) {
                 node.value = Value::Broken;
                 return;
@@ -58,9 +59,11 @@ pub fn node(node: &mut Node, path: &str, env: &BTreeMap<String, String>, report:
 pub enum Dollars {
     /// An error, as in `docker stack deploy`. In the word after an operator, only `${…}` is replaced, and other dollar
     /// signs stay. Existing files rely on this, for example with `${HASH:-$2y$05$…}`.
-    OfComposeFiles,
+    Stack,
+    /// Like `Stack`, but a literal dollar sign in place of the error, as in `docker compose`.
+    Project,
     /// A literal dollar sign, as in the `.env` files of `docker compose`.
-    OfEnvFiles,
+    EnvFile,
 }
 
 type Lookup<'a> = dyn Fn(&str) -> Option<String> + 'a;
@@ -157,7 +160,7 @@ impl Expansion<'_> {
         out: &mut String,
         unset: &mut Vec<String>,
     ) -> Result<(), Failure> {
-        let is_literal = self.dollars == Dollars::OfEnvFiles;
+        let is_literal = self.dollars == Dollars::EnvFile;
         while let Some(found) = self.text[at..end].find('$') {
             out.push_str(&self.text[at..at + found]);
             let after = at + found + 1;
@@ -173,7 +176,7 @@ impl Expansion<'_> {
             } else if let Some((name, _)) = split_name(rest) {
                 self.put(name, out, unset);
                 at += name.len();
-            } else if is_literal {
+            } else if self.dollars != Dollars::Stack {
                 out.push('$');
             } else {
                 return Err(Failure::Format { at: after - 1 });
@@ -231,6 +234,37 @@ impl Expansion<'_> {
     }
 }
 
+/// What the files do with a variable.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UsedVariable {
+    /// The word after `:-` or `-`.
+    pub default: String,
+    /// The word after `:+` or `+`.
+    pub alternate: String,
+    pub is_required: bool,
+}
+
+/// Adds the variables in a string, also those in defaults.
+pub fn add_used(text: &str, all: &mut BTreeMap<String, UsedVariable>) {
+    let (ends, mut at) = (ends(text), 0);
+    while let Some(found) = text[at..].find('$') {
+        at += found + 1;
+        if text[at..].starts_with('$') {
+            at += 1;
+            continue;
+        }
+        let close = ends.paired.get(&at).or_else(|| ends.plain.get(&at));
+        let Some((name, rest)) = split_name(close.map_or(&text[at..], |close| &text[at + 1..*close])) else { continue };
+        let used = all.entry(name.to_owned()).or_default();
+        match close.and_then(|_| rest.strip_prefix(':').unwrap_or(rest).split_at_checked(1)) {
+            Some(("-", word)) => word.clone_into(&mut used.default),
+            Some(("+", word)) => word.clone_into(&mut used.alternate),
+            Some(("?", _)) => used.is_required = true,
+            _ => {}
+        }
+    }
+}
+
 /// Splits off a name that consists of letters, digits and `_` and does not start with a digit.
 fn split_name(text: &str) -> Option<(&str, &str)> {
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
@@ -247,7 +281,7 @@ mod tests {
             let known = [("SET", "value"), ("EMPTY", ""), ("N", "3"), ("_x1", "y")];
             known.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
         };
-        super::expand(text, Dollars::OfComposeFiles, &lookup, unset)
+        super::expand(text, Dollars::Stack, &lookup, unset)
     }
 
     #[test]
@@ -347,10 +381,10 @@ mod tests {
     fn env_files_keep_dollar_signs_that_begin_no_variable() {
         let lookup = |name: &str| (name == "SET").then(|| "value".to_owned());
         for (text, expanded) in [("a$1b$", "a$1b$"), ("$SET$$x", "value$x"), ("${NOPE:-$SET-$$}", "value-$")] {
-            let found = super::expand(text, Dollars::OfEnvFiles, &lookup, &mut Vec::new());
+            let found = super::expand(text, Dollars::EnvFile, &lookup, &mut Vec::new());
             assert_eq!(found.as_deref(), Ok(expanded), "{text}");
         }
-        assert!(super::expand("${A", Dollars::OfEnvFiles, &lookup, &mut Vec::new()).is_err());
+        assert!(super::expand("${A", Dollars::EnvFile, &lookup, &mut Vec::new()).is_err());
     }
 
     #[test]

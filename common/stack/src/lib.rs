@@ -29,13 +29,15 @@ mod outline;
 mod project;
 mod report;
 mod scalar;
+mod selection;
 pub mod source;
 mod text;
 mod tree;
 mod yaml;
 
-pub use compose::{Compose, Found, Home, Pull, names_project, project_name, variable, variables};
+pub use compose::{COMPATIBILITY, Compose, Found, Home, Pull, is_on, names_project, project_name, variable, variables};
 pub use convert::build::{Build, SERVICE_CONTEXT};
+pub use interpolate::UsedVariable;
 pub use outline::{Outline, OutlinedService, OutlinedVolume, outline};
 pub use rswarm_types::spec::IMAGE_LABEL;
 pub use text::{NotText, decode};
@@ -70,6 +72,9 @@ pub struct Input<'a> {
     /// The profiles of `--profile`. Services with profiles are only included if one of these is enabled here or in
     /// `COMPOSE_PROFILES`.
     pub profiles: &'a [String],
+    /// The keys of the services that a command is about; empty = all. With Compose's meaning, the settings of services
+    /// that these do not need may be invalid, so the caller must not deploy those.
+    pub selected: &'a [String],
     /// Whether keys without effect are errors.
     pub is_strict: bool,
     /// With this, the files have the meaning of the Compose Specification. Without it, they have Swarm's.
@@ -212,6 +217,10 @@ pub fn config(input: &Input<'_>, is_interpolated: bool) -> Result<Config, Vec<St
 pub struct ConfigForm<'a> {
     pub is_interpolated: bool,
     pub is_json: bool,
+    /// Whether errors in the settings count, or only those in the syntax.
+    pub is_checked: bool,
+    /// Whether defaults and long forms are added.
+    pub is_normalised: bool,
     /// The keys of the services to print, with their dependencies; empty = all.
     pub services: &'a [String],
 }
@@ -227,6 +236,18 @@ pub fn project_config(input: &Input<'_>, form: ConfigForm<'_>) -> Result<Config,
     };
     let text = config::project_text(&project, input, form, &mut report);
     report.into_warnings().map(|warnings| Config { text, warnings })
+}
+
+/// Returns the variables that the files use, by name.
+///
+/// # Errors
+/// Returns the errors in the syntax of the files.
+pub fn used_variables(input: &Input<'_>) -> Result<BTreeMap<String, UsedVariable>, Vec<StackError>> {
+    let mut report = Report::new(input.read, false);
+    let Some(project) = project::load(input, false, &mut report) else { return Err(report.into_errors()) };
+    let mut all = BTreeMap::new();
+    project.tree.texts().into_iter().for_each(|text| interpolate::add_used(text, &mut all));
+    Ok(all)
 }
 
 fn prepare(

@@ -11,6 +11,7 @@ pub struct Outline {
     pub volumes: Vec<OutlinedVolume>,
     /// The keys of the networks.
     pub networks: Vec<String>,
+    pub models: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,6 +74,7 @@ pub fn outline(input: &Input<'_>) -> Result<Outline, Vec<StackError>> {
         services: section("services").map(service).collect(),
         volumes: section("volumes").map(volume).collect(),
         networks: section("networks").map(|entry| entry.key.clone()).collect(),
+        models: section("models").filter_map(|entry| Some(entry.value.get("model")?.scalar()?.to_owned())).collect(),
     };
     report.into_warnings().map(|_| outline)
 }

@@ -1,7 +1,7 @@
 //! Combines all files of a stack into one tree: replaces variables, resolves `extends` and `include`, and merges the
 //! files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -30,12 +30,23 @@ pub struct Project {
     pub env: Env,
     /// The folder for relative paths.
     pub folder: Folder,
+    /// See [`Context::for_payloads`].
+    for_payloads: Env,
+    /// The keys of the services that the command needs; `None` = all.
+    needed: Option<BTreeSet<String>>,
 }
 
 impl Project {
     /// Returns the data that the conversion needs in addition to the tree.
     pub fn context<'a>(&'a self, input: &Input<'a>) -> Context<'a> {
-        Context { name: input.name, compose: input.compose, folder: &self.folder, env: &self.env }
+        Context {
+            name: input.name,
+            compose: input.compose,
+            folder: &self.folder,
+            env: &self.env,
+            for_payloads: &self.for_payloads,
+            needed: self.needed.as_ref(),
+        }
     }
 }
 
@@ -43,12 +54,20 @@ impl Project {
 pub fn load(input: &Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -> Option<Project> {
     let first = input.files.first()?;
     let folder = Folder::of(&first.path, &first.dir);
+    report.is_compose = input.compose.is_some();
     let mut env = variables(input, &folder, report);
     if input.compose.is_some() {
         env.remove("COMPOSE_PROJECT_NAME");
     }
     env.entry("COMPOSE_PROJECT_NAME".into()).or_insert_with(|| input.name.into());
-    let mut loader = Loader { report, parsed: BTreeMap::new(), is_whole: true, is_interpolated, included: 0 };
+    let mut loader = Loader {
+        report,
+        parsed: BTreeMap::new(),
+        is_whole: true,
+        is_interpolated,
+        included: 0,
+        for_payloads: Env::new(),
+    };
     let (mut documents, mut including) = (Vec::new(), Vec::new());
     for file in input.files {
         let full = file.dir.join(file.path.file_name().unwrap_or(file.path.as_os_str()));
@@ -62,7 +81,9 @@ pub fn load(input: &Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -
         return None;
     }
     merge::settle(&mut tree);
-    Some(Project { tree, env, folder })
+    let services = tree.get("services").filter(|_| input.compose.is_some() && !input.selected.is_empty());
+    let needed = services.map(|services| crate::selection::needed(services, input.selected));
+    Some(Project { tree, env, folder, for_payloads: loader.for_payloads, needed })
 }
 
 /// Returns the caller's variables, and those of `--env-file`, or of `.env` if it exists.
@@ -74,7 +95,7 @@ pub fn variables(input: &Input<'_>, folder: &Folder, report: &mut Report<'_>) ->
             Err(error) => report.error_anywhere(format!("cannot read {}: {error}", file.display())),
         }
     }
-    if input.env_files.is_empty() {
+    if input.env_files.is_empty() && !crate::compose::is_on(input.env, "COMPOSE_DISABLE_ENV_FILE") {
         variables = implied(folder, input.env, report);
     }
     variables.extend(input.env.clone());
@@ -128,6 +149,8 @@ struct Loader<'l, 'r> {
     is_whole: bool,
     is_interpolated: bool,
     included: usize,
+    /// The variables of included projects that are the content of their secrets and configs.
+    for_payloads: Env,
 }
 
 impl Loader<'_, '_> {
@@ -382,6 +405,11 @@ impl Loader<'_, '_> {
         including.append(&mut opened);
         let mut tree = self.merged(&documents, &all, including);
         including.truncate(depth);
+        let payloads =
+            ["secrets", "configs"].into_iter().filter_map(|section| tree.get(section)).flat_map(Node::entries);
+        for name in payloads.filter_map(|payload| payload.value.get("environment")?.scalar()) {
+            self.for_payloads.extend(own.get(name).map(|value| (name.to_owned(), value.clone())));
+        }
         if let Value::Map(sections) = &mut tree.value {
             sections.retain(|section| SECTIONS.contains(&section.key.as_str()));
             for section in sections.iter_mut() {

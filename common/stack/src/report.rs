@@ -33,6 +33,8 @@ pub struct Report<'a> {
     read: &'a Reader<'a>,
     /// Whether keys without effect are errors.
     is_strict: bool,
+    /// The files have Compose's meaning, whose rules are less strict.
+    pub is_compose: bool,
     /// The paths of all files for messages. [`Position::file`] is an index into this list.
     files: Vec<PathBuf>,
     /// The indexes of the files in `files`, by their absolute paths.
@@ -71,6 +73,7 @@ impl<'a> Report<'a> {
         Self {
             read,
             is_strict,
+            is_compose: false,
             files: Vec::new(),
             opened: BTreeMap::new(),
             errors: Vec::new(),
@@ -179,6 +182,19 @@ impl<'a> Report<'a> {
         let errors = self.located_errors();
         (self.errors, self.told, self.is_full) = before;
         errors
+    }
+
+    /// Runs `read`, and drops its errors and warnings unless the command needs its result.
+    pub fn only_if<T>(&mut self, is_needed: bool, read: impl FnOnce(&mut Self) -> T) -> T {
+        if is_needed {
+            return read(self);
+        }
+        let errors = (std::mem::take(&mut self.errors), std::mem::take(&mut self.told), self.is_full);
+        let warnings = (std::mem::take(&mut self.warnings), std::mem::take(&mut self.warned));
+        let result = read(self);
+        (self.errors, self.told, self.is_full) = errors;
+        (self.warnings, self.warned) = warnings;
+        result
     }
 
     /// Returns whether further errors would be dropped.

@@ -63,6 +63,12 @@ pub struct Entry {
 }
 
 impl Node {
+    /// Returns all scalars in the node, at any depth.
+    pub fn texts(&self) -> Vec<&str> {
+        let inner = self.items().iter().chain(self.entries().iter().map(|entry| &entry.value));
+        self.scalar().into_iter().chain(inner.flat_map(Self::texts)).collect()
+    }
+
     /// Creates a string that replaces another node at the same position.
     pub fn text(place: Position, text: impl Into<String>) -> Self {
         Self { place, value: Value::Text(text.into()) }

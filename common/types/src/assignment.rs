@@ -61,6 +61,10 @@ pub struct AssignedTask {
     pub source_files: Vec<crate::stack::SourceFile>,
     /// The container that has written the task's data on another node. The task takes its id and its host name.
     pub moved_container: Option<TaskId>,
+    /// Compose's labels for the project's present folder and files.
+    pub project_labels: std::collections::BTreeMap<String, String>,
+    /// The service's present [`ServiceSpec::exposed`].
+    pub exposed: Vec<String>,
     /// The service's present priority.
     pub priority: crate::pressure::Priority,
     pub registry_auth: RegistryAuth,

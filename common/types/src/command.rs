@@ -340,6 +340,10 @@ pub struct StackChange {
     pub takeover: Option<crate::stack::TakeoverFacts>,
     /// Like [`crate::stack::ProjectFacts::port_sites`], for files that come from no folder.
     pub port_sites: Vec<String>,
+    /// The existing networks that get their settings from `networks`. Only managers set this.
+    pub replaced_networks: Vec<String>,
+    /// Overrides the grace period of the tasks that this deploy replaces.
+    pub stop_grace: Option<std::time::Duration>,
 }
 
 impl StackChange {

@@ -54,6 +54,10 @@ pub const KINDS_LEVEL: u32 = 7;
 pub const UPLOAD_SITES_LEVEL: u32 = 7;
 /// Feature level from which a project's container outlives its tasks, boots without managers and returns to its home.
 pub const HOME_LEVEL: u32 = 7;
+/// Feature level at which a project's containers show its folder, its files and its exposed ports.
+pub const PROJECT_LABELS_LEVEL: u32 = 7;
+/// Feature level at which a project's deploy can replace networks, and choose how long replaced containers may stop.
+pub const REPLACE_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.
@@ -401,8 +405,11 @@ impl StackChange {
             others,
             takeover,
             port_sites,
+            replaced_networks,
+            stop_grace,
         } = self;
         let of_others = match payloads.is_empty() {
+            _ if !replaced_networks.is_empty() || stop_grace.is_some() => REPLACE_LEVEL,
             _ if project.as_ref().is_some_and(|project| !project.source_files.is_empty()) => HOME_LEVEL,
             _ if !port_sites.is_empty() => UPLOAD_SITES_LEVEL,
             _ if *starting != crate::stack::Starting::Keep || !others.is_empty() => COMMANDS_LEVEL,
@@ -516,6 +523,7 @@ impl ServiceSpec {
         };
         match is_new {
             _ if self.home_bridges().next().is_some() => HOME_LEVEL,
+            _ if !self.exposed().is_empty() => PROJECT_LABELS_LEVEL,
             _ if !access.is_empty() => PORTS_LEVEL,
             _ if !priority.is_empty() => PRESSURE_LEVEL,
             _ if compose.is_some() || one_off.is_some() => COMMANDS_LEVEL,

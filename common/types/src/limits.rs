@@ -371,6 +371,8 @@ pub const SHUTDOWN_GRACE_MAX_MS: u64 = 25 * 60_000;
 
 /// Time after the end of a one-off job with `--rm` in which its client can read the result, in milliseconds.
 pub const ONE_OFF_KEPT_MS: u64 = 15_000;
+/// Like [`ONE_OFF_KEPT_MS`], for a job with `--detach`, whose client only has to see that it has started.
+pub const DETACHED_ONE_OFF_KEPT_MS: u64 = 5_000;
 
 /// At a shutdown, a container waits for dependents whose grace period is at most this long, in milliseconds. Longer
 /// waits could leave a database no time for its own stop.

@@ -63,6 +63,8 @@ pub struct UpdateStatus {
     pub placed: Option<u64>,
     /// `None` below feature level 7. Read it with [`Self::is_automatic_rollback`].
     pub result: Option<UpdateResult>,
+    /// Overrides the grace period of the tasks that this update replaces.
+    pub stop_grace: Option<std::time::Duration>,
 }
 
 impl UpdateStatus {
@@ -216,6 +218,8 @@ pub struct RunState {
     pub restarted: TimestampMs,
     /// How the last of these commands stops the tasks.
     pub order: crate::standalone::StopOrder,
+    /// The last command was the restart of a project's service, which waits only for the services that restart with it.
+    pub is_restart: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

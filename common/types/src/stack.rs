@@ -55,6 +55,8 @@ pub struct StackRecord {
     pub removed: Vec<RemovedGroup>,
     /// The secrets and configs whose files are on the home.
     pub source_files: Vec<SourceFile>,
+    /// The compose files of the last deploy from [`Self::origin`], relative to that folder.
+    pub compose_files: Vec<String>,
 }
 
 /// The file from which an admin's deploy on a project's home has read a secret or config.

@@ -1,6 +1,6 @@
 //! Functions that compute single rows of a node's desired state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use rswarm_types::assignment::*;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::host_access::OF_LEADER;
+use rswarm_types::level::PROJECT_LABELS_LEVEL;
 use rswarm_types::limits::OVERLAY_MTU;
 use rswarm_types::network::Network;
 use rswarm_types::node::{Node, NodeState};
@@ -17,6 +18,7 @@ use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::NetworkAttachment;
+use rswarm_types::spec::{EXPOSED_MAX, folder_labels};
 use rswarm_types::spec::{EndpointMode, FOREVER, FileRef, NetworkDriver, PublishMode, Role, ServiceSpec};
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
@@ -76,6 +78,10 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
             Arc::make_mut(&mut spec).task.container.mounts[at].bind.create_source = false;
         }
     }
+    let update = service.filter(|own| own.spec_version != task.spec_version).and_then(|own| own.update.as_ref());
+    if let Some(grace) = update.and_then(|update| update.stop_grace).filter(|_| !task.is_live()) {
+        Arc::make_mut(&mut spec).task.container.stop_grace = Some(grace);
+    }
     if let Some(service) = service.filter(|_| task.stop_reason().is_by_user()) {
         let (order, container) = (&service.run_state.order, &mut Arc::make_mut(&mut spec).task.container);
         container.stop_grace = order.grace.or(container.stop_grace);
@@ -112,6 +118,8 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         starts_alone: super::alone::starts_alone(state, task),
         source_files: super::alone::source_files(state, task),
         moved_container: moved_container(state, task),
+        project_labels: project_labels(state, task),
+        exposed: service.map_or(&task.spec, |s| &s.spec).exposed().iter().take(EXPOSED_MAX).cloned().collect(),
         registry_auth: service.map_or_else(Default::default, |s| state.login_for(s, &task.spec)),
         fallback_auth: service.map_or_else(Default::default, |s| state.fallback_login(s, &task.spec)),
         next_image: state.next_image(task).map(Box::new),
@@ -161,6 +169,10 @@ pub fn mounted(tasks: &Table<AssignedTask>) -> BTreeSet<String> {
     live.flat_map(|task| task.spec.volume_names(task.service, task.slot)).collect()
 }
 
+pub fn is_moving_to(group: &VolumeGroup, node: NodeId) -> bool {
+    matches!(&group.phase, Phase::Copying(moving) | Phase::Stopping(moving) if moving.to == node)
+}
+
 /// Returns the orders for a group of volumes, if its record names the node or the node's tasks mount it. Only the
 /// target of a move gets the images, because they come with credentials.
 pub fn volume(state: &State, group: &VolumeGroup, node: NodeId, mounted: &BTreeSet<String>) -> Option<VolumeOrders> {
@@ -168,7 +180,7 @@ pub fn volume(state: &State, group: &VolumeGroup, node: NodeId, mounted: &BTreeS
         return None;
     }
     let mut images = Vec::new();
-    if matches!(&group.phase, Phase::Copying(moving) | Phase::Stopping(moving) if moving.to == node) {
+    if is_moving_to(group, node) {
         for service in usage::services(state, &group.volumes) {
             let image = (service.spec.task.container.image.clone(), state.login_for(service, &service.spec));
             if !images.contains(&image) {
@@ -186,6 +198,12 @@ pub fn volume(state: &State, group: &VolumeGroup, node: NodeId, mounted: &BTreeS
         settings: state.volume_settings(group),
         images,
     })
+}
+
+fn project_labels(state: &State, task: &Task) -> BTreeMap<String, String> {
+    let stack = state.stack_of(&task.spec).filter(|_| task.spec.is_compose() && state.level() >= PROJECT_LABELS_LEVEL);
+    let labels = stack.and_then(|stack| Some(folder_labels(&stack.origin.as_ref()?.folder, &stack.compose_files)));
+    labels.unwrap_or_default()
 }
 
 /// Returns the task's networks. The networks `host` and `none` have no addresses and therefore appear only in the spec,

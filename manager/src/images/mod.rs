@@ -135,6 +135,13 @@ fn needs(state: &State, references: &mut dyn Iterator<Item = &String>) -> impl F
     }
 }
 
+/// Returns a service with this image whose data is moving to a node. The node gets the image before the task.
+fn arriving_service(state: &State, node: NodeId, image: &str) -> Option<ServiceId> {
+    let groups = state.volume_groups().filter(|group| crate::assign::rows::is_moving_to(group, node));
+    let mut services = groups.flat_map(|group| crate::volumes::usage::services(state, &group.volumes));
+    services.find(|service| service.spec.task.container.image == image).map(|service| service.id)
+}
+
 /// Sends a part of an image to a node. If a registry has the image, one of the node's tasks must use it, because
 /// other nodes may have pulled it with a password.
 pub async fn fetch(
@@ -150,7 +157,8 @@ pub async fn fetch(
         matches!(task.desired, DesiredState::Ready | DesiredState::Running) && task.spec.task.container.image == image
             || state.next_image(task).is_some_and(|next| next.image == image)
     };
-    let service = state.tasks_on_node(asker).find(names_it).map(|task| task.service).filter(|_| !is_local);
+    let service = state.tasks_on_node(asker).find(names_it).map(|task| task.service);
+    let service = service.or_else(|| arriving_service(&state, asker, &image)).filter(|_| !is_local);
     if service.is_none() && !is_local {
         return Err(Status::permission_denied("no task on this node uses this image"));
     }

@@ -2,6 +2,7 @@
 //! reached the required condition.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
@@ -22,6 +23,7 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<Reason> {
         .depends_on
         .iter()
         .filter(|dependency| !is_met(state, dependency) || has_lost_job(state, service, dependency))
+        .filter(|dependency| !restarts_without(state, service, dependency))
         .map(rswarm_types::message::unmet)
         .collect();
     // The history may have lost the tasks that started.
@@ -32,6 +34,16 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<Reason> {
     };
     (!unmet.is_empty() && !has_started())
         .then(|| StopReason::WaitsForServices.with(format!("{WAITS_FOR_SERVICES}{}", unmet.join(", "))))
+}
+
+/// Returns whether the user has restarted a container of the present version, but not this dependency. As in Compose,
+/// the container then starts whatever the dependency's health is.
+fn restarts_without(state: &State, service: &Service, dependency: &Dependency) -> bool {
+    let is_left_out = |other: &Arc<Service>| other.run_state.restarted < service.run_state.restarted;
+    service.run_state.is_restart
+        && dependency.condition != DependencyCondition::Completed
+        && state.service_named(&dependency.service).is_some_and(is_left_out)
+        && state.tasks_of_service(service.id).any(|task| task.spec_version == service.spec_version && was_started(task))
 }
 
 /// Returns the text that explains to users why a task or its update waits.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rswarm_store::State;
 use rswarm_types::NodeId;
 use rswarm_types::command::Change;
-use rswarm_types::limits::ONE_OFF_KEPT_MS;
+use rswarm_types::limits::{DETACHED_ONE_OFF_KEPT_MS, ONE_OFF_KEPT_MS};
 use rswarm_types::message::{RESTARTED_BY_USER, Reason, STOPPED_BY_USER, StopReason};
 use rswarm_types::service::Service;
 use rswarm_types::task::Task;
@@ -83,11 +83,13 @@ fn needs(state: &State, service: &Service, name: &str) -> bool {
 /// Removes a one-off job with `--rm` some time after its end. Its client usually does that at once.
 pub(super) fn remove_one_off(p: &mut Proposal<'_>, service: &Service, slots: &[SlotView<'_>]) {
     let views = || slots.iter().flat_map(|slot| &slot.views);
-    if !service.spec.one_off.as_ref().is_some_and(|own| own.is_removed_at_end) || !views().all(|it| it.is_finished()) {
+    let Some(job) = service.spec.one_off.as_ref().filter(|own| own.is_removed_at_end) else { return };
+    if !views().all(|it| it.is_finished()) {
         return;
     }
     let Some(ended) = views().map(|view| view.task.status.applied).max() else { return };
-    let due = ended.after(Duration::from_millis(ONE_OFF_KEPT_MS));
+    let due =
+        ended.after(Duration::from_millis(if job.is_attached { ONE_OFF_KEPT_MS } else { DETACHED_ONE_OFF_KEPT_MS }));
     if due <= p.now {
         p.push(Change::RemoveOneOff { service: service.id });
     } else {

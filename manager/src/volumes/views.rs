@@ -195,12 +195,14 @@ pub(crate) fn drained(state: &State, outlook: Outlook, node: NodeId, seen: &Seen
     };
     let group = volumes.first().and_then(|name| state.group_of_volume(name));
     let measured: Option<u64> = volumes.iter().map(|name| seen.folder(name, node)?.size).sum();
+    let folders = group.into_iter().flat_map(|group| state.folders_in_place(group));
     pb::DrainedVolumes {
         fate: fate.into(),
         to: to.map(|to| state.node_name(to)).unwrap_or_default(),
         why,
         size: measured.or(group.filter(|group| group.is_marked).map(|group| group.size.0)),
         is_managed: group.is_some(),
+        folders: folders.map(|folder| (folder.volume, folder.path)).collect(),
         volumes,
         services,
     }

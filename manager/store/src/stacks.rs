@@ -3,18 +3,31 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rswarm_types::level::HOME_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{FolderState, StackRecord};
 use rswarm_types::task::Slot;
+use rswarm_types::task_state::DesiredState;
 use rswarm_types::volume::{BackupSettings, FolderInPlace, VolumeGroup};
 
 use crate::State;
 use crate::volumes::{SLOT, is_instance_of};
 
 impl State {
+    /// Returns whether all containers of a project's service have ended by themselves. `up` starts the same ones again.
+    #[must_use]
+    pub fn has_ended_containers(&self, service: &Service) -> bool {
+        let tasks = || self.tasks_of_service(service.id).filter(|task| task.desired < DesiredState::Remove);
+        self.level() >= HOME_LEVEL
+            && service.spec.is_compose()
+            && !service.spec.mode.is_job()
+            && tasks().any(|task| task.spec_version == service.spec_version && task.has_started())
+            && !tasks().any(|task| task.is_live())
+    }
+
     pub fn stack(&self, name: &str) -> Option<&StackRecord> {
         self.stacks.get(name).map(|row| &*row.record)
     }

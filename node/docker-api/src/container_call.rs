@@ -17,6 +17,8 @@ use crate::handlers::logs::{Kind, frame};
 
 /// Time between two checks whether the client of a quiet container still exists.
 const PROBE_PERIOD: Duration = Duration::from_secs(5);
+/// Maximum time for a client to close its connection after the end of a command.
+const LINGER_MAX: Duration = Duration::from_secs(10);
 
 /// A connection to a container.
 pub struct ContainerCall {
@@ -161,7 +163,12 @@ impl ContainerCall {
         match &end {
             // The client has disconnected.
             None => drop(sender.send(message(Message::Leave(Nothing {}))).await),
-            Some(_) => drop(writer.shutdown().await),
+            Some(_) => {
+                // Ignore errors: the client may have disconnected.
+                let _ = writer.shutdown().await;
+                // Closing a connection with unread input resets it, and the client then reports a failure.
+                let _ = tokio::time::timeout(LINGER_MAX, tokio::io::copy(&mut reader, &mut tokio::io::sink())).await;
+            }
         }
         has_detached
     }

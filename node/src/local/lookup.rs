@@ -1,13 +1,13 @@
 //! Keeps standalone containers from duplicating a project or a volume that the cluster has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_api::{Wire as _, pb};
 use rswarm_docker_api::compose::{project_of, refusal};
 use rswarm_runtime::volume::VolumeError;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
-use rswarm_types::spec::{ContainerSpec, Mount, MountKind};
+use rswarm_types::spec::{ContainerSpec, Mount, MountKind, STACK_LABEL, add_compose_labels};
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_worker::Worker;
@@ -48,8 +48,23 @@ impl LocalApi {
         };
         let row = |task| pb::ProjectTask { id: container(task), ..own_row(task) };
         let tasks = worker.table_tasks().await;
-        let tasks = tasks.iter().filter(is_meant).map(row).collect();
-        pb::LookupReply { tasks, ..Default::default() }
+        let is_project =
+            |stack: &String| tasks.iter().any(|own| own.spec.is_compose() && own.spec.stack() == Some(stack));
+        let projects = request.stacks.iter().filter(|stack| is_project(stack)).cloned().collect();
+        pb::LookupReply { tasks: tasks.iter().filter(is_meant).map(row).collect(), projects, ..Default::default() }
+    }
+
+    /// Gives the volumes of projects the labels by which scripts find them.
+    pub(super) async fn label_volumes(&self, volumes: &mut [pb::Volume]) {
+        let stacks: BTreeSet<&String> = volumes.iter().filter_map(|volume| volume.labels.get(STACK_LABEL)).collect();
+        if stacks.is_empty() {
+            return;
+        }
+        let request = pb::LookupRequest { stacks: stacks.into_iter().cloned().collect(), ..Default::default() };
+        let projects = self.ask_cluster(request).await.projects.into_iter().collect();
+        for volume in volumes {
+            add_compose_labels("volume", &volume.name, &mut volume.labels, &projects);
+        }
     }
 
     pub(super) async fn look_up_for_client(&self, request: pb::LookupRequest) -> Result<pb::LookupReply, Status> {

@@ -84,7 +84,9 @@ impl LocalApi {
 
     pub(super) async fn volume_list(&self, _: pb::Empty) -> Result<pb::VolumeList, Status> {
         let volumes = self.daemon.volumes.list().await.map_err(|e| refused(&e))?;
-        Ok(pb::VolumeList { volumes: volumes.into_iter().map(shown).collect() })
+        let mut volumes: Vec<pb::Volume> = volumes.into_iter().map(shown).collect();
+        self.label_volumes(&mut volumes).await;
+        Ok(pb::VolumeList { volumes })
     }
 
     /// Measures only volumes on this node's disk.
@@ -123,7 +125,9 @@ impl LocalApi {
     }
 
     pub(super) async fn volume(&self, request: pb::Ref) -> Result<pb::Volume, Status> {
-        self.daemon.volumes.inspect(&request.name).await.map(shown).map_err(|e| refused(&e))
+        let mut volume = self.daemon.volumes.inspect(&request.name).await.map(shown).map_err(|e| refused(&e))?;
+        self.label_volumes(std::slice::from_mut(&mut volume)).await;
+        Ok(volume)
     }
 
     pub(super) async fn drop_volume(&self, request: pb::RemoveVolumeRequest) -> Result<pb::Empty, Status> {

@@ -20,6 +20,9 @@ use crate::local::rules::LOST_CODE;
 use crate::local::standing::{Phase, Standing};
 use crate::plan::{Container, Wellness, Work, grace};
 use crate::view::labels;
+use rswarm_types::NodeId;
+use rswarm_types::spec::{Mount, MountKind, RestartCondition, RestartPolicy};
+use rswarm_types::standalone::RestartRule;
 
 /// Returns Swarm's name for a task, which is also the name of its container.
 fn name(task: &AssignedTask) -> String {
@@ -106,8 +109,14 @@ impl Agent {
         let image = spec.task.container.image.clone();
         spec.name = name(task);
         spec.task.container.labels = labels(task, self.shared.node);
-        // Ports in ingress mode belong to all nodes, not to the container.
-        spec.endpoint.ports.retain(|port| port.mode == PublishMode::Host);
+        // Ports in ingress mode belong to all nodes, but the users of a project look for them at its containers.
+        let is_compose = spec.is_compose();
+        spec.endpoint.ports.retain(|port| is_compose || port.mode == PublishMode::Host);
+        spec.task.container.mounts.extend(file_mounts(task, self.shared.node));
+        let mut host = Arc::clone(&spec.task.container.host);
+        if !task.exposed.is_empty() {
+            Arc::make_mut(&mut host).exposed.clone_from(&task.exposed);
+        }
         let mut attachments = task.attachments.clone();
         let is_mesh = |network: &&AssignedNetwork| network.ingress && !task.ingress.is_empty();
         let networks = self.merged.as_ref().map(|table| &table.networks);
@@ -134,7 +143,8 @@ impl Agent {
         Some(Standing {
             record: Standalone {
                 id,
-                host: Arc::clone(&spec.task.container.host),
+                host,
+                restart: if is_compose { restart_rule(&spec.task.restart) } else { RestartRule::default() },
                 spec: Arc::new(spec),
                 image,
                 created: identity.as_ref().map_or(created, |identity| TimestampMs(identity.created_ms)),
@@ -151,8 +161,34 @@ impl Agent {
             container: local.container.clone(),
             wellness: local.wellness.clone(),
             attachments,
-            ports: local.host_ports.clone(),
+            ports: if is_compose { crate::view::all_ports(Some(task), local) } else { local.host_ports.clone() },
         })
+    }
+}
+
+/// Returns the mounts that Docker would show for those files, secrets and configs of a project that are on this node.
+fn file_mounts(task: &AssignedTask, node: NodeId) -> impl Iterator<Item = Mount> {
+    task.spec.task.container.files.iter().filter(|file| file.fills.is_empty()).filter_map(move |file| {
+        let (source, read_only) = match file.original.as_ref().filter(|original| original.node == node) {
+            Some(original) => (&original.path, !original.is_writable),
+            None => (&task.source_files.iter().find(|own| own.id == file.id)?.path, true),
+        };
+        Some(Mount {
+            kind: MountKind::Bind,
+            source: source.clone(),
+            target: file.path(),
+            read_only,
+            ..Mount::default()
+        })
+    })
+}
+
+/// Returns the rule of Docker that is nearest to the restart policy of a project's service.
+fn restart_rule(policy: &RestartPolicy) -> RestartRule {
+    match policy.condition {
+        RestartCondition::None => RestartRule::No,
+        RestartCondition::OnFailure => RestartRule::OnFailure { max: policy.max_attempts },
+        RestartCondition::Any => RestartRule::UnlessStopped,
     }
 }
 

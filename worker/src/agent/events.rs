@@ -10,7 +10,7 @@ use rswarm_types::{NetworkId, TaskId};
 use super::Agent;
 use crate::host::{Containers, StopSignal};
 use crate::plan::{Container, Wellness, Work};
-use crate::view::{labels, task_name};
+use crate::view::{event_name, labels};
 
 /// Details of a container for its events, as last published.
 #[derive(Default)]
@@ -37,8 +37,7 @@ impl Agent {
         attributes.extend(crate::view::container_label(facts.container, id));
         let image = self.standalones.image(id).unwrap_or(&container.image);
         attributes.insert("image".into(), image.to_owned());
-        let name = if task.is_standalone() { task.spec.name.clone() } else { task_name(task) };
-        attributes.insert("name".into(), name);
+        attributes.insert("name".into(), event_name(task));
         let named = container.mounts.iter().filter(|m| m.kind == MountKind::Volume && !m.source.is_empty());
         let volumes = named.map(|mount| {
             let driver = if mount.volume.driver.is_empty() { LOCAL_DRIVER } else { &mount.volume.driver };

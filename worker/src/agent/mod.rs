@@ -649,7 +649,8 @@ impl Agent {
                     let stopped = || Local { container: self.found.get(&id).cloned(), ..local.clone() };
                     let reviving = local.is_reviving.then(stopped);
                     let local = reviving.as_ref().unwrap_or(local);
-                    let mut view = view(id, local, task.as_deref(), &self.host.argv(id), node, networks, now)?;
+                    let mut view = view(id, local, task.as_deref(), &self.host.argv(id), node, networks, now)
+                        .or_else(|| crate::view::created_view(local, task.as_deref()?, node, networks))?;
                     view.status.extend(self.why_down(id, &merged).map(|why| format!(" (waits: {why})")));
                     Some(view.with_identity(self.host.identity(id)))
                 });

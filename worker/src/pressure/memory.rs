@@ -12,7 +12,7 @@ use super::rules::{self, Growth};
 use super::{Scores, short_name};
 use crate::host::{Container, Host as _};
 use crate::real_host::RealHost;
-use crate::view::{labels, task_name};
+use crate::view::{event_name, labels};
 
 /// Time for which a kill is reported.
 const KILL_LASTS: Duration = Duration::from_secs(3_600);
@@ -153,7 +153,7 @@ impl Watch {
         tracing::warn!(task.id = %task.id, is_at_limit, "the kernel has killed a process for lack of memory");
         let mut attributes = labels(task, host.node);
         attributes.insert("image".into(), task.spec.task.container.image.clone());
-        attributes.insert("name".into(), if task.is_standalone() { name.clone() } else { task_name(task) });
+        attributes.insert("name".into(), event_name(task));
         (0..events.min(EVENTS_MAX))
             .for_each(|_| host.tell("container", "oom".into(), task.id.to_string(), attributes.clone()));
 

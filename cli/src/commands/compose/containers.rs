@@ -10,7 +10,6 @@ use rswarm_types::task_state::DesiredState;
 
 use super::project::Project;
 use crate::client::Client;
-use crate::commands::stack;
 use crate::errors::{Error, Result};
 
 /// Maximum number of containers that are shown for a service that has never started.
@@ -38,6 +37,11 @@ impl Container {
 
     pub fn name(&self) -> String {
         self.service.spec.container_name(self.slot)
+    }
+
+    /// Returns the number of the replica, as Compose's labels have it.
+    pub fn number(&self) -> u64 {
+        if let Slot::Number(number) = self.slot { number } else { 1 }
     }
 
     pub fn spec(&self) -> &ServiceSpec {
@@ -95,9 +99,10 @@ pub fn of_services(services: &[&Service], tasks: &[Task]) -> Vec<Container> {
 
 /// Returns the containers of one service, or of one of its replicas.
 pub async fn of_key(client: &Client, project: &Project, key: &str, index: Option<u64>) -> Result<Vec<Container>> {
-    let (all, tasks) = tokio::try_join!(project.services(client), stack::tasks_of(client, &project.name))?;
-    let mut containers = of_services(&project.select(&all, &[key.to_owned()])?, &tasks);
-    containers.retain(|container| index.is_none_or(|number| container.slot == Slot::Number(number)));
+    let mut containers = project.containers(client, &[key.to_owned()]).await?;
+    // The container of `run` is no replica.
+    containers
+        .retain(|own| index.is_none_or(|number| own.slot == Slot::Number(number) && !own.service.spec.is_one_off()));
     Ok(containers)
 }
 

@@ -1,4 +1,4 @@
-//! The commands `pull`, `build` and `images`.
+//! The commands `pull`, `push`, `build` and `images`.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,13 @@ use rswarm_types::TimestampMs;
 use rswarm_types::level::{self, TAGS_LEVEL};
 use rswarm_types::parse::{parse_env, with_tag};
 
-use super::containers;
 use super::list::show_as_array;
 use super::project::Project;
 use crate::args::build::ProgressFlag;
-use crate::args::compose::{Build, Images, Pull};
+use crate::args::compose::{Build, Images, Pull, Push};
 use crate::builder::{Building, Style, build_services};
 use crate::client::{Client, reference};
-use crate::commands::{image, stack};
+use crate::commands::image;
 use crate::errors::{Error, Result};
 use crate::human::{ago, now, service_image, size};
 use crate::json::Object;
@@ -80,6 +79,20 @@ pub async fn pull(client: &Client, project: &Project, args: &Pull) -> Result<()>
     Error::gather(failed)
 }
 
+pub async fn push(client: &Client, project: &Project, args: &Push) -> Result<()> {
+    let names = Vec::from_iter(selected(project, &args.services, args.include_deps)?.into_iter().map(|own| &own.name));
+    let mut builds = project.load(rswarm_stack::load)?.builds;
+    builds.retain(|build| names.contains(&&build.service) && build.has_own_image);
+    let mut failed = Vec::new();
+    for name in builds.iter().flat_map(|build| [&build.image].into_iter().chain(&build.tags)).collect::<BTreeSet<_>>() {
+        match image::push_one(client, name.clone(), args.quiet).await {
+            Err(error) if args.ignore_push_failures => note(&format!("warning: {error}\n")),
+            pushed => failed.extend(pushed.err()),
+        }
+    }
+    Error::gather(failed)
+}
+
 pub async fn build(client: &Client, project: &Project, args: &Build, progress: ProgressFlag) -> Result<()> {
     let mut names: BTreeSet<String> =
         selected(project, &args.services, args.with_dependencies)?.into_iter().map(|own| own.name.clone()).collect();
@@ -94,7 +107,7 @@ pub async fn build(client: &Client, project: &Project, args: &Build, progress: P
     builds.retain(|build| names.contains(&build.service));
     let mut given = Vec::new();
     for text in &args.build_arg {
-        let pair = parse_env(text, &|name| std::env::var(name).ok());
+        let pair = parse_env(text, &|name| project.variable(name));
         let pair = pair.map_err(|error| Error::Usage(format!("invalid --build-arg {error}")))?;
         given.extend(pair.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
@@ -107,7 +120,8 @@ pub async fn build(client: &Client, project: &Project, args: &Build, progress: P
         }));
     }
     let progress = if args.progress.progress.is_some() { &args.progress } else { &progress };
-    let building = Building { style: Style::of(progress, args.quiet)?, is_trial: false, is_checkout: false };
+    let building =
+        Building { style: Style::of(&project.progress(progress), args.quiet)?, is_trial: false, is_checkout: false };
     build_services(client, &builds, |_| false, building).await?;
     for build in builds.iter().filter(|build| args.push && build.has_own_image) {
         for name in [&build.image].into_iter().chain(&build.tags) {
@@ -118,9 +132,8 @@ pub async fn build(client: &Client, project: &Project, args: &Build, progress: P
 }
 
 pub async fn list(client: &Client, project: &Project, args: &Images) -> Result<()> {
-    let (all, tasks) = tokio::try_join!(project.services(client), stack::tasks_of(client, &project.name))?;
     let (mut records, mut ids) = (Vec::new(), BTreeSet::new());
-    for container in containers::of_services(&project.select(&all, &args.services)?, &tasks) {
+    for container in project.containers(client, &args.services).await? {
         let (image, platforms) = (&container.spec().task.container.image, &container.spec().task.placement.platforms);
         // An image on another node is known only by its digest.
         let here = image::store::details(client, image).await.ok().and_then(|details| details.image);

@@ -3,13 +3,12 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use rswarm_types::spec::COMPOSE_VERSION;
+
 use crate::args::compose::{Link, PROGRAM, Version};
 use crate::errors::{Error, Result};
 use crate::json::{Json, Object};
 use crate::output::{line, note};
-
-/// The release of Compose whose commands these are. Install scripts compare it with their minimum.
-const COMPOSE_VERSION: &str = "2.40.0";
 
 pub fn version(args: &Version) -> Result<()> {
     match (args.short, args.format.as_deref()) {

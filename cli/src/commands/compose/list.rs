@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use rswarm_api::pb;
+use rswarm_api::{Wire as _, pb};
 use rswarm_client::lists::nodes_of;
 use rswarm_types::message::TaskFailure;
-use rswarm_types::parse::fits_container;
+use rswarm_types::parse::{fits_container, parse_publish};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{MountKind, PortConfig};
 use rswarm_types::task_state::TaskState;
@@ -16,7 +16,9 @@ use super::containers::{self, Container};
 use super::project::Project;
 use crate::args::compose::{Ls, Port, Ps};
 use crate::client::Client;
+use crate::commands::stack::home::PROJECT_LABEL;
 use crate::commands::{services, some_nodes, stack};
+use crate::config;
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
 use crate::human::{ago, capital, duration, ellipsis, image_name, listed_second, now, ports};
@@ -42,10 +44,16 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
         false => project.select(&all, &args.services)?,
     };
     let mut shown = containers::of_services(&services, &tasks);
+    // Only a container's node knows its image's settings and whether it is paused, and not every caller may ask a node.
+    let here = client.node(pb::ContainersRequest { all: true, size: false }, async |mut c, r| c.containers(r).await);
+    let here = here.await.map(|list| list.containers).unwrap_or_default();
+    let local = |own: &Container| {
+        own.task.as_ref().and_then(|task| here.iter().find(|it| it.id == task.container().to_string()))
+    };
     shown.retain(|own| {
         let is_up = matches!(own.state(), "running" | "restarting");
         (args.all || !own.service.spec.is_one_off() && (is_up || filters.has("status")))
-            && filters.equals("status", own.state())
+            && filters.equals("status", state(own, local(own)))
     });
     shown.sort_by_key(Container::name);
     if args.only_services {
@@ -55,9 +63,6 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
     if args.list.quiet {
         return shown.iter().try_for_each(|own| line(&own.id()));
     }
-    // Only a container's node knows its image's command and health check, and not every caller may ask a node.
-    let here = client.node(pb::ContainersRequest { all: true, size: false }, async |mut c, r| c.containers(r).await);
-    let here = here.await.map(|list| list.containers).unwrap_or_default();
     let nodes = some_nodes(client, nodes_of(&tasks)).await?;
     for node in nodes.iter().map(|view| &view.node).filter(|node| node.is_lost()) {
         if tasks.iter().any(|task| task.is_active() && task.node == Some(node.id)) {
@@ -69,9 +74,8 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
     }
     let nodes = node_names(&nodes);
     let record = |own: &Container| {
-        let local = own.task.as_ref().and_then(|task| here.iter().find(|it| it.id == task.container().to_string()));
         let node = own.task.as_ref().and_then(|task| nodes.get(&task.node?)).cloned().unwrap_or_default();
-        record(own, local, args.no_trunc).with("Project", &project.name).with("Node", node)
+        record(own, local(own), args.no_trunc).with("Project", &project.name).with("Node", node)
     };
     let listing = Listing {
         headers: &[
@@ -101,7 +105,7 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
         quiet: "ID",
         records: shown.iter().map(record).collect(),
     };
-    out(&listing.show(&args.list)?)
+    out(&listing.show(&ListArgs { format: args.list.format.clone().or_else(config::ps_format), quiet: false })?)
 }
 
 fn record(own: &Container, local: Option<&pb::Container>, no_trunc: bool) -> Object {
@@ -111,7 +115,8 @@ fn record(own: &Container, local: Option<&pb::Container>, no_trunc: bool) -> Obj
     let created = task.map_or(own.service.meta.updated_at, |task| task.meta.created_at);
     let (health, code) = (health(own, local), task.and_then(|task| task.status.exit_code).unwrap_or(0));
     let changed = task.map_or(created, |task| task.status.at);
-    let status = match (own.state(), health) {
+    let status = match (state(own, local), health) {
+        ("paused", _) => format!("Up {} (Paused)", duration(now().since(changed))),
         ("created", _) => "Created".to_owned(),
         ("running", "") => format!("Up {}", duration(now().since(changed))),
         ("running", "starting") => format!("Up {} (health: starting)", duration(now().since(changed))),
@@ -120,9 +125,13 @@ fn record(own: &Container, local: Option<&pb::Container>, no_trunc: bool) -> Obj
     };
     let mut labels = container.labels.clone();
     labels.extend(own.service.spec.compose_labels(own.slot));
+    labels
+        .extend(local.iter().flat_map(|local| local.labels.clone()).filter(|(key, _)| key.starts_with(PROJECT_LABEL)));
+    let (published, exposed) = (own.ports(), exposed(own, local));
+    let port_texts = [exposed_text(&exposed), ports(&published, None).replace("*:", "0.0.0.0:")];
     let sources = container.mounts.iter().map(|mount| mount.source.as_str()).filter(|source| !source.is_empty());
     let publisher = |port: &PortConfig| {
-        (Object::new().with("URL", address(port).ip().to_string()))
+        (Object::new().with("URL", if port.published == 0 { String::new() } else { address(port).ip().to_string() }))
             .with("TargetPort", port.target)
             .with("PublishedPort", port.published)
             .with("Protocol", port.protocol.to_string())
@@ -140,14 +149,43 @@ fn record(own: &Container, local: Option<&pb::Container>, no_trunc: bool) -> Obj
         .with("Name", own.name())
         .with("Names", own.name())
         .with("Networks", local.map(|local| local.networks.join(",")).unwrap_or_default())
-        .with("Ports", ports(&own.ports(), None).replace("*:", "0.0.0.0:"))
-        .with("Publishers", list(&own.ports(), publisher))
+        .with("Ports", Vec::from_iter(port_texts.into_iter().filter(|text| !text.is_empty())).join(", "))
+        .with("Publishers", list(published.iter().chain(&exposed), publisher))
         .with("RunningFor", ago(created, now()))
         .with("Service", own.service.spec.key())
         .with("Size", "0B")
-        .with("State", own.state())
+        .with("State", state(own, local))
         .with("Status", status)
         .with(LABELS, &labels)
+}
+
+fn state(own: &Container, local: Option<&pb::Container>) -> &'static str {
+    if local.is_some_and(|local| local.state == "paused") { "paused" } else { own.state() }
+}
+
+/// Returns the ports of a running container that its file or its image names, and that are not published.
+fn exposed(own: &Container, local: Option<&pb::Container>) -> Vec<PortConfig> {
+    let of_files = own.service.spec.exposed().iter().filter_map(|text| parse_publish(text).ok()).flatten();
+    let of_node =
+        local.into_iter().flat_map(|local| &local.ports).filter_map(|port| PortConfig::from_pb(port.clone()).ok());
+    let key = |port: &PortConfig| (port.protocol, port.target);
+    let mut all: BTreeMap<_, _> =
+        of_files.chain(of_node).filter(|port| port.published == 0).map(|port| (key(&port), port)).collect();
+    for port in own.ports() {
+        all.remove(&key(&port));
+    }
+    all.into_values().filter(|_| own.is_running()).collect()
+}
+
+/// Formats sorted ports, and joins neighbours: `80/tcp, 9000-9002/tcp`.
+fn exposed_text(ports: &[PortConfig]) -> String {
+    let runs =
+        ports.chunk_by(|one, next| one.protocol == next.protocol && one.target.checked_add(1) == Some(next.target));
+    let text = |run: &[PortConfig]| match run {
+        [first, .., last] => format!("{}-{}/{}", first.target, last.target, first.protocol),
+        _ => run.iter().map(|port| format!("{}/{}", port.target, port.protocol)).collect(),
+    };
+    Vec::from_iter(runs.map(text)).join(", ")
 }
 
 fn health<'a>(own: &Container, local: Option<&'a pb::Container>) -> &'a str {

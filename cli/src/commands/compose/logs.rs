@@ -1,7 +1,6 @@
 //! The command `logs`, and the logs that `up` shows.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 
 use futures::StreamExt as _;
 use rswarm_api::{Wire, pb};
@@ -14,11 +13,15 @@ use super::containers::short_name;
 use super::project::Project;
 use crate::args::compose::Logs;
 use crate::client::{Client, reference};
+use crate::commands::list_tasks;
 use crate::errors::{Error, Result};
 use crate::human::log_time;
 use crate::logs::{moment, tail};
-use crate::output::{note, write};
+use crate::output::{note, write, write_errors};
 use crate::patience::hush;
+
+/// Length in bytes after which a line is broken.
+const LINE_BYTES_MAX: usize = 16 << 20;
 
 pub async fn logs(client: &Client, project: &Project, args: &Logs) -> Result<()> {
     let all = project.services(client).await?;
@@ -40,8 +43,7 @@ pub async fn replay(client: &Client, task: TaskId) -> Result<()> {
         for line in Vec::<LogLine>::from_pb(data.lines)? {
             let bytes = [&line.text[..], if line.is_unended { b"" } else { b"\n" }].concat();
             match line.is_stderr {
-                // There is no other place to report an error.
-                true => drop(std::io::stderr().write_all(&bytes)),
+                true => write_errors(&bytes),
                 false => write(&bytes)?,
             }
         }
@@ -57,8 +59,28 @@ pub struct Printer<'a> {
     request: pb::LogsRequest,
     /// The text before each line of a task. `None` hides the task.
     prefixes: BTreeMap<TaskId, Option<String>>,
-    /// The time of each task's last printed line.
-    printed: BTreeMap<TaskId, u64>,
+    /// How far each task's log has been printed.
+    printed: BTreeMap<TaskId, Position>,
+    /// The start of each long line whose rest has not arrived yet.
+    unended: BTreeMap<(TaskId, bool), LogLine>,
+    /// A container's stderr goes to stderr. Compose does that in `up`, but not in `logs`.
+    uses_stderr: bool,
+}
+
+/// A place in a log. Many lines can have the same time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    at_ns: u64,
+    /// Number of lines since the first one with this time.
+    lines: u64,
+}
+
+impl Position {
+    fn advance(&mut self, line: &LogLine) -> Self {
+        *self =
+            Self { at_ns: self.at_ns.max(line.at_ns), lines: if line.at_ns > self.at_ns { 1 } else { self.lines + 1 } };
+        *self
+    }
 }
 
 impl<'a> Printer<'a> {
@@ -70,12 +92,17 @@ impl<'a> Printer<'a> {
             until_ns: args.until.as_deref().map(|text| moment("--until", text, now)).transpose()?,
             ..Default::default()
         };
-        Ok(Self { client, services, args, request, prefixes: BTreeMap::new(), printed: BTreeMap::new() })
+        let (prefixes, printed, unended) = Default::default();
+        Ok(Self { client, services, args, request, prefixes, printed, unended, uses_stderr: false })
+    }
+
+    pub fn with_stderr(self) -> Self {
+        Self { uses_stderr: true, ..self }
     }
 
     /// Prints the lines that an earlier call has not printed.
     pub async fn print(&mut self, follow: bool) -> Result<()> {
-        let (client, earlier, mut streams) = (self.client, self.printed.clone(), Vec::new());
+        let (client, mut read, mut streams) = (self.client, BTreeMap::<TaskId, Position>::new(), Vec::new());
         for service in &self.services {
             let request = pb::LogsRequest { name: service.id.to_string(), follow, ..self.request.clone() };
             streams.push(client.read(request, async |mut c, r| c.logs(r).await).await?);
@@ -87,21 +114,53 @@ impl<'a> Printer<'a> {
                 note(&format!("warning: {}\n", data.error));
                 is_incomplete = true;
             }
-            for task in Vec::<TaskId>::from_pb(data.ended)? {
-                self.prefixes.remove(&task);
-            }
             let mut lines = Vec::<LogLine>::from_pb(data.lines)?;
-            lines.retain(|line| {
-                earlier.get(&line.task).is_none_or(|last| line.at_ns > *last)
-                    && self.request.until_ns.is_none_or(|until| line.at_ns <= until)
-            });
+            lines.retain(|line| self.request.until_ns.is_none_or(|until| line.at_ns <= until));
             for line in &lines {
                 self.learn(line.task).await?;
             }
-            write(&lines.iter().flat_map(|line| self.format(line)).collect::<Vec<u8>>())?;
-            self.printed.extend(lines.iter().map(|line| (line.task, line.at_ns)));
+            // Nothing waits from here on, so a cancelled call has printed all that it has recorded.
+            let mut whole = Vec::new();
+            for line in lines {
+                let position = read.entry(line.task).or_default().advance(&line);
+                if self.printed.get(&line.task).is_none_or(|printed| position > *printed) {
+                    self.printed.insert(line.task, position);
+                    whole.extend(self.join(line));
+                }
+            }
+            let ended = Vec::<TaskId>::from_pb(data.ended)?;
+            whole.extend(self.unended.extract_if(.., |(task, _), _| ended.contains(task)).map(|(_, line)| line));
+            self.write(&whole)?;
+            self.prefixes.retain(|task, _| !ended.contains(task));
         }
+        let rest = Vec::from_iter(std::mem::take(&mut self.unended).into_values());
+        self.write(&rest)?;
         if is_incomplete { Err(Error::Failed("the logs are incomplete".into())) } else { Ok(()) }
+    }
+
+    /// Returns a line once all its parts have arrived.
+    fn join(&mut self, part: LogLine) -> Option<LogLine> {
+        let (key, is_unended) = ((part.task, part.is_stderr), part.is_unended);
+        let line = match self.unended.remove(&key) {
+            Some(mut start) => {
+                start.text.extend(part.text);
+                start
+            }
+            None => part,
+        };
+        if !is_unended || line.text.len() >= LINE_BYTES_MAX {
+            return Some(line);
+        }
+        self.unended.insert(key, line);
+        None
+    }
+
+    fn write(&self, lines: &[LogLine]) -> Result<()> {
+        for run in lines.chunk_by(|one, next| one.is_stderr == next.is_stderr) {
+            let bytes: Vec<u8> = run.iter().flat_map(|line| self.format(line)).collect();
+            if self.uses_stderr && run[0].is_stderr { write_errors(&bytes) } else { write(&bytes)? }
+        }
+        Ok(())
     }
 
     async fn learn(&mut self, id: TaskId) -> Result<()> {
@@ -110,19 +169,25 @@ impl<'a> Printer<'a> {
         }
         let prefix = match self.client.read(reference(&id.to_string()), async |mut c, r| c.get_task(r).await).await {
             Err(Error::NotFound(_)) => Some(format!("{}  | ", id.short())),
-            found => self.prefix(&Task::from_pb(found?)?),
+            found => self.prefix(&Task::from_pb(found?)?).await?,
         };
         self.prefixes.insert(id, prefix);
         Ok(())
     }
 
     /// Compose's logs end with the container that an update has replaced, and scripts search them for the new start.
-    fn prefix(&self, task: &Task) -> Option<String> {
-        let service = self.services.iter().find(|service| service.id == task.service)?;
-        let is_replaced = task.spec_version < service.spec_version && !task.is_active();
-        let is_wanted = !is_replaced && self.args.index.is_none_or(|number| task.slot == Slot::Number(number));
+    async fn prefix(&self, task: &Task) -> Result<Option<String>> {
+        let Some(service) = self.services.iter().find(|service| service.id == task.service) else { return Ok(None) };
+        let is_current = |run: &Task| run.spec_version >= service.spec_version || run.is_active();
+        let mut is_wanted = self.args.index.is_none_or(|number| task.slot == Slot::Number(number));
+        if is_wanted && !is_current(task) {
+            // An edited file gives the service a new version, but keeps its container.
+            let request = pb::ListTasksRequest { service: service.id.to_string(), ..Default::default() };
+            let runs = list_tasks(self.client, request).await?;
+            is_wanted = runs.iter().any(|run| run.container() == task.container() && is_current(run));
+        }
         let width = self.services.iter().map(|own| short_name(&own.spec, Slot::Number(1)).len()).max().unwrap_or(0);
-        is_wanted.then(|| format!("{:width$}  | ", short_name(&task.spec, task.slot)))
+        Ok(is_wanted.then(|| format!("{:width$}  | ", short_name(&task.spec, task.slot))))
     }
 
     fn format(&self, line: &LogLine) -> Vec<u8> {
@@ -130,5 +195,17 @@ impl<'a> Printer<'a> {
         let prefix = if self.args.style.no_log_prefix { "" } else { prefix };
         let time = if self.args.timestamps { format!("{} ", log_time(line.at_ns)) } else { String::new() };
         [prefix.as_bytes(), time.as_bytes(), &line.text, b"\n"].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_line_has_a_later_position_even_if_its_time_is_the_same_or_earlier() {
+        let mut position = Position::default();
+        let all = [5, 5, 5, 9, 8, 9, 12].map(|at_ns| position.advance(&LogLine { at_ns, ..LogLine::default() }));
+        assert!(all.is_sorted_by(|one, next| one < next), "{all:?}");
     }
 }

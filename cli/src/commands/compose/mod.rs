@@ -9,9 +9,13 @@ mod up;
 
 mod containers;
 mod enter;
+mod events;
 mod images;
 mod list;
 mod logs;
+mod processes;
+mod volumes;
+mod wait;
 
 mod config;
 mod link;
@@ -19,8 +23,8 @@ mod link;
 pub use images::image_of;
 pub use one_off::run_in_stack;
 pub use project::Project;
-pub use remove::{down, remove_quietly};
-pub use run_state::{awaited_by, start, stop};
+pub use remove::{down, remove_owners_of_unnamed_volumes, remove_quietly, remove_volumes};
+pub use run_state::{awaited_by, start, stop, stop_services, switch};
 pub use up::deploy;
 
 use crate::args::Addressee;
@@ -39,9 +43,7 @@ pub async fn run(to: &Addressee, args: Compose) -> Result<()> {
 
 async fn dispatch(to: &Addressee, args: Compose) -> Result<()> {
     args.later.refuse()?;
-    if let Some(when) = args.ansi.as_deref().filter(|when| *when != "auto") {
-        choose_ansi(when == "always");
-    }
+    let ansi = if args.no_ansi { Some("never".to_owned()) } else { args.ansi };
     if let Some(warning) = args.parallel.and_then(parallel_warning) {
         note(warning);
     }
@@ -49,8 +51,15 @@ async fn dispatch(to: &Addressee, args: Compose) -> Result<()> {
     if dry_run && !matches!(verb, Some(Verb::Up(_) | Verb::Create(_))) {
         return Err(Error::Usage("--dry-run is supported only for up and create".into()));
     }
-    let with_files = |services: &[String]| Project::open(&flags, services);
-    let running = |services: &[String]| Project::open_or_named(&flags, services, false);
+    let set_ansi = |project: &Project| {
+        if let Some(when @ ("always" | "never")) = ansi.clone().or_else(|| project.variable("COMPOSE_ANSI")).as_deref()
+        {
+            choose_ansi(when == "always");
+        }
+    };
+    let with_files = |services: &[String]| Project::open(&flags, services).inspect(set_ansi);
+    let with_any_files = |services: &[String]| Project::open_or_named(&flags, services).inspect(set_ansi);
+    let running = |services: &[String]| Project::running(&flags, services).inspect(set_ansi);
     let connect = async || Client::connect(&to.host()?).await;
     match verb {
         None if args.shows_version => link::version(&Version::default()),
@@ -73,17 +82,35 @@ async fn dispatch(to: &Addressee, args: Compose) -> Result<()> {
             up::create(&connect().await?, &project, &args, progress, dry_run).await
         }
         Some(Verb::Run(args)) => {
-            let project = running(&[args.service().to_owned()])?;
+            let project = with_any_files(&[args.service().to_owned()])?;
             one_off::run(&connect().await?, &project, &args, progress).await
         }
-        Some(Verb::Down(args)) => {
-            let project = Project::open_or_named(&flags, &args.services, args.volumes || args.rmi.is_some())?;
-            down(&connect().await?, &project, &args).await
+        Some(Verb::Scale(args)) => {
+            let services: Vec<String> = args.services.iter().map(|(key, _)| key.clone()).collect();
+            up::scale(&connect().await?, &with_any_files(&services)?, &args, progress).await
         }
+        Some(Verb::Down(args)) => down(&connect().await?, &running(&args.services)?, &args).await,
         Some(Verb::Rm(args)) => remove::rm(&connect().await?, &running(&args.services)?, &args).await,
         Some(Verb::Stop(args)) => stop(&connect().await?, &running(&args.services)?, &args).await,
         Some(Verb::Start(args)) => start(&connect().await?, &running(&args.services)?, &args).await,
-        Some(Verb::Restart(args)) => run_state::restart(&connect().await?, &running(&args.stop.services)?, &args).await,
+        Some(Verb::Restart(args)) => {
+            let project = running(&args.stop.services)?;
+            if let Some(Err(error)) = (!project.has_files()).then(|| with_any_files(&args.stop.services)) {
+                note(&format!("warning: other nodes keep their copies of the project's files: {error}\n"));
+            }
+            run_state::restart(&connect().await?, &project, &args).await
+        }
+        Some(Verb::Pause(args)) => processes::pause(&connect().await?, &running(&args.services)?, &args, true).await,
+        Some(Verb::Unpause(args)) => processes::pause(&connect().await?, &running(&args.services)?, &args, false).await,
+        Some(Verb::Top(args)) => processes::top(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Stats(args)) => processes::stats(&connect().await?, &running(&args.services)?, args).await,
+        Some(Verb::Wait(args)) => wait::wait(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Events(args)) => events::events(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Volumes(args)) => volumes::list(&connect().await?, &running(&args.services)?, &args).await,
+        Some(Verb::Attach(args)) => enter::attach(&connect().await?, &running(&[])?, args).await,
+        Some(Verb::Export(args)) => enter::export(&connect().await?, &running(&[])?, args).await,
+        Some(Verb::Commit(args)) => enter::commit(&connect().await?, &running(&[])?, args).await,
+        Some(Verb::Push(args)) => images::push(&connect().await?, &with_files(&args.services)?, &args).await,
         Some(Verb::Kill(args)) => run_state::kill(&connect().await?, &running(&args.services)?, &args).await,
         Some(Verb::Exec(args)) => enter::exec(&connect().await?, &running(&[])?, args).await,
         Some(Verb::Cp(args)) => enter::copy(&connect().await?, &running(&[])?, &args).await,

@@ -7,6 +7,7 @@ use rswarm_api::pb::enter_order::What;
 use rswarm_api::{Wire, pb};
 use rswarm_client::deploy::listed;
 use rswarm_types::level::COMMANDS_LEVEL;
+use rswarm_types::service::Service;
 use rswarm_types::spec::{MountKind, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::{NodeId, ServiceId};
@@ -56,10 +57,37 @@ pub async fn run(client: &Client, project: &Project, args: &Run, progress: Progr
     change.services[at].spec = Some(job.to_pb());
     change.others.push(listed(&specs[at]).to_pb());
     change.looked_up.retain(|name| *name != specs[at].name);
+    if args.remove_orphans {
+        remove_ended(client, project).await?;
+    } else if !deployment.options.ignores_orphans && !args.quiet {
+        note_ended(&ended(client, project).await?);
+    }
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
     let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     follow(client, service_named(client, &job.name).await?.service.id, &job, args).await
+}
+
+/// Returns the jobs that earlier runs without `--rm` have left behind. Compose counts them as orphans.
+async fn ended(client: &Client, project: &Project) -> Result<Vec<Service>> {
+    let mut jobs = project.services(client).await?;
+    jobs.retain(|job| job.spec.one_off.as_ref().is_some_and(|own| !own.is_removed_at_end));
+    let tasks = if jobs.is_empty() { Vec::new() } else { stack::tasks_of(client, &project.name).await? };
+    jobs.retain(|job| tasks.iter().any(|task| task.service == job.id && task.status.state.is_terminal()));
+    Ok(jobs)
+}
+
+pub async fn remove_ended(client: &Client, project: &Project) -> Result<()> {
+    let jobs = ended(client, project).await?;
+    super::run_state::tell("Removing", &Vec::from_iter(&jobs));
+    remove_quietly(client, &Vec::from_iter(jobs.into_iter().map(|job| (job.id, job.spec.name.clone())))).await
+}
+
+fn note_ended(jobs: &[Service]) {
+    let Some(job) = jobs.first() else { return };
+    let more = if jobs.len() > 1 { format!(" and {} more", jobs.len() - 1) } else { String::new() };
+    let name = job.spec.container_name(Slot::Number(1));
+    note(&format!("warning: earlier runs have left {name}{more}; to remove such orphans, add --remove-orphans\n"));
 }
 
 /// Runs a command with the settings that a service has in the cluster. Starts no other service.
@@ -86,7 +114,7 @@ pub async fn run_in_stack(client: &Client, stack: &str, args: &Run) -> Result<()
 async fn job(client: &Client, project: &Project, service: &ServiceSpec, args: &Run) -> Result<ServiceSpec> {
     let random =
         rswarm_client::new_request_id().map_err(|error| Error::Failed(format!("no random numbers: {error}")))?;
-    let around = Surroundings { env: &|name| std::env::var(name).ok(), read: &files::read_text };
+    let around = Surroundings { env: &|name| project.variable(name), read: &files::read_text };
     let mut job = one_off_spec(service, &format!("{:012x}", random.0 & 0xffff_ffff_ffff), args, &around)?;
     let mounts = &mut job.task.container.mounts;
     let given = mounts.len().saturating_sub(args.volume.len());

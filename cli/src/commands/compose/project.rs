@@ -1,15 +1,17 @@
 //! The project that a command is about: its name, its files, and its services in the cluster.
 
+use std::collections::BTreeMap;
+
 use rswarm_api::Wire;
-use rswarm_client::deploy::{Options, Selection, listed};
-use rswarm_stack::{ComposeFile, Home, Input, Outline, OutlinedService, StackError};
+use rswarm_client::deploy::{Folder, Options, Selection, listed};
+use rswarm_stack::{Home, Input, Outline, OutlinedService, StackError};
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{ListedService, StackRecord};
 
+use super::containers::{self, Container};
 use crate::args::build::ProgressFlag;
 use crate::args::service_flags::WaitFlags;
-use crate::args::stack::Files;
 use crate::args::up::{self as flags, DeployFlags};
 use crate::builder::Style;
 use crate::client::{Client, reference};
@@ -22,43 +24,82 @@ pub struct Project {
     pub name: String,
     /// `None` if the user has only named the project.
     files: Option<ProjectFiles>,
+    /// Commands mean all of the project's services, whatever files there are.
+    pub is_named: bool,
 }
 
 pub struct ProjectFiles {
-    flags: Files,
-    pub read: Vec<ComposeFile>,
+    pub folder: Folder,
     pub outline: Outline,
+    /// The project's environment: the caller's variables, and those of its files of variables.
+    pub variables: BTreeMap<String, String>,
     has_folder_name: bool,
 }
 
 impl Project {
     pub fn named(name: &str) -> Self {
-        Self { name: name.to_owned(), files: None }
+        Self { name: name.to_owned(), files: None, is_named: true }
     }
 
     /// Finds the project's files as Compose does. Naming a service enables its profiles.
     pub fn open(args: &flags::Project, services: &[String]) -> Result<Self> {
-        let (name, mut flags, read) = up::open(args)?;
-        let has_folder_name = args.project_name.is_none() && !up::is_named_in_files(&flags, &read)?;
-        let outline_with =
-            |flags: &Files| stack::with_files(&name, flags, &read, Some(any_home()), rswarm_stack::outline);
-        let mut outline = outline_with(&flags)?;
+        let (name, mut folder) = up::open(args)?;
+        let outline_of = |folder: &Folder| stack::with_files(&name, folder, Some(any_home()), rswarm_stack::outline);
+        let mut outline = outline_of(&folder)?;
         let named = outline.services.iter().filter(|own| !own.is_enabled && services.contains(&own.key));
         let profiles: Vec<String> = named.flat_map(|own| own.profiles.clone()).collect();
         if !profiles.is_empty() {
-            flags.profile.extend(profiles);
-            outline = outline_with(&flags)?;
+            folder.profiles.extend(profiles);
+            outline = outline_of(&folder)?;
         }
-        Ok(Self { name, files: Some(ProjectFiles { flags, read, outline, has_folder_name }) })
+        folder.selected = services.to_vec();
+        let input = folder.input(&name, None, &stack::read);
+        let variables =
+            folder.files.first().map(|first| rswarm_stack::variables(&input, &first.dir)).unwrap_or_default();
+        let has_folder_name = args.project_name.is_none() && !rswarm_stack::names_project(&input);
+        Ok(Self { name, files: Some(ProjectFiles { folder, outline, variables, has_folder_name }), is_named: false })
     }
 
     /// Like [`Self::open`], for commands that also work with only the project's name.
-    pub fn open_or_named(args: &flags::Project, services: &[String], needs_files: bool) -> Result<Self> {
+    pub fn open_or_named(args: &flags::Project, services: &[String]) -> Result<Self> {
         let of_env = || std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|name| !name.is_empty());
         match (Self::open(args, services), args.project_name.clone().or_else(of_env)) {
-            (Err(Error::NotFound(_)), Some(name)) if !needs_files => Ok(Self::named(&name)),
+            (Err(Error::NotFound(_)), Some(name)) => Ok(Self::named(&name)),
             (opened, _) => opened,
         }
+    }
+
+    /// Like [`Self::open_or_named`], for commands about existing containers. As in Compose, `-p` without `-f` means all
+    /// of them, because the files in this folder may belong to another project.
+    pub fn running(args: &flags::Project, services: &[String]) -> Result<Self> {
+        match &args.project_name {
+            Some(name) if args.file.is_empty() => {
+                let files = Self::open(args, services).ok().and_then(|project| project.files);
+                Ok(Self { files, ..Self::named(name) })
+            }
+            _ => Self::open_or_named(args, services),
+        }
+    }
+
+    /// Returns a variable of the project's environment.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        self.files.as_ref().map_or_else(|| std::env::var(name).ok(), |own| own.variables.get(name).cloned())
+    }
+
+    /// Returns whether a variable turns one of Compose's switches on.
+    fn is_on(&self, name: &str) -> bool {
+        rswarm_stack::is_on(&self.variable(name).map(|value| (name.to_owned(), value)).into_iter().collect(), name)
+    }
+
+    pub fn removes_orphans(&self, flag: bool) -> bool {
+        flag || self.is_on("COMPOSE_REMOVE_ORPHANS")
+    }
+
+    /// Returns the value of `--progress`, or else that of its variable.
+    pub fn progress(&self, flag: &ProgressFlag) -> ProgressFlag {
+        // Compose's JSON has events that rswarm lacks, and earlier releases have ignored the variable.
+        let of_env = || self.variable("COMPOSE_PROGRESS").filter(|value| ["plain", "quiet", "tty"].contains(&&**value));
+        ProgressFlag { progress: flag.progress.clone().or_else(of_env) }
     }
 
     pub fn has_files(&self) -> bool {
@@ -74,7 +115,7 @@ impl Project {
     /// Passes the files to `load`, with Compose's meaning, without asking the cluster where their paths are.
     pub fn load<T>(&self, load: impl FnOnce(&Input<'_>) -> std::result::Result<T, Vec<StackError>>) -> Result<T> {
         let files = self.files()?;
-        stack::with_files(&self.name, &files.flags, &files.read, Some(any_home()), load)
+        stack::with_files(&self.name, &files.folder, Some(any_home()), load)
     }
 
     /// Returns these services of the files, or all enabled ones.
@@ -86,10 +127,10 @@ impl Project {
         Ok(all.iter().filter(|own| if keys.is_empty() { own.is_enabled } else { keys.contains(&own.key) }).collect())
     }
 
-    /// Returns whether the files have this service, with an enabled profile. Without files, all services count.
+    /// Returns whether the files have this service, with an enabled profile. With only a name, all services count.
     pub fn enables(&self, service: &Service) -> bool {
         let is_it = |own: &OutlinedService| own.is_enabled && own.name == service.spec.name_in_files();
-        self.files.as_ref().is_none_or(|files| files.outline.services.iter().any(is_it))
+        self.is_named || self.files.as_ref().is_some_and(|files| files.outline.services.iter().any(is_it))
     }
 
     /// Returns the project's services in the cluster, with its one-off jobs, ordered by name.
@@ -104,18 +145,25 @@ impl Project {
     /// deploys, because other requests do not describe the files.
     pub async fn check_owns_stack(&self, client: &Client) -> Result<()> {
         let Some(files) = self.files.as_ref().filter(|files| files.has_folder_name) else { return Ok(()) };
-        let home = client.read(reference(&self.name), async |mut c, r| c.get_stack_home(r).await).await?;
-        let Some((record, file)) = home.record.zip(files.read.first()) else { return Ok(()) };
-        let record = StackRecord::from_pb(record)?;
-        let other = record.origin.filter(|origin| !origin.is_same_folder(&stack::home::origin(&file.dir)));
-        match other {
-            Some(origin) if !is_copy(&files.outline.services, &record.services) => Err(Error::Conflict(format!(
+        match self.record(client).await?.filter(|record| !files.describe(record)).and_then(|record| record.origin) {
+            Some(origin) => Err(Error::Conflict(format!(
                 "stack {0} belongs to the project in {1}, which has other services or images\n       \
                  to delete that project's volumes, add: -p {0}",
                 self.name, origin.folder
             ))),
-            _ => Ok(()),
+            None => Ok(()),
         }
+    }
+
+    /// Returns whether the cluster knows the stack, and the files are its own or a copy of them.
+    pub async fn has_files_of_stack(&self, client: &Client) -> Result<bool> {
+        let Some(files) = &self.files else { return Ok(false) };
+        Ok(self.record(client).await?.is_some_and(|record| files.describe(&record)))
+    }
+
+    async fn record(&self, client: &Client) -> Result<Option<StackRecord>> {
+        let home = client.read(reference(&self.name), async |mut c, r| c.get_stack_home(r).await).await?;
+        Ok(Wire::from_pb(home.record)?)
     }
 
     /// Returns the named services among `all`, or else those that the files enable. A service that is only in the files
@@ -135,6 +183,12 @@ impl Project {
         Ok(all.iter().filter(is_meant).collect())
     }
 
+    /// Returns the containers of the named services, or of all that the files enable.
+    pub async fn containers(&self, client: &Client, keys: &[String]) -> Result<Vec<Container>> {
+        let (all, tasks) = tokio::try_join!(self.services(client), stack::tasks_of(client, &self.name))?;
+        Ok(containers::of_services(&self.select(&all, keys)?, &tasks))
+    }
+
     /// Returns the deploy that these flags ask for, with Compose's defaults.
     pub fn deployment(&self, flags: &DeployFlags, progress: &ProgressFlag, wait: WaitFlags) -> Result<Deployment> {
         let (files, outlined) = (self.files()?, self.outlined(&flags.services)?);
@@ -149,6 +203,8 @@ impl Project {
             stack: self.name.clone(),
             compose: true,
             prune: flags.remove_orphans,
+            ignores_orphans: self.is_on("COMPOSE_IGNORE_ORPHANS"),
+            force_recreate: flags.flags.force_recreate || flags.renew_anon_volumes,
             rolls_back_on_failure: flags.rollback_on_failure,
             sends_logins: flags.with_registry_auth,
             accept_data: flags.consent.accept_data.clone(),
@@ -159,15 +215,25 @@ impl Project {
         };
         let builds = match () {
             () if flags.no_build => Builds::None,
-            () if flags.build || outlined.iter().any(|own| own.pull_policy == "build") => Builds::All,
+            () if flags.build || flags.flags.pull.as_deref() == Some("build") => Builds::All,
+            () if outlined.iter().any(|own| own.pull_policy == "build") => Builds::All,
             () => Builds::Missing,
         };
-        let (folder, style) = (stack::folder(&files.flags, &files.read), Style::of(progress, wait.quiet)?);
+        let (folder, style) = (files.folder.clone(), Style::of_deploy(&self.progress(progress), wait.quiet)?);
         Ok(Deployment {
             builds,
             to_volume: flags.flags.to_volume.clone(),
-            ..Deployment::new(options, folder, style, wait)
+            renews_unnamed_volumes: flags.renew_anon_volumes,
+            ..Deployment::new(options, folder, style, WaitFlags { has_composes_limit: true, ..wait })
         })
+    }
+}
+
+impl ProjectFiles {
+    fn describe(&self, stack: &StackRecord) -> bool {
+        let mut folders = stack.origin.iter().zip(self.folder.files.first());
+        folders.any(|(origin, file)| origin.is_same_folder(&stack::home::origin(&file.dir)))
+            || is_copy(&self.outline.services, &stack.services)
     }
 }
 

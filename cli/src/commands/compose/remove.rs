@@ -6,18 +6,23 @@ use std::time::{Duration, Instant};
 use rswarm_api::pb::stack_outcome::{Named, Outcome};
 use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_api::{Wire, pb};
+use rswarm_stack::OutlinedService;
 use rswarm_types::NodeId;
 use rswarm_types::level::COMMANDS_LEVEL;
+use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
+use rswarm_types::spec::{BUILT_LABEL, IMAGE_LABEL, ServiceSpec};
 use rswarm_types::stack::StackVerb;
+use rswarm_types::tag::{TagRecord, TagSource};
 
 use super::project::Project;
 use super::run_state::{stop_services, switch, until_stopped};
+use super::volumes;
 use crate::args::compose::Rm;
 use crate::args::up::DownFlags;
 use crate::client::{Client, reference};
 use crate::commands::volume::cluster_volume;
-use crate::commands::{check_nodes, stack};
+use crate::commands::{access, check_nodes, stack};
 use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
@@ -29,11 +34,17 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
         project.check_owns_stack(client).await?;
     }
     let all = project.services(client).await?;
-    let services = match args.remove_orphans && args.services.is_empty() {
+    let services = match project.removes_orphans(args.remove_orphans) && args.services.is_empty() {
         true => all.iter().collect(),
         false => project.select(&all, &args.services)?,
     };
     let is_whole = args.services.is_empty() && services.len() == all.len();
+    // The removal ends the specs and may end the record, and both tell what belongs to a project that has only its name.
+    let (mut specs, mut has_own_files) = (Vec::new(), true);
+    if project.is_named && (args.volumes || args.rmi.is_some()) {
+        specs = volumes::last_specs(client, project, &all, &args.services).await?;
+        has_own_files = project.has_files_of_stack(client).await?;
+    }
     stop_in_order(client, project, &services, args).await?;
     if is_whole {
         stack::rm(client, crate::args::stack::Rm { detach: false, forget: false, stacks: vec![project.name.clone()] })
@@ -49,19 +60,27 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
             ));
         }
     }
+    let outline = project.files().map(|files| files.outline.clone()).unwrap_or_default();
+    let is_meant = |own: &&OutlinedService| {
+        if args.services.is_empty() { own.is_enabled } else { args.services.contains(&own.key) }
+    };
+    let outlined = || outline.services.iter().filter(is_meant);
+    // The files of another project may name things that this one has never had.
+    let is_own = |name: &String| has_own_files || name.starts_with(&format!("{}_", project.name));
     if args.volumes {
-        let declared = project.files()?.outline.volumes.iter().filter(|volume| !volume.is_external);
         let is_mounted =
             |name: &String| services.iter().flat_map(|it| it.spec.named_volumes()).any(|own| own.source == *name);
-        let names =
-            declared.map(|volume| volume.name.clone()).filter(|name| args.services.is_empty() || is_mounted(name));
-        let owners = project.outlined(&args.services)?.into_iter().map(|own| own.name.as_str());
-        remove_volumes(client, &names.collect(), &owners.collect::<Vec<_>>()).await?;
+        let declared = outline.volumes.iter().filter(|volume| !volume.is_external).map(|volume| volume.name.clone());
+        let mut names = volumes::declared_in(&project.name, &specs);
+        names.extend(declared.filter(|name| is_own(name) && (args.services.is_empty() || is_mounted(name))));
+        let owners = specs.iter().map(|spec| spec.name.as_str()).chain(outlined().map(|own| own.name.as_str()));
+        remove_volumes(client, &names, &Vec::from_iter(owners)).await?;
     }
-    match &args.rmi {
-        Some(kind) => remove_images(client, project, &args.services, kind == "all").await,
-        None => Ok(()),
-    }
+    let Some(kind) = &args.rmi else { return Ok(()) };
+    let of_files = outlined().map(ServiceImage::of_files).filter(|image| is_own(&image.name));
+    let mut images: Vec<ServiceImage> = specs.iter().map(ServiceImage::of_spec).chain(of_files).collect();
+    images.retain(|image| kind == "all" || image.is_only_built);
+    remove_images(client, &project.name, &images).await
 }
 
 /// Stops dependents first, while their dependencies still have their names and secrets.
@@ -133,24 +152,50 @@ pub async fn remove_quietly(client: &Client, services: &[(rswarm_types::ServiceI
     stack::gone(client, &outcomes).await
 }
 
+/// Removes those of these services that have unnamed volumes, so that the volumes can go. Returns their names.
+pub async fn remove_owners_of_unnamed_volumes<'a>(
+    client: &Client,
+    stack: &str,
+    specs: &'a [ServiceSpec],
+) -> Result<Vec<&'a str>> {
+    let mut volumes = cluster_volume::all(client, false).await?;
+    volumes.retain(|volume| specs.iter().any(|spec| is_unnamed_of(&spec.name, &volume.view.name)));
+    if !volumes.is_empty() && !access::rights(client).await?.is_admin() {
+        return Err(Error::Denied("--renew-anon-volumes deletes volumes, which needs the role admin".into()));
+    }
+    Error::gather(volumes.iter().filter_map(out_of_reach).collect())?;
+    let mut names = Vec::from_iter(specs.iter().map(|spec| spec.name.as_str()));
+    names.retain(|service| volumes.iter().any(|volume| is_unnamed_of(service, &volume.view.name)));
+    let all = Project::named(stack).services(client).await?;
+    remove_services(client, &Vec::from_iter(all.iter().filter(|own| names.contains(&own.spec.name.as_str())))).await?;
+    Ok(names)
+}
+
+/// Returns the error for a volume that only its node can delete, while that node is down.
+fn out_of_reach(ClusterVolume { view, group, .. }: &ClusterVolume) -> Option<Error> {
+    let text =
+        format!("cannot remove volume {}: node {} is down; repeat this command when it is back", view.name, view.node);
+    (view.is_node_down && group.is_none()).then_some(Error::Conflict(text))
+}
+
+fn is_unnamed_of(service: &str, volume: &str) -> bool {
+    let slot = volume.strip_prefix(service).and_then(|rest| rest.strip_prefix('.')?.split_once('.'));
+    slot.is_some_and(|(slot, _)| slot.parse::<u64>().is_ok() || slot.parse::<NodeId>().is_ok())
+}
+
 /// Deletes these volumes, and the unnamed ones of these services, from all nodes.
-async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services: &[&str]) -> Result<()> {
-    let is_unnamed = |name: &str| {
-        let slot = services.iter().find_map(|service| name.strip_prefix(service)?.strip_prefix('.')?.split_once('.'));
-        slot.is_some_and(|(slot, _)| slot.parse::<u64>().is_ok() || slot.parse::<NodeId>().is_ok())
-    };
+pub async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services: &[&str]) -> Result<()> {
+    let is_unnamed = |name: &str| services.iter().any(|service| is_unnamed_of(service, name));
     let mut volumes = cluster_volume::all(client, false).await?;
     volumes.retain(|volume| names.contains(&volume.view.name) || is_unnamed(&volume.view.name));
     let named: Vec<String> = volumes.iter().map(|volume| volume.view.name.clone()).collect();
     let (mut gone, mut failed) = (BTreeSet::new(), Vec::new());
-    for ClusterVolume { view, group, .. } in volumes {
-        if view.is_node_down && group.is_none() {
-            failed.push(Error::Conflict(format!(
-                "cannot remove volume {}: node {} is down; repeat this command when it is back",
-                view.name, view.node
-            )));
+    for volume in volumes {
+        if let Some(error) = out_of_reach(&volume) {
+            failed.push(error);
             continue;
         }
+        let ClusterVolume { view, group, .. } = volume;
         line(&format!("Removing volume {}", view.name))?;
         if group.is_some() && !gone.contains(&view.name) {
             match cluster_volume::remove(client, &view.name, &named).await {
@@ -192,9 +237,36 @@ async fn remove_when_unused(client: &Client, order: pb::UpkeepOrder) -> Result<(
     watch::finish(None, look).await
 }
 
-async fn remove_images(client: &Client, project: &Project, keys: &[String], is_all: bool) -> Result<()> {
-    let outlined = project.outlined(keys)?.into_iter().filter(|own| is_all || own.image.is_empty());
-    for image in outlined.map(super::images::image_of).collect::<BTreeSet<_>>() {
+/// The image of a service, with its name in the files.
+struct ServiceImage {
+    service: String,
+    name: String,
+    /// The files have `build`, and no `image`.
+    is_only_built: bool,
+}
+
+impl ServiceImage {
+    fn of_files(own: &OutlinedService) -> Self {
+        Self { service: own.name.clone(), name: super::image_of(own), is_only_built: own.image.is_empty() }
+    }
+
+    fn of_spec(spec: &ServiceSpec) -> Self {
+        let name = spec.labels.get(IMAGE_LABEL).unwrap_or(&spec.task.container.image).clone();
+        let is_only_built = spec.labels.contains_key(BUILT_LABEL) && name == spec.name.to_ascii_lowercase();
+        Self { service: spec.name.clone(), name, is_only_built }
+    }
+}
+
+async fn remove_images(client: &Client, stack: &str, images: &[ServiceImage]) -> Result<()> {
+    // After a rollback, a service has had another version than the one with its tag.
+    let mut records = client.daemon().tags(stack, Vec::new()).await.map_err(|status| client.explain(status))?;
+    records.retain(|record| {
+        let is_its =
+            |image: &ServiceImage| image.service == record.service && ImageName::of(&image.name).name == record.name;
+        record.source == TagSource::Rollback && images.iter().any(is_its)
+    });
+    let names = images.iter().map(|image| image.name.clone()).chain(records.iter().map(TagRecord::reference));
+    for image in names.collect::<BTreeSet<_>>() {
         let request = pb::RemoveImageRequest { reference: image.clone(), force: false };
         match client.node(request, async |mut c, r| c.remove_image(r).await).await {
             Ok(_) => line(&format!("Removing image {image}"))?,

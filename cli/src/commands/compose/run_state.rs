@@ -23,7 +23,7 @@ use crate::client::Client;
 use crate::commands::stack;
 use crate::enter::ContainerCall;
 use crate::errors::{Error, Result};
-use crate::output::note;
+use crate::output::{is_for_person, note};
 use crate::view::Progress;
 use crate::wait::{self, Awaited};
 use crate::watch::within;
@@ -85,7 +85,7 @@ pub async fn restart(client: &Client, project: &Project, args: &Restart) -> Resu
 fn travelling_files(project: &Project, services: &[&Service]) -> Option<(ProjectOrigin, Vec<NewPayload>)> {
     let files = services.iter().flat_map(|service| &service.spec.task.container.files);
     let names = Vec::from_iter(files.filter(|file| file.travels()).map(|file| &file.source));
-    let folder = &project.files().ok().filter(|_| !names.is_empty())?.read.first()?.dir;
+    let folder = &project.files().ok().filter(|_| !names.is_empty())?.folder.files.first()?.dir;
     let warn =
         |error: &Error| note(&format!("warning: other nodes keep their copies of the project's files: {error}\n"));
     let mut payloads = project.load(rswarm_stack::load).inspect_err(warn).ok()?.payloads;
@@ -120,7 +120,7 @@ async fn check_jobs(client: &Client, project: &Project, all: &[Service], service
 pub async fn kill(client: &Client, project: &Project, args: &Kill) -> Result<()> {
     let number = signal::number(&args.signal).map_err(|error| Error::Usage(format!("invalid --signal {error}")))?;
     let all = project.services(client).await?;
-    let services = match args.remove_orphans && args.services.is_empty() {
+    let services = match project.removes_orphans(args.remove_orphans) && args.services.is_empty() {
         true => all.iter().collect(),
         false => project.select(&all, &args.services)?,
     };
@@ -165,6 +165,9 @@ fn members<'a>(project: &Project, all: &'a [Service], keys: &[String]) -> Result
 }
 
 pub fn tell(verb: &str, services: &[&Service]) {
+    if is_for_person() && !services.is_empty() {
+        return note(&format!("{verb} {}\n", Vec::from_iter(services.iter().map(|own| own.spec.key())).join(", ")));
+    }
     services.iter().for_each(|service| note(&format!("{verb} service {}\n", service.spec.name)));
 }
 

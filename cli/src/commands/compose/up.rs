@@ -4,20 +4,24 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use rswarm_client::deploy::with_dependencies;
+use rswarm_client::service::Action;
 use rswarm_types::TaskId;
+use rswarm_types::level::REPLACE_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::stack::{StackVerb, Starting};
 use rswarm_types::task::Task;
-use rswarm_types::task_state::TaskState;
+use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::logs::Printer;
 use super::project::Project;
 use super::run_state::{kill_order, stop_services, switch, until_started};
 use crate::args::build::ProgressFlag;
-use crate::args::compose::{Create, Logs, Timeout, Up};
+use crate::args::compose::{Create, Logs, Scale, Up};
 use crate::args::service_flags::WaitFlags;
 use crate::args::up::DeployFlags;
 use crate::client::Client;
+use crate::commands::check_nodes;
+use crate::commands::service::change::act;
 use crate::commands::stack::{self, Deployment};
 use crate::enter::Signals;
 use crate::errors::{Error, Result};
@@ -27,18 +31,61 @@ use crate::watch::{self, Look};
 
 /// Time in which the managers create the successor of a task that has ended.
 const REPLACED_WITHIN: Duration = Duration::from_millis(200);
+/// Maximum wait for the end of a surplus container, in addition to its own grace period. Its node may be down.
+const REMOVED_WITHIN: Duration = Duration::from_secs(15);
 /// Exit code after Ctrl-C.
 const INTERRUPTED: u8 = 130;
 
 /// Deploys the selected services. With `--no-recreate`, also starts the existing ones, which the deploy leaves out.
 pub async fn deploy(client: &Client, project: &Project, flags: &DeployFlags, deployment: Deployment) -> Result<()> {
-    let starts_existing = flags.no_recreate && !deployment.is_dry_run && deployment.options.starting != Starting::None;
-    let all = if starts_existing { project.services(client).await? } else { Vec::new() };
+    let all = if flags.no_recreate && !deployment.is_dry_run { project.services(client).await? } else { Vec::new() };
     let existing = selected(project, &all, flags)?;
+    let existing = if deployment.options.starting == Starting::None { Vec::new() } else { existing };
     switch(client, project, StackVerb::Start, &existing, &Default::default()).await?;
     let (is_stable, wait) = (!deployment.is_start_enough, deployment.wait.clone());
+    let removes_orphans = deployment.options.prune && !deployment.is_dry_run;
     deployment.run(client).await?;
+    if removes_orphans {
+        super::one_off::remove_ended(client, project).await?;
+    }
+    set_replicas(client, &Vec::from_iter(&all), &flags.scale).await?;
     if wait.detach { Ok(()) } else { until_started(client, &existing, is_stable, wait.timeout).await }
+}
+
+/// Scales existing services without any other change.
+async fn set_replicas(client: &Client, services: &[&Service], scales: &[(String, u64)]) -> Result<()> {
+    for (key, replicas) in scales {
+        if let Some(service) = services.iter().find(|service| service.spec.key() == key && !service.spec.is_one_off()) {
+            act(client, &service.spec.name, Action::Scale(*replicas), &[]).await?;
+        }
+    }
+    Ok(())
+}
+
+/// As in Compose, deploys the services from their files. Without files, only their numbers change.
+pub async fn scale(client: &Client, project: &Project, args: &Scale, progress: ProgressFlag) -> Result<()> {
+    let services = args.services.iter().map(|(key, _)| key.clone()).collect();
+    let flags = DeployFlags { scale: args.services.clone(), no_deps: args.no_deps, services, ..DeployFlags::default() };
+    let all = project.services(client).await?;
+    if project.has_files() {
+        let deployment = project.deployment(&flags, &progress, WaitFlags::default())?;
+        deploy(client, project, &flags, Deployment { is_start_enough: true, ..deployment }).await?;
+    } else {
+        let services = selected(project, &all, &DeployFlags { no_deps: true, ..flags.clone() })?;
+        set_replicas(client, &services, &flags.scale).await?;
+        until_started(client, &services, false, None).await?;
+    }
+    // The surplus containers are gone when Compose returns.
+    let look = async || {
+        let tasks = stack::tasks_of(client, &project.name).await?;
+        let surplus = tasks.iter().find(|task| {
+            flags.services.iter().any(|key| key == task.spec.key()) && task.desired == DesiredState::Remove
+        });
+        Ok(surplus
+            .map_or(Look::Done(()), |task| Look::Pending(format!("{} stops", task.spec.container_name(task.slot)))))
+    };
+    let graces = all.iter().filter_map(|own| own.spec.task.container.stop_grace);
+    watch::until(Some(graces.max().unwrap_or_default() + REMOVED_WITHIN), look).await.map(drop)
 }
 
 /// Returns the services that `up` starts.
@@ -89,8 +136,13 @@ pub async fn up(client: &Client, project: &Project, args: &Up, progress: Progres
         ..WaitFlags::default()
     };
     let is_start_enough = !args.wait && !flags.rollback_on_failure;
-    let deployment =
+    let mut deployment =
         Deployment { is_start_enough, is_dry_run: dry_run, ..deployment(project, &args.create, progress, wait)? };
+    deployment.options.prune = project.removes_orphans(flags.remove_orphans);
+    deployment.options.stop_grace = args.timeout.grace();
+    if args.timeout.timeout.is_some() && !is_attached {
+        check_nodes(client, REPLACE_LEVEL).await?;
+    }
     if !is_attached {
         return deploy(client, project, flags, deployment).await;
     }
@@ -131,7 +183,7 @@ impl Session<'_> {
     async fn follow(&self, since: jiff::Timestamp) -> Result<()> {
         let Up { style, timestamps, .. } = *self.args;
         let logs = Logs { since: Some(since.to_string()), tail: "all".into(), style, timestamps, ..Logs::default() };
-        let mut printer = Printer::new(self.client, self.shown()?, &logs)?;
+        let mut printer = Printer::new(self.client, self.shown()?, &logs)?.with_stderr();
         let mut signals = Signals::ends()?;
         let result = tokio::select! {
             result = self.supervise(&mut signals) => result,
@@ -169,7 +221,7 @@ impl Session<'_> {
             },
         };
         let Some(code) = code else { return Ok(()) };
-        let order = Timeout { timeout: self.args.timeout }.order();
+        let order = self.args.timeout.order();
         tokio::select! {
             stopped = stop_services(self.client, self.project, &self.services, &order) => stopped?,
             _ = signals.next() => stop_services(self.client, self.project, &self.services, &kill_order()).await?,
@@ -217,9 +269,7 @@ impl Session<'_> {
                 }
             }
             let named = &self.args.create.deploy.services;
-            let is_awaited = |task: &&Task| {
-                named.is_empty() || self.args.attach_dependencies || named.iter().any(|key| key == task.spec.key())
-            };
+            let is_awaited = |task: &&Task| named.is_empty() || named.iter().any(|key| key == task.spec.key());
             let mut awaited = tasks.iter().filter(is_awaited);
             let is_idle = awaited.clone().any(|task| !self.ended.contains(&task.id)) && awaited.all(has_ended);
             idle_since = is_idle.then(|| idle_since.unwrap_or_else(Instant::now));

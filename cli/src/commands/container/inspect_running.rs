@@ -52,20 +52,29 @@ pub async fn stats(client: &Client, args: Stats) -> Result<()> {
     } else {
         args.containers.clone()
     };
-    let host_memory = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.memory;
-    let mut watched: Vec<Watched> = Vec::new();
-    let mut samples = SelectAll::new();
+    let mut all = Vec::new();
     for name in names {
         let here = known.containers.iter().find(|container| container.id == name || container.name == name);
         let (id, shown) = match here {
             Some(container) => (container.id.clone(), container.name.clone()),
             None => id_and_name(client, &name).await.unwrap_or_else(|| (name.clone(), name.clone())),
         };
-        if here.is_none_or(|container| matches!(container.state.as_str(), "running" | "paused")) {
-            let (call, place) = (ContainerCall::open(client, &name, What::Usage(UsageOrder {})).await?, watched.len());
+        let runs = here.is_none_or(|container| matches!(container.state.as_str(), "running" | "paused"));
+        all.push((Watched { asked: name.clone(), id, name: shown, ..Watched::default() }, runs.then_some(name)));
+    }
+    watch_usage(client, all, &args).await
+}
+
+/// Shows the usage of containers. Each one that runs comes with a name by which the cluster finds it.
+pub async fn watch_usage(client: &Client, containers: Vec<(Watched, Option<String>)>, args: &Stats) -> Result<()> {
+    let host_memory = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.memory;
+    let (mut watched, mut samples) = (Vec::new(), SelectAll::new());
+    for (place, (container, running)) in containers.into_iter().enumerate() {
+        if let Some(name) = running {
+            let call = ContainerCall::open(client, &name, What::Usage(UsageOrder {})).await?;
             samples.push(news(call).map(move |sample| (place, sample)).boxed());
         }
-        watched.push(Watched { asked: name, id, name: shown, ..Watched::default() });
+        watched.push(container);
     }
     hush();
     let list = ListArgs { format: args.format.clone(), quiet: false };

@@ -93,10 +93,11 @@ async fn services_beside(client: &Client, networks: &[NetworkNoun]) -> Result<Ve
 async fn ls(client: &Client, args: Ls) -> Result<()> {
     let filters = Filters::parse(&args.filter, &render::network::FILTERS)?;
     let local = local::all(client).await?;
-    let of_cluster = match filters.any("scope", |scope| !scope.eq_ignore_ascii_case("local")) {
+    let mut of_cluster = match filters.any("scope", |scope| !scope.eq_ignore_ascii_case("local")) {
         true => local::of_cluster(client).await?,
         false => Vec::new(),
     };
+    client.daemon().label_networks(&mut of_cluster).await;
     let services = services_beside(client, &of_cluster).await?;
     let held: Vec<NetworkId> = local.iter().filter(|l| !l.users.is_empty()).map(|l| l.network.id).collect();
     let is_used = |id: NetworkId| held.contains(&id) || services.iter().any(|view| is_on(view, id));
@@ -127,7 +128,9 @@ pub async fn shown(client: &Client, found: &Found, is_verbose: bool) -> Result<J
         Found::Cluster(network) => {
             let places = OnNetwork::all(network.id, &containers, &places(client, network).await?);
             let attached = if is_verbose { Some(attached(client, network).await?) } else { None };
-            docker_json::network(network, &places, attached.as_deref())
+            let mut labelled = [(**network).clone()];
+            client.daemon().label_networks(&mut labelled).await;
+            docker_json::network(&labelled[0], &places, attached.as_deref())
         }
     })
 }

@@ -235,7 +235,7 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
 }
 
 /// Applies an action to the latest version of a service. Returns the service's id and its new version.
-async fn act(client: &Client, service: &str, action: Action, accept_data: &[String]) -> Result<(ServiceId, u64)> {
+pub async fn act(client: &Client, service: &str, action: Action, accept_data: &[String]) -> Result<(ServiceId, u64)> {
     retry_stale(async || {
         let view = service_named(client, service).await?;
         let request = action.request(&view.service).map_err(Error::Usage)?;

@@ -48,6 +48,7 @@ async fn deploy(host: &Host, order: pb::CommitOrder) -> Result<()> {
         files: Vec::new(),
         env_files: spec.env_files.iter().map(PathBuf::from).collect(),
         profiles: spec.profiles.clone(),
+        selected: Vec::new(),
         is_strict: spec.flags.contains(&GitOption::Strict),
         env: follow.variables.clone(),
         is_checkout: true,

@@ -165,7 +165,7 @@ pub async fn after_deploy(
         && access::rights(client).await?.is_admin()
     {
         if !flags.quiet {
-            note("Backing up the migrated data\n");
+            note("Backing up the data of the new version\n");
         }
         return back_up_all(client, stack, &Waiting { detach: false, quiet: true, timeout: flags.timeout }).await;
     }

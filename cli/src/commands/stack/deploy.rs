@@ -13,7 +13,8 @@ use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::Starting;
 
 use super::history::Watch;
-use super::{data, diff, files, prepare};
+use super::summary::{self, Summary};
+use super::{data, diff, files, networks, prepare};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::Wanted;
 use crate::args::up::ProjectFlags;
@@ -23,9 +24,9 @@ use crate::commands::compose;
 use crate::commands::network::edge;
 use crate::commands::volume::data_checks::{ask, can_ask, confirm_left_data, warn_of_covered};
 use crate::confirm::is_confirmed;
-use crate::errors::Result;
+use crate::errors::{Error, Result};
 use crate::output::{line, note};
-use crate::wait::Awaited;
+use crate::wait::{Awaited, Deployed};
 
 /// The images that a deploy builds.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,6 +45,8 @@ pub struct Deployment {
     pub style: Style,
     /// The project's folders that become volumes first.
     pub to_volume: Vec<PathBuf>,
+    /// The selected services lose their unnamed volumes first.
+    pub renews_unnamed_volumes: bool,
     pub is_dry_run: bool,
     pub wait: WaitFlags,
     /// The command waits only until the containers have started.
@@ -59,6 +62,7 @@ impl Deployment {
             builds: Builds::All,
             style,
             to_volume: Vec::new(),
+            renews_unnamed_volumes: false,
             is_dry_run: false,
             wait,
             is_start_enough: false,
@@ -80,7 +84,7 @@ impl Deployment {
         Ok(Self {
             builds: if args.no_build { Builds::None } else { Builds::All },
             to_volume: args.project.to_volume.clone(),
-            ..Self::new(options, folder, Style::of(&args.progress, wait.quiet)?, wait)
+            ..Self::new(options, folder, Style::of_deploy(&args.progress, wait.quiet)?, wait)
         })
     }
 
@@ -93,6 +97,9 @@ impl Deployment {
     pub async fn plan(&self, client: &Client) -> Result<bool> {
         let prepared = prepare::folder(client, self).await?;
         self.to_volume.iter().for_each(|path| note(&format!("{} would become a volume\n", path.display())));
+        if self.renews_unnamed_volumes {
+            note("the unnamed volumes of the selected services would be deleted\n");
+        }
         diff::show(client, prepared.change, &prepared.hidden).await
     }
 
@@ -107,7 +114,9 @@ impl Deployment {
         if self.is_start_enough {
             self.wait.only_ready = Some(compose::awaited_by(&specs_of(&prepared.change)?));
         }
-        send(client, prepared, &folders, &self.wait).await
+        let mut renewed = if self.renews_unnamed_volumes { specs_of(&prepared.change)? } else { Vec::new() };
+        renewed.retain(|spec| self.options.selection.as_ref().is_none_or(|selection| selection.names(spec)));
+        send(client, prepared, &DataSteps { folders, renewed }, &self.wait).await
     }
 }
 
@@ -135,8 +144,17 @@ pub fn specs_of(change: &pb::StackChange) -> Result<Vec<ServiceSpec>> {
     Ok(Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?)
 }
 
-/// Asks the questions of a deploy, turns these folders into volumes, sends it, and waits for its services.
-pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait: &WaitFlags) -> Result<()> {
+/// What happens to data just before a deploy.
+#[derive(Default)]
+pub struct DataSteps {
+    /// These folders become volumes.
+    folders: Vec<PathBuf>,
+    /// These services lose their unnamed volumes.
+    renewed: Vec<ServiceSpec>,
+}
+
+/// Asks the questions of a deploy, takes the steps with its data, sends it, and waits for its services.
+pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: &WaitFlags) -> Result<()> {
     let mut change = prepared.change;
     if let Some(ports) = prepared.public_ports
         && !is_confirmed(&ports.question, "x-rswarm: {port_site: ...}")?
@@ -144,49 +162,87 @@ pub async fn send(client: &Client, prepared: Prepared, folders: &[PathBuf], wait
         ports.decline(&mut change);
     }
     ask(&prepared.questions)?;
-    let plan = async { Ok(client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?.services) };
-    let answers = confirm_left_data(plan, &change.accept_data).await?;
+    let specs = specs_of(&change)?;
+    let is_project = specs.iter().any(ServiceSpec::is_compose);
+    let changes_network = is_project && networks::has_changed_network(client, &change).await?;
+    let (mut plan, mut refusal) = (None, None);
+    if can_ask() || summary::is_wanted(wait) || changes_network {
+        // Old managers have no plans, and a deploy that fails by itself is recorded.
+        match client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await {
+            Ok(found) => plan = Some(found),
+            Err(error) => refusal = Some(error).filter(|_| changes_network),
+        }
+    }
+    let summary =
+        plan.as_ref().filter(|_| summary::is_wanted(wait)).map(|plan| Summary::of(plan, &specs)).transpose()?;
+    let pb::StackPlan { services, on_replaced_networks, .. } = plan.unwrap_or_default();
+    let answers = confirm_left_data(async { Ok(services) }, &change.accept_data).await?;
     change.accept_data.extend(answers);
     let watch = match change.rolls_back_on_failure {
         true => Some(Watch::prepare(client, &change.name).await?),
         false => None,
     };
     let client = &client.making(change.networks.iter().filter_map(|network| network.spec.as_ref()));
-    let specs = specs_of(&change)?;
     let (name, protects) =
         (change.name.clone(), !["", rswarm_types::stack::NO_BACKUP].contains(&change.backup.as_str()));
-    for folder in folders {
+    for folder in &steps.folders {
         // The plan comes first, so that a refused deploy copies no folder.
         client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
         data::convert(client, &name, folder, wait)
             .await
             .inspect_err(|_| note("nothing is deployed yet; repeat this command to go on\n"))?;
     }
-    let answer = client.change(change, async |mut c, r| c.deploy_stack(r).await).await?;
+    let mut renewal = Ok(());
+    if !steps.renewed.is_empty() {
+        // The plan comes first, so that a refused deploy deletes nothing.
+        client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await?;
+        let removed = compose::remove_owners_of_unnamed_volumes(client, &name, &steps.renewed).await?;
+        // The services must come back even if a volume stays.
+        renewal = compose::remove_volumes(client, &Default::default(), &removed).await;
+    }
+    let deployed = Deployed {
+        stack: name.clone(),
+        files: change.source.as_ref().map(|source| source.compose.join(", ")).unwrap_or_default(),
+        suggests_rollback: !change.rolls_back_on_failure && on_replaced_networks.is_empty(),
+        is_brief: summary.is_some(),
+    };
+    let (wait, grace) = (&WaitFlags { deploy: Some(deployed), ..wait.clone() }, Wire::from_pb(change.stop_grace)?);
+    let deploy = client.change(change, async |mut c, r| c.deploy_stack(r).await);
+    let answer = networks::without(client, (&name, &on_replaced_networks), grace, deploy).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
-    let awaited = tell(&answer)?;
+    refusal.iter().for_each(|error| note(&format!("warning: the networks cannot be replaced: {error}\n")));
+    let awaited = if summary.is_some() { awaited(&answer)? } else { tell(&answer)? };
     answer.notes.iter().for_each(|text| note(&format!("note: {text}\n")));
     if !answer.unprotected.is_empty() {
         note(&format!(
-            "note: these volumes have no backup: {}\n      \
+            "note: this data has no backup: {}\n      \
              create a target with rswarm backup-target create, and deploy with --backup TARGET\n",
             answer.unprotected.join(", ")
         ));
     }
     if wait.detach {
-        return Ok(());
+        return summary.map_or(Ok(()), |summary| summary.print_unfinished()).and(renewal);
     }
     let converged = match watch {
         Some(watch) => watch.follow(client, answer.version, &awaited, &specs, wait).await,
         None => edge::converge(client, &awaited, &specs, wait).await,
     };
+    match &summary {
+        Some(summary) if matches!(converged, Ok(true)) => summary.print(client, &name).await?,
+        Some(summary) => summary.print_unfinished()?,
+        None => {}
+    }
     for request in prepared.late_tags {
         // The node refuses the tag if no task has downloaded the image there. The deploy does not need it.
-        super::prepare::pull(client, request, true).await;
+        drop(super::prepare::pull(client, request, true).await);
     }
     warn_of_covered(client, &specs).await;
     // After Ctrl-C, a backup could save a migration halfway.
-    if converged? { data::after_deploy(client, &name, &specs, protects, wait).await } else { Ok(()) }
+    let done = match converged {
+        Ok(true) => data::after_deploy(client, &name, &specs, protects, wait).await,
+        ended => ended.map(drop),
+    };
+    Error::gather(renewal.err().into_iter().chain(done.err()).collect())
 }
 
 pub fn id_of(named: &Named) -> Result<String> {
@@ -196,20 +252,12 @@ pub fn id_of(named: &Named) -> Result<String> {
 
 /// Prints what was done, in Docker's words, and returns the services to wait for.
 pub fn tell(answer: &pb::StackAnswer) -> Result<Vec<Awaited>> {
-    let version = Some(answer.version).filter(|version| *version > 0);
-    let mut awaited = Vec::new();
     for outcome in answer.outcomes.iter().filter_map(|o| o.outcome.as_ref()) {
         match outcome {
             Outcome::NetworkCreated(named) => line(&format!("Creating network {}", named.name))?,
-            Outcome::ServiceCreated(named) => {
-                line(&format!("Creating service {}", named.name))?;
-                awaited.push(Awaited { id: id_of(named)?, name: named.name.clone(), version });
-            }
+            Outcome::ServiceCreated(named) => line(&format!("Creating service {}", named.name))?,
             Outcome::ServiceUpdated(named) => {
-                let id = id_of(named)?;
-                line(&format!("Updating service {} (id: {id})", named.name))?;
-                // Also wait for services that did not change, because they may never have started.
-                awaited.push(Awaited { id, name: named.name.clone(), version });
+                line(&format!("Updating service {} (id: {})", named.name, id_of(named)?))?
             }
             Outcome::ServiceRemoved(named) => line(&format!("Removing service {}", named.name))?,
             Outcome::NetworkRemoved(named) => line(&format!("Removing network {}", named.name))?,
@@ -224,5 +272,15 @@ pub fn tell(answer: &pb::StackAnswer) -> Result<Vec<Awaited>> {
             }
         }
     }
-    Ok(awaited)
+    awaited(answer)
+}
+
+/// Returns the deployed services. The unchanged ones count too, because they may never have started.
+fn awaited(answer: &pb::StackAnswer) -> Result<Vec<Awaited>> {
+    let version = Some(answer.version).filter(|version| *version > 0);
+    let deployed = answer.outcomes.iter().filter_map(|own| match own.outcome.as_ref()? {
+        Outcome::ServiceCreated(named) | Outcome::ServiceUpdated(named) => Some(named),
+        _ => None,
+    });
+    deployed.map(|named| Ok(Awaited { id: id_of(named)?, name: named.name.clone(), version })).collect()
 }

@@ -57,13 +57,12 @@ fn read_all(mut file: impl Read) -> std::io::Result<Vec<u8>> {
 /// Passes the compose files to `load`. With `home`, they have Compose's meaning.
 pub fn with_files<T>(
     name: &str,
-    args: &Files,
-    files: &[ComposeFile],
+    folder: &Folder,
     home: Option<Home>,
     load: impl FnOnce(&Input<'_>) -> std::result::Result<T, Vec<StackError>>,
 ) -> Result<T> {
     let compose = home.map(|home| Compose { home, look: &project_files::look, pack: &project_files::pack });
-    load(&folder(args, files).input(name, compose.as_ref(), &read)).map_err(file_errors)
+    load(&folder.input(name, compose.as_ref(), &read)).map_err(file_errors)
 }
 
 /// Returns a project with the variables of this process.
@@ -76,6 +75,7 @@ pub fn folder(args: &Files, files: &[ComposeFile]) -> Folder {
         files: files.to_vec(),
         env_files: args.env_file.clone(),
         profiles: args.profile.clone(),
+        selected: Vec::new(),
         is_strict: args.strict,
         env,
         is_checkout: false,
@@ -98,10 +98,10 @@ pub fn login(image: &str) -> std::result::Result<String, Status> {
 pub fn config(args: &Config) -> Result<()> {
     let is_interpolated = !args.skip_interpolation;
     let home = args.files.compose.then(|| Home { is_here: true, node_name: "this node".into(), ..Home::default() });
-    let files = compose_files(&args.files.compose_file)?;
-    let project = with_files("stack", &args.files, &files, None, |input| Ok(rswarm_stack::project_name(input)))?;
+    let folder = folder(&args.files, &compose_files(&args.files.compose_file)?);
+    let project = with_files("stack", &folder, None, |input| Ok(rswarm_stack::project_name(input)))?;
     let name = project.filter(|name| args.files.compose && !name.is_empty()).unwrap_or_else(|| "stack".to_owned());
-    let config = with_files(&name, &args.files, &files, home, |input| rswarm_stack::config(input, is_interpolated))?;
+    let config = with_files(&name, &folder, home, |input| rswarm_stack::config(input, is_interpolated))?;
     config.warnings.iter().for_each(|warning| note(&shortened(&format!("{warning}\n"))));
     out(&config.text)
 }

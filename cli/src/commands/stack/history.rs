@@ -75,7 +75,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         line(&format!("Rolling back stack {} to deploy {}", args.stack, answer.restores))?;
     }
     let awaited = tell(&answer)?;
-    let WaitFlags { detach, quiet, timeout, only_ready: _ } = args.wait;
+    let WaitFlags { detach, quiet, timeout, .. } = args.wait;
     let wait = crate::args::cluster_volume::Waiting { detach, quiet, timeout };
     let mut errors = Vec::new();
     if let Some(restores) = &restores {
@@ -113,7 +113,7 @@ async fn updates(client: &Client, stack: &str) -> Result<(Vec<u64>, bool)> {
     Ok((all.iter().map(|view| view.service.spec_version).collect(), is_paused))
 }
 
-async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
+pub async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
     let history = client.read(reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
     Ok(Wire::from_pb(history.deploys)?)
 }

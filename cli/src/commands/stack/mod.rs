@@ -1,5 +1,6 @@
 //! The `stack` commands.
 
+mod addresses;
 pub(super) mod build;
 pub(super) mod commit;
 pub(super) mod data;
@@ -10,10 +11,12 @@ pub(super) mod git;
 pub(super) mod history;
 pub(super) mod home;
 pub(super) mod list;
+mod networks;
 pub(super) mod prepare;
 pub(super) mod remove;
 pub(super) mod restore;
 pub(super) mod source;
+mod summary;
 pub(super) mod swarm_import;
 pub(super) mod up;
 

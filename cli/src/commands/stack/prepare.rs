@@ -16,7 +16,7 @@ use crate::client::{Client, NO_ANSWER};
 use crate::commands::docker_project::Arrival;
 use crate::commands::{docker_project, services_of_stack};
 use crate::errors::{Error, Result, shortened};
-use crate::output::note;
+use crate::output::{is_for_person, note};
 use crate::patience::waits_for;
 use crate::view::ServiceView;
 
@@ -58,20 +58,24 @@ impl CommandLine<'_> {
 }
 
 /// Asks this node for a project's image, and returns its id.
-pub(super) async fn pull(client: &Client, request: pb::PullImageRequest, is_quiet: bool) -> Option<String> {
+pub(super) async fn pull(
+    client: &Client,
+    request: pb::PullImageRequest,
+    is_quiet: bool,
+) -> std::result::Result<String, Status> {
     let name = request.reference.split('@').next().unwrap_or_default().to_owned();
-    let mut progress = client.daemon().node(request, |mut c, r| async move { c.pull_image(r).await }).await.ok()?;
+    let mut progress = client.daemon().node(request, |mut c, r| async move { c.pull_image(r).await }).await?;
     let mut is_told = is_quiet;
-    loop {
-        let step = progress.message().await.ok()??;
+    while let Some(step) = progress.message().await? {
         if !step.done.is_empty() {
-            return Some(step.done);
+            return Ok(step.done);
         }
         waits_for(format!("the download of {name} has not ended yet"));
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut is_told, true) && !is_for_person() {
             note(&format!("Pulling image {name}\n"));
         }
     }
+    Err(Status::unavailable("the daemon has ended the download"))
 }
 
 fn print(notes: &mut Vec<String>) {
@@ -140,7 +144,16 @@ impl Caller for CommandLine<'_> {
     }
 
     async fn pull(&self, request: pb::PullImageRequest) -> Option<String> {
-        pull(self.client, request, self.local.is_some_and(|local| local.wait.quiet)).await
+        let name = request.reference.split('@').next().unwrap_or_default().to_owned();
+        let may_download = request.project.is_some_and(|own| own.may_download);
+        let pulled = pull(self.client, request, self.local.is_some_and(|local| local.wait.quiet)).await;
+        if let Some(status) = pulled.as_ref().err().filter(|_| may_download) {
+            note(&format!(
+                "warning: cannot pull {name} with your login, so its tasks try that: {}\n",
+                status.message()
+            ));
+        }
+        pulled.ok()
     }
 
     async fn build(&self, stack: &mut Stack, present: &[ServiceView]) -> Result<Option<Images>> {

@@ -16,7 +16,7 @@ use crate::args::stack::Rm;
 use crate::client::{Client, reference};
 use crate::commands::some_nodes;
 use crate::errors::{Error, Result};
-use crate::output::note;
+use crate::output::{is_for_person, line, note};
 use crate::patience::waits_for;
 use crate::view::{NodeView, Progress};
 
@@ -34,7 +34,7 @@ pub async fn rm(client: &Client, args: Rm) -> Result<()> {
         match client.change(reference(stack), async |mut c, r| c.remove_stack(r).await).await {
             Ok(answer) if answer.outcomes.is_empty() => note_nothing(stack),
             Ok(answer) => {
-                tell(&answer)?;
+                if is_for_person() { tell_removed(stack, &answer) } else { tell(&answer).map(drop) }?;
                 if !args.detach {
                     gone(client, &answer.outcomes).await?;
                 }
@@ -48,6 +48,20 @@ pub async fn rm(client: &Client, args: Rm) -> Result<()> {
         }
     }
     Error::gather(failed)
+}
+
+/// Names only the services, as the files do. Their networks and secrets are mostly rswarm's own.
+fn tell_removed(stack: &str, answer: &pb::StackAnswer) -> Result<()> {
+    let services = answer.outcomes.iter().filter_map(|own| match &own.outcome {
+        Some(Outcome::ServiceRemoved(named)) => {
+            Some(named.name.strip_prefix(&format!("{stack}_")).unwrap_or(&named.name))
+        }
+        _ => None,
+    });
+    match Vec::from_iter(services).join(", ") {
+        names if names.is_empty() => tell(answer).map(drop),
+        names => line(&format!("Removing {names}")),
+    }
 }
 
 /// Waits until the removed services are gone, which means that their tasks have stopped.

@@ -157,7 +157,7 @@ pub async fn edit(client: &Client, args: Edit) -> Result<()> {
         if asks && !is_confirmed("Deploy this?", "--yes")? {
             return Err(Error::Failed("nothing was deployed".into()));
         }
-        super::send(client, prepared, &[], &args.wait).await
+        super::send(client, prepared, &Default::default(), &args.wait).await
     }
     .await;
     if let Some(draft) = draft {

@@ -56,7 +56,7 @@ impl Project {
             project_name: Some(self.name.clone()),
             project_directory: Some(self.folder.clone()),
             env_file: self.env_files.clone(),
-            profile: Vec::new(),
+            ..flags::Project::default()
         };
         compose::Project::open(&flags, &self.created)
     }

@@ -98,7 +98,8 @@ wire_struct!(SlotFailure => pb::SlotFailure { at; slot });
 wire_struct!(Tally => pb::Tally { requests, errors });
 wire_struct!(Trial => pb::Trial { is_promoted, since, counted_at, unanswered_at_start; canaries, old });
 wire_struct!(UpdateStatus => pb::UpdateStatus {
-    state, message, started, last_slot, started_at, completed_at, failures, trial, rejected, placed, result
+    state, message, started, last_slot, started_at, completed_at, failures, trial, rejected, placed, result,
+    stop_grace
 });
 wire_struct!(Rebalance => pb::Rebalance { started, limit, moved, is_over, message });
 wire_struct!(Revision => pb::Revision { number, replaced_at, was_up, author; spec });
@@ -116,15 +117,20 @@ impl crate::Wire for RunState {
     type Pb = Option<pb::RunState>;
 
     fn to_pb(&self) -> Self::Pb {
-        let Self { is_stopped, restarted, order } = self;
-        let own = || pb::RunState { is_stopped: *is_stopped, restarted: restarted.0, order: Some(order.to_pb()) };
+        let Self { is_stopped, restarted, order, is_restart } = self;
+        let own = || pb::RunState {
+            is_stopped: *is_stopped,
+            restarted: restarted.0,
+            order: Some(order.to_pb()),
+            is_restart: *is_restart,
+        };
         (*self != Self::default()).then(own)
     }
 
     fn from_pb(pb: Self::Pb) -> Result<Self, crate::WireError> {
-        let pb::RunState { is_stopped, restarted, order } = pb.unwrap_or_default();
+        let pb::RunState { is_stopped, restarted, order, is_restart } = pb.unwrap_or_default();
         let order = crate::Wire::from_pb(order.unwrap_or_default())?;
-        Ok(Self { is_stopped, restarted: rswarm_types::TimestampMs(restarted), order })
+        Ok(Self { is_stopped, restarted: rswarm_types::TimestampMs(restarted), order, is_restart })
     }
 }
 

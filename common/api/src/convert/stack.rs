@@ -17,7 +17,7 @@ wire_enum!(StackVerb {
 wire_enum!(Starting { Keep = 0, All = 1, None = 2 });
 wire_struct!(StackRecord => pb::StackRecord {
     name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,
-    port_sites, left_ports, last_backups, copied_volumes, removed, source_files
+    port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files
 });
 wire_struct!(RemovedGroup => pb::RemovedGroup { volumes, target, repositories, node, writers });
 wire_struct!(ProjectOrigin => pb::ProjectOrigin { host, folder, identity });

@@ -181,6 +181,7 @@ fn full_spec() -> ServiceSpec {
             key: text("w.eb"),
             container_name: text("www"),
             restarts_with: vec![text("db")],
+            exposed: vec![text("80/tcp")],
         }),
         one_off: Some(OneOff { service: text("app"), is_removed_at_end: true, is_attached: true }),
         is_stateful: true,

@@ -123,7 +123,8 @@ pub(super) fn placeholders(name: &str, files: Option<&StackSource>, home: Option
         return Stack::default();
     }
     // The last deploy may have had Swarm's meaning.
-    source::load(name, files, home).or_else(|_| source::load(name, files, None)).unwrap_or_default().0
+    let loaded = source::load(name, files, home.clone()).or_else(|_| source::load(name, files, None));
+    loaded.ok().map(|(stack, _)| stack).or_else(|| source::load_unchecked(name, files, home)).unwrap_or_default()
 }
 
 /// Leaves everything with a hidden value as it is in the cluster. No placeholder may become a password.

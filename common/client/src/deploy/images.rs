@@ -65,6 +65,9 @@ impl Daemon {
         let unbuilt: Vec<Build> =
             stack.builds.iter().filter(|build| !found.contains_key(&build.image)).filter(is_used).cloned().collect();
         found.extend(self.built_earlier(&unbuilt, settling, notes).await?);
+        for id in stack.services.iter().map(|spec| &spec.task.container.image).filter(|image| is_image_id(image)) {
+            found.insert(id.clone(), Resolution::Held(self.image_with_id(id, notes).await?));
+        }
         let names = stack.services.iter().map(|spec| ImageName::of(&spec.task.container.image).name).collect();
         let records = if settling.lookup == Lookup::Never { Vec::new() } else { self.tags(&stack.name, names).await? };
         let (mut logins, mut searched, mut kept) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
@@ -88,14 +91,16 @@ impl Daemon {
                             self.held_image(image, notes).await?.map(|held| (image.clone(), Resolution::Held(held))),
                         );
                     }
-                    let is_missing = !found.contains_key(image) && known.running.is_none() && known.recorded.is_none();
-                    if is_missing && pull == Some(&Pull::Never) {
+                    let is_unknown = !found.contains_key(image) && known.recorded.is_none();
+                    if is_unknown && known.running.is_none() && pull == Some(&Pull::Never) {
                         return Err(Status::not_found(format!(
                             "no node has the image {image}, and the pull policy of {} is never; load, build or pull it",
                             spec.name
                         )));
                     }
-                    is_missing
+                    // A service without a digest has never got its image, for example because the login was missing.
+                    let has_version = known.running.is_some_and(|old| old.task.container.image.contains('@'));
+                    is_unknown && !has_version && pull != Some(&Pull::Never)
                 }
             };
             if is_asked && !logins.contains_key(image) {
@@ -115,6 +120,15 @@ impl Daemon {
         };
         notes.extend(found.warnings.iter().map(|warning| format!("warning: {warning}")));
         Held::of(found).map(Some)
+    }
+
+    /// Returns this node's image with an id, under a name by which the other nodes can get it.
+    async fn image_with_id(&self, id: &str, notes: &mut Vec<String>) -> Result<Held, Status> {
+        let details = self.node(reference(id), |mut c, r| async move { c.inspect_image(r).await }).await?;
+        let image = details.image.unwrap_or_default();
+        let lacks_name = || Status::not_found(format!("the image {id} needs a name: rswarm tag {id} NAME"));
+        let name = ImageName::of(image.tags.iter().chain(&image.digests).next().ok_or_else(lacks_name)?).name;
+        self.held_image(&format!("{name}@{}", details.manifest), notes).await?.ok_or_else(lacks_name)
     }
 
     /// Finds the images of services without `image:` on the nodes. Their name STACK_SERVICE must never be looked up on
@@ -144,6 +158,11 @@ impl Daemon {
         }
         Ok(images)
     }
+}
+
+fn is_image_id(text: &str) -> bool {
+    let digits = text.strip_prefix("sha256:").unwrap_or(text);
+    digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Returns the current spec of a build's service, if the service was deployed with this build's image name.

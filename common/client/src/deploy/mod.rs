@@ -192,6 +192,8 @@ pub fn request(
         starting: options.starting.to_pb(),
         others: Vec::new(),
         takeover: options.takeover.to_pb(),
+        replaced_networks: Vec::new(),
+        stop_grace: options.stop_grace.to_pb(),
     })
 }
 
@@ -255,6 +257,11 @@ impl<C: Caller> Preparation<'_, C> {
             stack.pulls = stack.services.iter().map(|spec| (spec.task.container.image.clone(), pull)).collect();
         }
         let others = options.selection.as_ref().map_or(Ok(Vec::new()), |own| own.apply(&mut stack, &present))?;
+        let missing = daemon.missing_networks(&stack).await?;
+        if !missing.is_empty() {
+            return Err(Reason::Cluster(missing));
+        }
+        daemon.check_levels(&checks::levels(&stack)).await?;
         if !others.is_empty() || options.starting == Starting::None {
             daemon.check_levels(&[COMMANDS_LEVEL]).await?;
         }
@@ -420,15 +427,11 @@ impl<C: Caller> Preparation<'_, C> {
             if self.options.selection.is_none() {
                 checks::check_profiles(stack, present)?;
             }
-        } else if is_whole {
+        } else if is_whole && !self.options.ignores_orphans {
             checks::note_orphans(stack, present, &mut self.notes);
         }
         self.caller.check(stack, present, &mut self.notes).await.map_err(Reason::Caller)?;
-        let missing = self.daemon.missing_networks(stack).await?;
-        if !missing.is_empty() {
-            return Err(Reason::Cluster(missing));
-        }
-        Ok(self.daemon.check_levels(&checks::levels(stack)).await?)
+        Ok(())
     }
 
     fn origin(&self) -> Option<rswarm_types::stack::ProjectOrigin> {

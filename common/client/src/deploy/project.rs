@@ -31,6 +31,7 @@ pub struct Folder {
     pub files: Vec<ComposeFile>,
     pub env_files: Vec<PathBuf>,
     pub profiles: Vec<String>,
+    pub selected: Vec<String>,
     pub is_strict: bool,
     pub env: BTreeMap<String, String>,
     /// The folder is a commit of the stack's repository. `env` then has only the variables outside Git.
@@ -45,8 +46,8 @@ impl Folder {
         compose: Option<&'a Compose<'a>>,
         read: &'a rswarm_stack::Reader<'a>,
     ) -> Input<'a> {
-        let Self { files, env_files, profiles, is_strict, env, is_checkout: _ } = self;
-        Input { name, files, env_files, profiles, is_strict: *is_strict, compose, env, read }
+        let Self { files, env_files, profiles, selected, is_strict, env, is_checkout: _ } = self;
+        Input { name, files, env_files, profiles, selected, is_strict: *is_strict, compose, env, read }
     }
 }
 
@@ -75,6 +76,10 @@ pub struct Options {
     /// The command that a refusal advises for the variables that the commit lacks.
     pub set_with: rswarm_types::follow::SetWith,
     pub force_recreate: bool,
+    /// Overrides the grace period of the containers that the deploy replaces.
+    pub stop_grace: Option<std::time::Duration>,
+    /// No warning names the services that are not in the files.
+    pub ignores_orphans: bool,
     /// [`Caller::locate`] chooses a new home, so the old one may be gone.
     pub replaces_home: bool,
     /// Whether the cluster stores the logins, so that nodes can pull the images.

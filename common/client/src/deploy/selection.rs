@@ -26,11 +26,12 @@ pub struct Selection {
 
 impl Selection {
     /// Returns whether the user has named a service, or no service at all.
-    pub(super) fn names(&self, spec: &ServiceSpec) -> bool {
+    #[must_use]
+    pub fn names(&self, spec: &ServiceSpec) -> bool {
         self.services.is_empty() || self.services.iter().any(|key| key == spec.key())
     }
 
-    /// Removes the other services from a stack, with the builds and files that only they need, and returns them.
+    /// Removes the other services from a stack, with the builds, files and networks that only they need, and returns them.
     pub(super) fn apply(&self, stack: &mut Stack, present: &[ServiceView]) -> Result<Vec<ListedService>, Status> {
         self.scale(stack)?;
         let named = stack.services.iter().filter(|spec| self.names(spec)).map(|spec| spec.name.clone());
@@ -51,6 +52,8 @@ impl Selection {
             specs.iter().flat_map(|spec| &spec.task.container.files).any(|file| file.source == *name)
         };
         stack.payloads.retain(|new| uses(specs, &new.spec.name) || !uses(&others, &new.spec.name));
+        let is_joined = |name: &str| specs.iter().flat_map(|spec| &spec.task.networks).any(|own| own.target == name);
+        stack.networks.retain(|network| is_joined(network.name()));
         let of_profiles = super::members(&stack.name, present).filter(|spec| stack.skipped.contains(&spec.name));
         others.extend(of_profiles.cloned());
         Ok(others.iter().map(listed).collect())

@@ -30,8 +30,9 @@ pub fn project_text(
     form: crate::ConfigForm<'_>,
     report: &mut Report<'_>,
 ) -> String {
-    let (mut tree, mut out) = (merged(project, input, form.is_interpolated, report), String::new());
-    if form.is_interpolated {
+    let mut tree = report.only_if(form.is_checked, |report| merged(project, input, form.is_interpolated, report));
+    let mut out = String::new();
+    if form.is_interpolated && form.is_normalised {
         compose::normalise(&project.context(input), &mut tree, form.services, report);
     }
     if form.is_json {

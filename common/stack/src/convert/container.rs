@@ -146,7 +146,7 @@ fn healthcheck(path: &str, node: &Node, report: &mut Report<'_>) -> Healthcheck 
         }
     }
     if is_disabled {
-        if let Some(test) = node.get("test") {
+        if let Some(test) = node.get("test").filter(|_| !report.is_compose) {
             report.error(test.place, format!("{path}: test and disable cannot be set at the same time"));
         }
         return Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() };

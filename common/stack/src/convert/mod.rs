@@ -1,6 +1,6 @@
 //! Converts the merged tree of a stack to specs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use rswarm_types::spec::STACK_LABEL;
@@ -9,7 +9,8 @@ use crate::Stack;
 use crate::folder::{FileName, Folder};
 use crate::keys;
 use crate::report::{Report, is_extension};
-use crate::tree::{Node, Value};
+use crate::selection;
+use crate::tree::{Entry, Node, Value};
 
 mod autoscale;
 pub mod build;
@@ -40,9 +41,23 @@ pub struct Context<'a> {
     pub compose: Option<&'a crate::Compose<'a>>,
     /// The caller's environment variables.
     pub env: &'a BTreeMap<String, String>,
+    /// The variables of included projects that are the content of their secrets and configs.
+    pub for_payloads: &'a BTreeMap<String, String>,
+    /// The keys of the services that the command needs; `None` = all.
+    pub needed: Option<&'a BTreeSet<String>>,
 }
 
 impl Context<'_> {
+    fn needs(&self, service: &Entry) -> bool {
+        self.needed.is_none_or(|needed| needed.contains(&service.key))
+    }
+
+    /// Returns whether a top-level object must be valid. Compose checks only those that its services use.
+    fn needs_object(&self, tree: &Node, settings: &[&str], key: &str) -> bool {
+        let mut services = tree.get("services").map_or(&[][..], Node::entries).iter();
+        self.compose.is_none() || services.any(|own| self.needs(own) && selection::mentions(&own.value, settings, key))
+    }
+
     /// Returns the full name of one of the stack's objects.
     fn scoped(&self, name: &str) -> String {
         format!("{}_{name}", self.name)
@@ -96,7 +111,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
             _ => {}
         }
     }
-    let mut networks = networks::declared(context, tree.get("networks"), report);
+    let mut networks = networks::declared(context, tree, report);
     let volumes = volumes::declared(context, tree.get("volumes"), report);
     let (mut payloads, names) = payloads::declared(context, tree, report);
     let (mut services, mut builds, mut pulls) = (Vec::new(), Vec::new(), BTreeMap::new());
@@ -104,8 +119,12 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
         let surroundings = build::Surroundings { services: node, payloads: &payloads, names: &names };
         for entry in report.any_map("services", node) {
             if !is_extension(&entry.key) {
-                services.extend(service::service(context, entry, &mut networks, &volumes, &names, report));
-                builds.extend(build::build(context, entry, &surroundings, report));
+                // Without this error, the service would count as an orphan.
+                let has_no_settings = !matches!(entry.value.value, Value::Map(_));
+                report.only_if(context.needs(entry) || has_no_settings, |report| {
+                    services.extend(service::service(context, entry, &mut networks, &volumes, &names, report));
+                    builds.extend(build::build(context, entry, &surroundings, report));
+                });
             }
         }
         depend::connect(context, node, &mut services, report);

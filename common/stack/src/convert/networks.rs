@@ -58,7 +58,7 @@ struct Declared {
 }
 
 /// Reads the top-level key `networks`.
-pub fn declared(context: &Context<'_>, node: Option<&Node>, report: &mut Report<'_>) -> Networks {
+pub fn declared(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Networks {
     let own = NetworkSpec {
         name: context.scoped(DEFAULT),
         labels: context.labelled(BTreeMap::new()),
@@ -66,9 +66,10 @@ pub fn declared(context: &Context<'_>, node: Option<&Node>, report: &mut Report<
     };
     let mut declared =
         BTreeMap::from([(DEFAULT.to_owned(), Declared { network: StackNetwork::Own(own), is_used: false })]);
-    if let Some(node) = node.filter(|node| node.value != Value::Null) {
+    if let Some(node) = tree.get("networks").filter(|node| node.value != Value::Null) {
         for entry in report.any_map("networks", node) {
-            let network = network(context, entry, report);
+            let is_needed = entry.key == DEFAULT || context.needs_object(tree, &["networks"], &entry.key);
+            let network = report.only_if(is_needed, |report| network(context, entry, report));
             declared.insert(entry.key.clone(), Declared { network, is_used: false });
         }
     }

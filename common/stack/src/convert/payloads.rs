@@ -59,10 +59,14 @@ pub fn declared(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> 
             let path = format!("{section}.{}", entry.key);
             let name = if entry.value.value == Value::Null { None } else { external_name(&path, entry, report) };
             let name = name.unwrap_or_else(|| {
-                let new = own(context, &path, kind, entry, report);
-                let name = new.spec.name.clone();
-                made.push(new);
-                name
+                let is_needed = context.needs_object(tree, &[section, "build", super::EXTENSION], &entry.key);
+                report.only_if(is_needed, |report| {
+                    let new = own(context, &path, kind, entry, report);
+                    let name = new.spec.name.clone();
+                    // The cluster keeps what it has in place of a content that no service needs, and that is unreadable.
+                    made.extend((is_needed || !report.has_errors()).then_some(new));
+                    name
+                })
             });
             names.insert((kind, entry.key.clone()), name);
         }
@@ -102,7 +106,7 @@ fn own(context: &Context<'_>, path: &str, kind: PayloadKind, entry: &Entry, repo
             "content" => content.bytes = report.text(&path, value).unwrap_or_default().into_bytes().into(),
             "environment" => {
                 let Some(name) = report.text(&path, value) else { continue };
-                match context.env.get(&name) {
+                match context.env.get(&name).or_else(|| context.for_payloads.get(&name)) {
                     Some(text) => content.bytes = text.as_bytes().into(),
                     None => report.error(value.place, format!("{path}: variable {name} is not set")),
                 }

@@ -111,7 +111,10 @@ pub fn mounts(
             let short =
                 item.scalar().filter(|_| context.compose.is_some()).and_then(|text| parse_compose_volume(text).ok());
             for option in short.into_iter().flat_map(|short| short.unknown) {
-                report.error(item.place, format!("{path}: unknown option \"{option}\"; did you mean ro or rw?"));
+                report.warn_at(
+                    item.place,
+                    &format!("{path}: ignoring the unknown option \"{option}\"; did you mean ro or rw?"),
+                );
             }
             origins.add("mount", &mount.target, item.place);
             mount.bind.create_source |=

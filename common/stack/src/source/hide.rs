@@ -38,7 +38,8 @@ fn is_variable(text: &str) -> bool {
 
 pub fn secrets(source: &mut StackSource, project: &Project, input: &Input<'_>, stack: &Stack) {
     let (mut files, mut variables) = (Supplies::new(), Supplies::new());
-    let mut used: BTreeSet<String> = ["COMPOSE_PROFILES", "COMPOSE_PROJECT_NAME"].map(str::to_owned).into();
+    let mut used: BTreeSet<String> =
+        ["COMPOSE_PROFILES", "COMPOSE_PROJECT_NAME", crate::COMPATIBILITY].map(str::to_owned).into();
     for (name, is_secret) in [("secrets", true), ("configs", false)] {
         for entry in section(&project.tree, name) {
             if let Some(path) =

@@ -85,9 +85,10 @@ pub fn record(input: &Input<'_>) -> Loaded {
     source.env_files = input.env_files.iter().map(|path| key(&start, path)).collect();
     hide::secrets(&mut source, &project, input, &stack);
     let size = source.files.values().map(Vec::len).chain(source.variables.values().map(String::len)).sum::<usize>();
+    let load_again = |kept: &Input<'_>| crate::load(&Input { selected: input.selected, ..*kept });
     let why = if size > SOURCE_BYTES_MAX {
         format!("they have more than {} KiB", SOURCE_BYTES_MAX >> 10)
-    } else if with_input(input.name, &source, compose.map(|own| own.home), &Uploads::NONE, crate::load)
+    } else if with_input(input.name, &source, compose.map(|own| own.home), &Uploads::NONE, load_again)
         .is_ok_and(|again| is_alike(again, &stack))
     {
         return Ok((stack, Some(source)));
@@ -127,12 +128,19 @@ pub fn all_variables(source: &StackSource) -> BTreeMap<String, String> {
     with_input("stack", source, None, &Uploads::NONE, read).ok().flatten().unwrap_or_else(|| source.variables.clone())
 }
 
+/// Loads as much as possible of a project that was deployed for some of its services, because the others may be invalid.
+#[must_use]
+pub fn load_unchecked(name: &str, source: &StackSource, home: Option<Home>) -> Option<Stack> {
+    let no_service = [String::new()];
+    with_input(name, source, home, &Uploads::NONE, |input| crate::load(&Input { selected: &no_service, ..*input })).ok()
+}
+
 fn with_input<T>(
     name: &str,
     source: &StackSource,
     home: Option<Home>,
     uploads: &Uploads,
-    load: fn(&Input<'_>) -> Result<T, Vec<StackError>>,
+    load: impl FnOnce(&Input<'_>) -> Result<T, Vec<StackError>>,
 ) -> Result<T, Vec<StackError>> {
     let all: BTreeMap<String, &Vec<u8>> = source.files.iter().map(|(path, bytes)| (key(source, path), bytes)).collect();
     let read = |path: &Path| all.get(&key(source, path)).map(|bytes| bytes.to_vec()).ok_or_else(missing);
@@ -154,6 +162,7 @@ fn with_input<T>(
         files: &files,
         env_files: &env_files,
         profiles: &source.profiles,
+        selected: &[],
         is_strict: false,
         compose: compose.as_ref(),
         env: &source.variables,

@@ -8,6 +8,11 @@ fn home(is_here: bool) -> Home {
 
 /// Loads a project in which `*.conf` are files, `link` leaves the project, and `huge` is too large to travel.
 fn up(text: &str, home: Home) -> Result<Stack, String> {
+    up_of(text, home, &[])
+}
+
+fn up_of(text: &str, home: Home, selected: &[&str]) -> Result<Stack, String> {
+    let selected = Vec::from_iter(selected.iter().map(|key| (*key).to_owned()));
     let look = |_: &Path, path: &Path| {
         Ok(match path.extension() {
             Some(_) => Found::File,
@@ -18,7 +23,8 @@ fn up(text: &str, home: Home) -> Result<Stack, String> {
     let pack = |path: &Path, _: &[PathBuf]| Ok(vec![1; if path.ends_with("huge") { 1 << 20 } else { 1 }]);
     let compose = Compose { home, look: &look, pack: &pack };
     let (files, env, read) = ([file("1.yml", text)], env(&[]), lying(&[("app.env", "A=\"b c\"\n")]));
-    load(&Input { compose: Some(&compose), ..input(&files, &env, &read) }).map_err(|errors| joined(&errors))
+    let input = Input { compose: Some(&compose), selected: &selected, ..input(&files, &env, &read) };
+    load(&input).map_err(|errors| joined(&errors))
 }
 
 fn only(lines: &str, home: Home) -> ServiceSpec {
@@ -120,4 +126,35 @@ fn a_long_name_is_shortened_and_stays_a_host_name() {
     let key = "x".repeat(62);
     let spec = up(&format!("services: {{{key}: {{image: a}}}}"), home(true)).unwrap().services.remove(0);
     assert_eq!((spec.name.len(), &spec.task.networks[0].aliases[..]), (63, &[key][..]));
+}
+
+#[test]
+fn a_project_is_checked_only_as_strictly_as_compose_does() {
+    let lines = "environment: {A: '$(date) 5$'}\nhealthcheck: {test: [CMD, ls], disable: true}\nvolumes: ['/a:/a:r0']";
+    let stack = up(&web(lines), home(true)).unwrap();
+    assert_eq!(stack.services[0].task.container.env, ["A=$(date) 5$"]);
+    assert!(stack.warnings.concat().contains("unknown option \"r0\""), "{:?}", stack.warnings);
+    assert!(up(&web("environment: {A: '${'}"), home(true)).is_err());
+    assert!(!complaints(&[&web("environment: {A: '$(date)'}")]).is_empty());
+}
+
+#[test]
+fn only_the_selected_services_and_their_dependencies_must_be_valid() {
+    for (keys, rest) in [("env_file: missing.env", ""), ("secrets: [key]", "secrets: {key: {environment: UNSET}}")] {
+        let others = "app: {image: a}, front: {image: a, depends_on: [other]}, side: {image: a, pid: 'service:front'}";
+        let text = format!("services: {{{others}, other: {{image: a, {keys}}}}}\n{rest}");
+        let is_valid = |selected: &[&str]| up_of(&text, home(true), selected).is_ok();
+        assert_eq!(
+            [&["app"][..], &["other"], &["front"], &["side"], &[]].map(is_valid),
+            [true, false, false, false, false],
+            "{keys}"
+        );
+    }
+}
+
+#[test]
+fn exposed_ports_are_listed_one_by_one_up_to_their_limit() {
+    let exposed = |list: &str| only(&format!("expose: {list}"), home(true)).exposed().to_vec();
+    assert_eq!(exposed("[80, '53-54/udp', nonsense]"), ["80/tcp", "53/udp", "54/udp"]);
+    assert_eq!(exposed("['1-900', '1001-1900']").len(), rswarm_types::spec::EXPOSED_MAX);
 }

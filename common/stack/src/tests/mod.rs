@@ -37,7 +37,17 @@ fn no_files(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Returns the input for tests that only need files.
 fn input<'a>(files: &'a [ComposeFile], env: &'a BTreeMap<String, String>, read: &'a Reader<'a>) -> Input<'a> {
-    Input { name: "app", files, env_files: &[], profiles: &[], is_strict: false, compose: None, env, read }
+    Input {
+        name: "app",
+        files,
+        env_files: &[],
+        profiles: &[],
+        selected: &[],
+        is_strict: false,
+        compose: None,
+        env,
+        read,
+    }
 }
 
 /// Returns a reader that knows only these files, given as path and content. Relative paths start at `/srv/app`.

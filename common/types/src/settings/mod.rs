@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::Duration;
 
-pub use objects::{of_backup_target, of_network, of_stack};
+pub use objects::{needs_empty_network, network_differences, of_backup_target, of_network, of_stack};
 pub use service::{is_internal_label, of_service};
 
 use crate::parse::format_duration;

@@ -13,12 +13,31 @@ pub fn of_stack(stack: &StackRecord, selects: Selection) -> Settings {
         backup, without_backup, port_sites,
         name: _, meaning: _, origin: _, services: _, home: _, uses_home: _, folders: _, save_points: _, restoring: _,
         stays_together: _, left_ports: _, last_backups: _, copied_volumes: _, removed: _, source_files: _,
+        compose_files: _,
     } = stack;
     let mut all = Settings::new(selects);
     all.one("Backup target", backup);
     all.list("Volumes without backup", without_backup);
     all.list("Sites of ports", port_sites);
     all
+}
+
+/// Returns the keys whose values a compose file changes in an existing network. A file need not name all subnets.
+#[must_use]
+pub fn network_differences(present: &NetworkSpec, wanted: &NetworkSpec) -> Vec<String> {
+    let mut present = present.clone();
+    if present.has_subnets_of(wanted) {
+        present.ipam.clone_from(&wanted.ipam);
+    }
+    let [present, wanted] = [&present, wanted].map(|spec| of_network(spec, super::ALL));
+    present.differences(wanted).into_iter().map(|one| one.field).collect()
+}
+
+/// Returns whether a network can get the wanted settings only while no container is on it.
+#[must_use]
+pub fn needs_empty_network(present: &NetworkSpec, wanted: &NetworkSpec) -> bool {
+    let relabelled = NetworkSpec { labels: wanted.labels.clone(), attachable: wanted.attachable, ..present.clone() };
+    !network_differences(&relabelled, wanted).is_empty()
 }
 
 /// Lists the settings that a compose file can give to a network, under their keys there.

@@ -1,8 +1,9 @@
 //! Services of a stack that was deployed with `--compose`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::{FailureAction, MountKind, NetworkAttachment, ServiceSpec, UpdateOrder};
+use super::{ANONYMOUS_LABEL, FailureAction, MountKind, NetworkAttachment, STACK_LABEL, ServiceSpec, UpdateOrder};
 use crate::network::Addresses;
 use crate::standalone::wanted_addresses;
 use crate::task::Slot;
@@ -11,6 +12,10 @@ use crate::task::Slot;
 pub const COMPOSE_LABEL: &str = "rswarm.stack.compose";
 /// Label with a container's own id, which a node shows where that is not the id of the container's task.
 pub const CONTAINER_LABEL: &str = "rswarm.container.id";
+/// The release of Compose whose commands and labels rswarm has. Install scripts compare it with their minimum.
+pub const COMPOSE_VERSION: &str = "2.40.0";
+/// Maximum number of ports that `expose` shows for a container.
+pub const EXPOSED_MAX: usize = 1_000;
 /// Name of the outermost entry in the archive of a project's file or folder.
 pub const ARCHIVE_ROOT: &str = "item";
 /// Paths of Docker's socket.
@@ -25,6 +30,8 @@ pub struct ComposeService {
     pub container_name: String,
     /// The service restarts when a deploy replaces the tasks of one of these services.
     pub restarts_with: Vec<String>,
+    /// The ports of `expose`, such as `80/tcp`. They open nothing, but proxies choose a port from them.
+    pub exposed: Vec<String>,
 }
 
 impl ServiceSpec {
@@ -37,6 +44,12 @@ impl ServiceSpec {
     #[must_use]
     pub fn key(&self) -> &str {
         self.compose.as_ref().map(|own| own.key.as_str()).filter(|key| !key.is_empty()).unwrap_or(self.name_in_stack())
+    }
+
+    /// Returns the ports of `expose`.
+    #[must_use]
+    pub fn exposed(&self) -> &[String] {
+        self.compose.as_ref().map_or(&[], |own| &own.exposed)
     }
 
     /// Returns the name that Compose would give to the container in a slot, such as `shop-db-1`.
@@ -183,8 +196,35 @@ pub fn compose_labels(project: &str, key: &str, number: u64, is_one_off: bool) -
         ("oneoff", if is_one_off { "True" } else { "False" }),
         // No file has this hash, so the stock Compose never reports that the project is up to date.
         ("config-hash", "rswarm"),
+        ("version", COMPOSE_VERSION),
     ];
-    labels.map(|(name, value)| (format!("com.docker.compose.{name}"), value.to_owned())).into()
+    labels.map(|(name, value)| compose_label(name, value)).into()
+}
+
+/// Returns Compose's labels for the folder of a container's project, and for the compose files in it.
+#[must_use]
+pub fn folder_labels(folder: &str, files: &[String]) -> BTreeMap<String, String> {
+    let files = Vec::from_iter(files.iter().map(|file| Path::new(folder).join(file).display().to_string())).join(",");
+    let labels = [("project.working_dir", folder), ("project.config_files", &files)];
+    labels.into_iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| compose_label(name, value)).collect()
+}
+
+/// Adds Compose's labels to those of a `volume` or a `network`, if it belongs to one of these projects. Nothing stores
+/// them, so they count as no change.
+pub fn add_compose_labels(kind: &str, name: &str, labels: &mut BTreeMap<String, String>, projects: &BTreeSet<String>) {
+    let project = labels.get(STACK_LABEL).and_then(|stack| projects.get(stack));
+    // Under Compose, a folder is no volume, and an unnamed volume has no labels.
+    let is_declared = |project: &&String| !is_project_volume(project, name) && !labels.contains_key(ANONYMOUS_LABEL);
+    let Some(project) = project.filter(is_declared) else { return };
+    let key = name.strip_prefix(&format!("{project}_")).unwrap_or(name);
+    for (name, value) in [("project", project.as_str()), (kind, key), ("version", COMPOSE_VERSION)] {
+        let (name, value) = compose_label(name, value);
+        labels.entry(name).or_insert(value);
+    }
+}
+
+fn compose_label(name: &str, value: &str) -> (String, String) {
+    (format!("com.docker.compose.{name}"), value.to_owned())
 }
 
 /// Returns the volume that stands for a folder of a project, such as `./data`.

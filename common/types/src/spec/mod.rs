@@ -18,8 +18,9 @@ pub use autoscale::{Autoscale, ScheduledMin};
 pub use canary::{Canary, CanaryTasks};
 pub use cluster::ClusterSpec;
 pub use compose::{
-    ARCHIVE_ROOT, COMPOSE_LABEL, CONTAINER_LABEL, ComposeService, DOCKER_SOCKETS, compose_labels, file_volume,
-    folder_volume, is_project_volume, path_name, short_hash,
+    ARCHIVE_ROOT, COMPOSE_LABEL, COMPOSE_VERSION, CONTAINER_LABEL, ComposeService, DOCKER_SOCKETS, EXPOSED_MAX,
+    add_compose_labels, compose_labels, file_volume, folder_labels, folder_volume, is_project_volume, path_name,
+    short_hash,
 };
 pub use container::{
     ANONYMOUS_LABEL, BindOptions, ContainerSpec, Healthcheck, HostAddress, HostEntry, Mount, MountKind, Privileges,

@@ -154,6 +154,12 @@ pub struct NetworkSpec {
 }
 
 impl NetworkSpec {
+    /// Returns whether the network has all subnets that `wanted` names.
+    #[must_use]
+    pub fn has_subnets_of(&self, wanted: &Self) -> bool {
+        wanted.ipam.subnets.iter().all(|subnet| self.ipam.subnets.contains(subnet))
+    }
+
     /// Returns whether the network belongs to a single node, without the managers knowing about it.
     pub fn is_of_node(&self) -> bool {
         self.config_only || self.driver.is_local() && !self.is_clusterwide

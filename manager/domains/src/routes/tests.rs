@@ -496,6 +496,7 @@ fn routes_of(folder: &Path) -> String {
         files: &files,
         env_files: &[],
         profiles: &[],
+        selected: &[],
         is_strict: false,
         compose: None,
         env: &env,

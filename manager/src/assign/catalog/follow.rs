@@ -357,6 +357,7 @@ fn has_same_tasks(old: Option<&Arc<Service>>, new: Option<&Arc<Service>>) -> boo
             && old.spec.task.placement == new.spec.task.placement
             && old.spec.endpoint.access == new.spec.endpoint.access
             && old.spec.priority == new.spec.priority
+            && old.spec.exposed() == new.spec.exposed()
             && has_same_trial
             && old.ports == new.ports
             && (&old.registry_auth, &old.login_registries) == (&new.registry_auth, &new.login_registries)

@@ -105,7 +105,7 @@ impl Permit {
         let stack = &change.name;
         self.require("stack.deploy", AccessRole::Deployer, Some(stack))?;
         for spec in change.networks.iter().map(|network| &network.spec) {
-            // A deploy does not change a network that exists.
+            // A deploy changes only the stack's own networks, and the store reviews their new settings.
             let existing = state.find_network(&spec.name).ok().filter(|network| network.spec.name == spec.name);
             if !existing.is_some_and(|network| self.sees_network(state, network)) {
                 self.check_new("network", &spec.name, &spec.labels)?;

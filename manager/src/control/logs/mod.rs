@@ -332,6 +332,10 @@ impl Reading {
     fn judge(&mut self, node: NodeId, task: Option<TaskId>, why: Option<&str>) -> Verdict {
         let state = self.service.core.consensus.local().state;
         let name = state.node(node).map_or_else(|| node.short(), |n| n.display_name());
+        if state.node(node).is_none() {
+            // The logs have left the cluster with their node, so no later attempt could read them.
+            return Verdict::Nothing;
+        }
         let problem = |error| Verdict::Send(pb::StreamData { error, ..Default::default() });
         let Some(id) = task else {
             let why = why.unwrap_or_default();

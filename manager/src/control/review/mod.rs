@@ -108,7 +108,7 @@ impl Review {
     fn add_request(&mut self, before: &State, after: &State, subject: Subject<'_>) {
         match subject {
             Subject::Deploy(change, token) => {
-                self.add(Code::NoEffect, no_effect::unchanged(before, change));
+                self.add(Code::NoEffect, no_effect::unchanged(before, after, change));
                 self.add(Code::SharedPayload, stack::payloads::overwritten(before, change));
                 self.add(Code::Undone, replaced_by_commit(before, change, token));
                 self.add(Code::Roles, deployers::capability_warning(before, after, &change.name));

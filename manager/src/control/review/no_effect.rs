@@ -15,7 +15,7 @@ pub(super) fn stays_stopped(service: &Service) -> Option<String> {
 }
 
 /// Returns warnings for the objects that differ from the stack's files and that the deployment leaves as they are.
-pub(super) fn unchanged(state: &State, change: &StackChange) -> Vec<String> {
+pub(super) fn unchanged(state: &State, after: &State, change: &StackChange) -> Vec<String> {
     let kept = change.payloads.iter().filter(|new| state.keeps_updated_payload(new)).map(|new| {
         let (kind, name) = (new.spec.kind, &new.spec.name);
         format!(
@@ -23,33 +23,27 @@ pub(super) fn unchanged(state: &State, change: &StackChange) -> Vec<String> {
              to use the file again: rswarm {kind} update {name} FILE"
         )
     });
-    unchanged_networks(state, change).into_iter().chain(kept).chain(port_access::kept(state, change)).collect()
+    unchanged_networks(after, change).into_iter().chain(kept).chain(port_access::kept(state, change)).collect()
 }
 
-/// Returns warnings for existing networks whose settings differ from the stack's. A deployment does not change them.
+/// Returns warnings for the networks whose settings still differ from the stack's after its deploy.
 fn unchanged_networks(state: &State, change: &StackChange) -> Vec<String> {
     let there = |name: &str| state.networks().find(|network| network.spec.name == name && !network.removing);
     let told = |wanted: &NetworkSpec| {
-        let differences = differences(&there(&wanted.name)?.spec, wanted);
+        let differences = settings::network_differences(&there(&wanted.name)?.spec, wanted);
         let is_same = differences.is_empty();
+        let is_project = change.services.iter().any(|new| new.spec.is_compose());
+        let advice = match is_project && state.level() >= rswarm_types::level::REPLACE_LEVEL {
+            true => "to replace it, take all other containers off it, and let an admin run: rswarm up",
+            false => "existing networks cannot be changed: rename the network in the file, or remove the stack first",
+        };
         (!is_same).then(|| {
             format!(
-                "network {} keeps its current settings, although the file changes: {}\n       \
-                 existing networks cannot be changed: rename the network in the file, or remove the stack first",
+                "network {} keeps its current settings, although the file changes: {}\n       {advice}",
                 wanted.name,
                 differences.join(", ")
             )
         })
     };
     change.networks.iter().filter_map(|network| told(&network.spec)).collect()
-}
-
-/// Returns the settings that differ, with their names in compose files. A file need not name all subnets.
-fn differences(is: &NetworkSpec, wanted: &NetworkSpec) -> Vec<String> {
-    let mut is = is.clone();
-    if wanted.ipam.subnets.iter().all(|subnet| is.ipam.subnets.contains(subnet)) {
-        is.ipam.clone_from(&wanted.ipam);
-    }
-    let [is, wanted] = [&is, wanted].map(|spec| settings::of_network(spec, settings::ALL));
-    is.differences(wanted).into_iter().map(|one| one.field).collect()
 }

@@ -67,7 +67,7 @@ fn an_existing_network_that_differs_from_the_stack_file_is_reported() {
     lab.network(70, spec.clone());
     let told = |spec: NetworkSpec| {
         let networks = vec![NetworkSpecWithId { id: NetworkId(1), spec }];
-        no_effect::unchanged(&lab.state, &StackChange { networks, ..StackChange::default() })
+        no_effect::unchanged(&lab.state, &lab.state, &StackChange { networks, ..StackChange::default() })
     };
     assert_eq!(told(spec.clone()), [""; 0]);
     assert_eq!(told(NetworkSpec { name: "shop_new".into(), internal: true, ..spec.clone() }), [""; 0]);

@@ -52,6 +52,10 @@ pub(super) fn prepare(
     if state.level() < level::COMMANDS_LEVEL && !spec.is_one_off() {
         spec.compose = None;
     }
+    if state.level() < level::PROJECT_LABELS_LEVEL {
+        spec.compose.iter_mut().for_each(|own| own.exposed.clear());
+        spec.compose.take_if(|own| *own == Default::default());
+    }
     // Files for version 0.4.0 may say `prefer: any`, which makes no difference at one site.
     spec.endpoint.balance.ignores_sites &= state.level() >= level::SITES_LEVEL;
     let mut violations = validate::service_spec(&spec);

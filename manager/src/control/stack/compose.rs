@@ -112,6 +112,7 @@ fn home(state: &State, name: &str, first: NodeId) -> pb::StackHome {
         secrets: secrets.map(|one| one.spec.name.clone()).collect(),
         record: state.stack(name).map(Wire::to_pb),
         others: Vec::new(),
+        is_only_node: state.nodes().nth(1).is_none(),
         site: String::new(),
         far_addresses: Vec::new(),
         stays_together: state.stack(name).is_none_or(|stack| stack.stays_together),
@@ -185,6 +186,7 @@ pub(in crate::control) fn restart_ended(state: &State, change: &mut StackChange,
         // A stopped service keeps its containers' files, so it needs no new version. An interrupted job does.
         let resumes = spec.mode.is_job() && change.starting == Starting::All;
         let old = old.filter(|old| change.starting != Starting::None && (!old.is_stopped() || resumes));
+        let old = old.filter(|old| change.starting != Starting::All || !state.has_ended_containers(old));
         let Some(old) = old.filter(|old| !state.tasks_of_service(old.id).any(|task| task.is_live())) else {
             return false;
         };

@@ -4,12 +4,13 @@ pub(super) mod compose;
 pub(super) mod data;
 mod edited_files;
 pub(super) mod history;
+mod networks;
 pub(super) mod payloads;
 pub(super) mod source;
 pub(super) mod volumes;
 pub(super) mod webhook;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_api::Encoded as _;
@@ -44,6 +45,9 @@ impl ControlService {
         let answer = self.change_services(ask, move |state| {
             let follow = state.follow(&change.name).filter(|own| own.is_deployed_with(token));
             let is_unattended = follow.is_some_and(|own| !own.is_asked());
+            let empty =
+                networks::replaceable(state, &change, is_admin).into_iter().filter(|own| own.running.is_empty());
+            change.replaced_networks = empty.map(|own| own.name).collect();
             resolve(state, &mut change, environment, is_unattended)?;
             if follow.is_some_and(|own| !state.has_commit_consent(own)) {
                 check_commit(state, &change, is_admin).map_err(refuse)?;
@@ -77,9 +81,14 @@ impl ControlService {
         let mut change = self.receive(&permit, request.into_inner()).await?;
         let before = self.read().await?.state;
         let asked = change.clone();
+        // The client stops the services on these networks before it deploys.
+        let replaceable = networks::replaceable(&before, &change, permit.rights.is_admin());
+        change.replaced_networks = replaceable.iter().map(|own| own.name.clone()).collect();
+        let running: BTreeSet<String> = replaceable.into_iter().flat_map(|own| own.running).collect();
         resolve(&before, &mut change, self.core.consensus.environment(), false)?;
         let subject = Subject::Deploy(&asked, permit.author.token);
-        self.plan_of(&permit, &before, &asked.name, Body::DeployStack(Box::new(change)), subject).await
+        let plan = self.plan_of(&permit, &before, &asked.name, Body::DeployStack(Box::new(change)), subject).await?;
+        Ok(pb::StackPlan { on_replaced_networks: running.into_iter().collect(), ..plan })
     }
 
     /// Applies a command for the stack `name` to a copy of the state, and returns the differences.
@@ -118,7 +127,15 @@ impl ControlService {
             crate::preview::with_effects(services.collect(), before, &after, self.core.consensus.now()).await?;
         let volumes = volumes::planned(before, &after);
         let (stack, warnings) = (planned_record(before, &after, name), review.warnings());
-        Ok(pb::StackPlan { outcomes: outcomes.to_pb(), services, warnings, volumes, stack, basis, restores: 0 })
+        Ok(pb::StackPlan {
+            outcomes: outcomes.to_pb(),
+            services,
+            warnings,
+            volumes,
+            stack,
+            basis,
+            ..Default::default()
+        })
     }
 
     pub(super) async fn drop_stack(&self, request: Request<pb::Ref>) -> Result<pb::StackAnswer, Status> {
@@ -214,6 +231,7 @@ fn resolve(
     is_unattended: bool,
 ) -> Result<(), Status> {
     check_ports(state, change).map_err(refuse)?;
+    change.stop_grace.take_if(|_| state.level() < rswarm_types::level::REPLACE_LEVEL);
     change.source.take_if(|_| state.level() < rswarm_types::level::SOURCES_LEVEL);
     let is_replaced = |service: &rswarm_types::service::Service| {
         service.spec.labels.get(STACK_LABEL) == Some(&change.name)
@@ -228,7 +246,7 @@ fn resolve(
     }
     let mut own = BTreeMap::new();
     for network in &mut change.networks {
-        // An existing network keeps its id, and the deployment does not change it.
+        // An existing network keeps its id.
         network.id = match state.find_network(&network.spec.name) {
             Ok(existing) if existing.spec.name == network.spec.name => existing.id,
             _ => NetworkId(environment.random()),

@@ -71,7 +71,7 @@ pub(in crate::control) fn check_off_managers(state: &State, stack: &str, spec: &
     Ok(())
 }
 
-/// Returns the volumes without a backup that the stack's services begin to write. Later deployments do not repeat them.
+/// Returns the volumes and folders without a backup that the stack's services begin to write. Later deployments do not repeat them.
 pub(in crate::control) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
     let has_target = match state.stack(&change.name) {
         _ if !change.backup.is_empty() => true,
@@ -91,7 +91,11 @@ pub(in crate::control) fn unprotected(state: &State, change: &StackChange) -> Ve
     // Each node has its own volume for a global service, and those cannot be managed.
     let services = change.services.iter().filter(|service| !service.spec.mode.is_global());
     let mut names = BTreeSet::new();
+    let folders = state.stack(&change.name).map_or(&[][..], |stack| &stack.folders);
     for service in services {
+        let written = service.spec.task.container.mounts.iter().filter(|mount| !mount.read_only);
+        let paths = written.map(|mount| &mount.bind.project_path).filter(|path| !path.is_empty());
+        names.extend(paths.filter(|path| folders.iter().all(|known| known.path != **path)).cloned());
         for mount in service.spec.named_volumes().filter(|mount| mount.is_plain_volume() && !mount.read_only) {
             let name = &mount.source;
             if is_known(name) || has_backup(name) || change.without_backup.contains(name) {

@@ -2,7 +2,9 @@
 
 use rswarm_types::command::{StackChange, StackService};
 use rswarm_types::parse::{parse_mount, parse_publish};
-use rswarm_types::spec::{COMPOSE_LABEL, FOREVER, STACK_LABEL, ServiceSpec, UpdateOrder};
+use rswarm_types::spec::{
+    COMPOSE_LABEL, Dependency, DependencyCondition, FOREVER, STACK_LABEL, ServiceSpec, UpdateOrder,
+};
 use rswarm_types::stack::{StackEdit, StackVerb, Starting};
 use rswarm_types::task::{EndpointState, Switch, Task, TaskStatus};
 
@@ -229,4 +231,35 @@ fn a_stopped_service_holds_no_port_and_cannot_start_while_another_one_has_it() {
     }));
     lab.run(Body::RemoveStack { name: "blog".into() }).unwrap();
     assert!(switch(&mut lab, StackVerb::Start));
+}
+
+#[test]
+fn a_restart_waits_for_no_dependency_that_it_leaves_out() {
+    let mut lab = Lab::new(2);
+    let db = lab.create(60, replicated("shop_db", 1));
+    let on_db = Dependency { service: "shop_db".into(), condition: DependencyCondition::Healthy };
+    assert!(deploy(&mut lab, "shop", WEB, |spec| spec.depends_on = vec![on_db]));
+    let first = lab.running(WEB)[0].id;
+    lab.scale(db, 0);
+    lab.update(db, |spec| spec.task.placement.constraints = vec!["node.labels.none==1".into()]);
+    lab.scale(db, 1);
+    lab.run_for(MINUTE);
+    assert!(switch(&mut lab, StackVerb::Restart));
+    lab.run_for(MINUTE);
+    assert!(matches!(&lab.running(WEB)[..], [task] if task.id != first));
+    assert!(switch(&mut lab, StackVerb::Stop) && switch(&mut lab, StackVerb::Start));
+    lab.run_for(MINUTE);
+    assert!(lab.running(WEB).is_empty(), "a start waits for the dependency");
+}
+
+#[test]
+fn up_starts_an_ended_container_without_a_new_version() {
+    let never = |spec: &mut ServiceSpec| spec.task.restart.condition = rswarm_types::spec::RestartCondition::None;
+    let mut lab = project(never);
+    let first = lab.running(WEB)[0].clone();
+    crash(&mut lab, &first);
+    lab.run_for(MINUTE);
+    assert!(lab.running(WEB).is_empty());
+    assert!(deploy(&mut lab, "shop", WEB, never));
+    assert_eq!(lab.running(WEB)[0].spec_version, first.spec_version);
 }

@@ -21,6 +21,7 @@ mod node;
 mod payload;
 mod reconcile;
 mod removed;
+mod replaced_networks;
 mod replica_addresses;
 mod report;
 mod revisions;

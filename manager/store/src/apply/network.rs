@@ -1,7 +1,6 @@
 //! Commands for networks. A removed network disappears when nothing holds an address in it any more.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use ipnet::IpNet;
 use rswarm_types::conflict::{NameInUse, NetworkInUse};
@@ -63,9 +62,7 @@ impl Draft {
             _ => (0, Vec::new()),
         };
         let network = Network { id, meta: self.made(), spec: spec.clone(), vni, blocks, removing: false };
-        if let Some(address) = held_twice(&network) {
-            return Err(Refusal::invalid("aux-address", format!("{address} is a gateway of the network itself")));
-        }
+        check_own_addresses(&network)?;
         self.put_network(network);
         Ok(())
     }
@@ -187,7 +184,13 @@ impl Draft {
     }
 }
 
-fn held_twice(network: &Network) -> Option<IpAddr> {
+/// Refuses a network that would hold one of its addresses twice.
+pub(super) fn check_own_addresses(network: &Network) -> Result<(), Refusal> {
     let mut seen = BTreeSet::new();
-    fixed_addresses(network).into_iter().map(|(address, _)| address).find(|address| !seen.insert(*address))
+    match fixed_addresses(network).into_iter().find(|(address, _)| !seen.insert(*address)) {
+        Some((address, _)) => {
+            Err(Refusal::invalid("aux-address", format!("{address} is a gateway of the network itself")))
+        }
+        None => Ok(()),
+    }
 }

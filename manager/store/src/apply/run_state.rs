@@ -1,6 +1,7 @@
 //! Stops, starts and restarts the services of a stack.
 
 use rswarm_types::command::{RestartHistory, StackChange, StackOutcome};
+use rswarm_types::level::HOME_LEVEL;
 use rswarm_types::service::{RunState, Service};
 use rswarm_types::stack::{StackEdit, StackVerb, Starting};
 use rswarm_types::standalone::StopOrder;
@@ -43,7 +44,15 @@ impl Draft {
         match verb {
             StackVerb::Stop => self.stop_service(id, order),
             StackVerb::Start if is_live && !self.service(id)?.is_stopped() => Ok(()),
-            _ => self.restart_service(id, order),
+            _ => {
+                self.restart_service(id, order)?;
+                let mut service = self.service(id)?;
+                if verb == StackVerb::Restart && service.spec.is_compose() && self.state.level() >= HOME_LEVEL {
+                    service.run_state.is_restart = true;
+                    self.put_service(service);
+                }
+                Ok(())
+            }
         }
     }
 
@@ -54,10 +63,18 @@ impl Draft {
             let (StackOutcome::ServiceCreated { id, .. } | StackOutcome::ServiceUpdated { id, .. }) = outcome else {
                 continue;
             };
-            let service = self.service(*id)?;
+            let mut service = self.service(*id)?;
             let has_new_tasks = service.spec_version == self.index;
+            if let Some(update) = service.update.as_mut().filter(|_| has_new_tasks && change.stop_grace.is_some()) {
+                update.stop_grace = change.stop_grace;
+                self.put_service(service.clone());
+            }
             match change.starting {
-                Starting::All if service.is_stopped() => self.resume_service(service.clone(), &StopOrder::default())?,
+                Starting::All
+                    if service.is_stopped() || !has_new_tasks && self.state.has_ended_containers(&service) =>
+                {
+                    self.resume_service(service.clone(), &StopOrder::default())?
+                }
                 Starting::None if has_new_tasks && service.canary().is_some() => {
                     let name = &service.spec.name;
                     return Err(Refusal::Conflict(format!(
@@ -126,10 +143,10 @@ impl Draft {
     }
 
     /// Lets a service run, with new tasks. A job continues with its present run.
-    fn resume_service(&mut self, mut service: Service, order: &StopOrder) -> Result<(), Refusal> {
+    pub(super) fn resume_service(&mut self, mut service: Service, order: &StopOrder) -> Result<(), Refusal> {
         let (id, freed) = (service.id, service.has_freed_ports(self.state.level()).then(|| service.ports.clone()));
         let restarted = if service.spec.mode.is_job() { service.run_state.restarted } else { self.at };
-        service.run_state = RunState { is_stopped: false, restarted, order: order.clone() };
+        service.run_state = RunState { is_stopped: false, restarted, order: order.clone(), is_restart: false };
         let histories: Vec<RestartHistory> =
             self.state.restarts_of_service(service.id).map(|history| RestartHistory::clone(history)).collect();
         for history in histories {

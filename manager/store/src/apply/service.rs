@@ -409,6 +409,7 @@ impl Draft {
             trial: None,
             rejected,
             placed: self.placed_slots(id),
+            stop_grace: None,
             result: (self.state.level() >= rswarm_types::level::KINDS_LEVEL).then_some(result),
         }
     }

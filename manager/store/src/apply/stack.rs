@@ -87,6 +87,7 @@ impl Draft {
                 }
             }
         }
+        let readdressed = self.replace_networks(stack)?;
         let mut made_meanwhile = BTreeMap::new();
         for network in &stack.networks {
             match self.state.indexes.network_names.get(&network.spec.name).copied() {
@@ -153,6 +154,7 @@ impl Draft {
             });
         }
         self.follow_all(&updated, &stack.others)?;
+        self.give_new_addresses(&readdressed)?;
         self.switch_deployed(stack, &outcomes)?;
         self.record_source_files(stack);
         self.forget_failed_returns(stack);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, StackChange};
 use rswarm_types::history::Deploy;
-use rswarm_types::level::{HOME_LEVEL, RECORD_LEVEL};
+use rswarm_types::level::{HOME_LEVEL, PROJECT_LABELS_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::ServiceData;
 use rswarm_types::sort::SortExt;
@@ -57,6 +57,9 @@ impl Draft {
             let is_copy = stack.origin.as_ref().is_some_and(|old| !old.is_same_folder(&project.origin));
             if !is_copy || relocates || stack.folders.iter().all(|folder| !folder.is_written) {
                 stack.origin = Some(project.origin.clone());
+                if let Some(source) = change.source.as_ref().filter(|_| self.state.level() >= PROJECT_LABELS_LEVEL) {
+                    stack.compose_files.clone_from(&source.compose);
+                }
             }
         }
         let keeps_backups = change.is_run() && self.state.stack(&stack.name).is_some();

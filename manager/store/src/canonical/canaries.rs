@@ -34,6 +34,7 @@ impl Canonical for UpdateStatus {
             rejected,
             placed,
             result,
+            stop_grace,
         } = self;
         state.write(out);
         message.write(out);
@@ -52,6 +53,10 @@ impl Canonical for UpdateStatus {
         if let Some(result) = result {
             "result".write(out);
             (*result == rswarm_types::message::UpdateResult::RolledBack).write(out);
+        }
+        if let Some(grace) = stop_grace {
+            "stop_grace".write(out);
+            grace.write(out);
         }
     }
 }

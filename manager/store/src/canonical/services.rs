@@ -153,12 +153,15 @@ impl Canonical for WithSpec<'_, Service> {
             "skips_run".write(out);
         }
         if *run_state != Default::default() {
-            let rswarm_types::service::RunState { is_stopped, restarted, order } = run_state;
+            let rswarm_types::service::RunState { is_stopped, restarted, order, is_restart } = run_state;
             "run_state".write(out);
             is_stopped.write(out);
             restarted.write(out);
             order.signal.write(out);
             order.grace.write(out);
+            if *is_restart {
+                "is_restart".write(out);
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ unit_enums! {
 records! {
     StackRecord {
         name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;;
-        stays_together; port_sites, left_ports, last_backups, copied_volumes, removed, source_files
+        stays_together; port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files
     }
     SourceFile { kind, name, id, version, node, path }
     RemovedGroup { volumes, target, repositories, node, writers }

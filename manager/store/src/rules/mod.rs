@@ -26,7 +26,7 @@ pub use changes::{allows_copies, fits_only_managers, has_image, needs_workers};
 pub use generated::keep_capabilities;
 pub use owners::{stack_of_network, stack_of_payload, stack_of_service, stack_of_volume};
 use review::{Findings, allowed, payload_allowance};
-pub use review::{locked, missing_allowances, overlaps};
+pub use review::{allows_network, locked, missing_allowances, overlaps};
 pub use traefik::prefix_traefik_names;
 
 /// Constraint that keeps a deployer's tasks off the managers.
@@ -243,7 +243,9 @@ impl Deployer<'_> {
 
     fn deploy(&self, findings: &mut Findings<'_>, change: &StackChange) {
         let (before, after) = (self.before, self.after);
-        for network in change.networks.iter().filter(|new| !before.indexes.network_names.contains_key(&new.spec.name)) {
+        let is_set =
+            |name: &String| !before.indexes.network_names.contains_key(name) || change.replaced_networks.contains(name);
+        for network in change.networks.iter().filter(|new| is_set(&new.spec.name)) {
             findings.review(&format!("network {}", network.spec.name), |review| review.network(&network.spec));
         }
         for new in &change.payloads {

@@ -89,6 +89,14 @@ fn pending_revision(service: &Service) -> Option<Arc<ServiceSpec>> {
     }
 }
 
+/// Returns whether the deployers of a stack may give a network these settings.
+#[must_use]
+pub fn allows_network(state: &State, stack: &str, spec: &rswarm_types::spec::NetworkSpec) -> bool {
+    let mut findings = Findings::new(state, stack);
+    findings.review(&spec.name, |review| review.network(spec));
+    findings.lines.is_empty()
+}
+
 /// The reasons to refuse something of one stack.
 pub(super) struct Findings<'a> {
     pub state: &'a State,

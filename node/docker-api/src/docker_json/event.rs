@@ -36,8 +36,14 @@ fn word(scope: Scope) -> &'static str {
 /// Returns whether an event matches the filters.
 pub fn is_wanted(event: &pb::Event, scope: Scope, filters: &Filters) -> bool {
     let name = event.attributes.get("name").map_or("", String::as_str);
+    // A project's container has Compose's name, and that of its task.
+    let task = event.attributes.get("com.docker.swarm.task.name").map_or("", String::as_str);
+    let slot = task.rsplit_once('.').map_or("", |(slot, _)| slot);
     let is_named = |value: &str| {
-        !value.is_empty() && (name == value || name == format!("{value}.{}", event.id) || is_id_of(&event.id, value))
+        !value.is_empty()
+            && ([name, task, slot].contains(&value)
+                || name == format!("{value}.{}", event.id)
+                || is_id_of(&event.id, value))
     };
     // The filter `health_status` also matches `health_status: healthy`.
     let bare = event.action.split(':').next().unwrap_or_default();

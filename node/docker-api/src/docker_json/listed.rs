@@ -131,7 +131,7 @@ impl Listed {
             .with("ImageID", image)
             .with("Command", &container.command)
             .with("Created", container.created_at / 1_000)
-            .with("Ports", list(&self.ports, port))
+            .with("Ports", list(&self.ports, |own| port(own, !container.compose_name.is_empty())))
             .with("Labels", &container.labels)
             .with("State", &container.state)
             .with("Status", &container.status)
@@ -150,10 +150,10 @@ impl Listed {
     }
 }
 
-fn port(port: &PortConfig) -> Object {
+fn port(port: &PortConfig, is_of_project: bool) -> Object {
     let address = port.address.map_or_else(|| "0.0.0.0".to_owned(), |address| address.to_string());
-    // Ports on the routing mesh belong to the service, not to the container.
-    let published = if port.mode == PublishMode::Ingress { 0 } else { port.published };
+    // Ports on the routing mesh belong to the service, but Compose's users look for them at the container.
+    let published = if port.mode == PublishMode::Ingress && !is_of_project { 0 } else { port.published };
     let shown = Object::new();
     let shown = if published == 0 { shown } else { shown.with("IP", address) };
     shown.with("PrivatePort", port.target).with_some("PublicPort", published).with("Type", port.protocol.to_string())

@@ -118,7 +118,8 @@ async fn used(engine: &Engine, local: &[LocalNetwork]) -> Result<BTreeSet<Networ
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = Filters::read(asked.option("filters"), &FILTERS)?;
-    let (local, of_cluster) = (local(engine).await?, of_cluster(engine).await?);
+    let (local, mut of_cluster) = (local(engine).await?, of_cluster(engine).await?);
+    engine.daemon.label_networks(&mut of_cluster).await;
     let dangling = filters.is("dangling")?;
     let used = if dangling.is_some() { used(engine, &local).await? } else { BTreeSet::new() };
     let passes = |network: &Network| {
@@ -149,7 +150,8 @@ pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Res
     let (id, containers) = (found.network().id, running(engine).await?);
     let shown = match found {
         Found::Local(local) => docker_json::local_network(&local, &OnNetwork::all(id, &containers, &[])),
-        Found::Cluster(network) => {
+        Found::Cluster(mut network) => {
+            engine.daemon.label_networks(std::slice::from_mut(&mut network)).await;
             let places = OnNetwork::all(id, &containers, &tasks(engine, &network).await?);
             let attached = if asked.is("verbose") { Some(attached(engine, &network).await?) } else { None };
             docker_json::network(&network, &places, attached.as_deref())

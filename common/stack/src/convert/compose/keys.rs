@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use rswarm_types::host_access::{HostAccess, OF_LEADER};
+use rswarm_types::parse::parse_publish;
 use rswarm_types::seccomp;
 use rswarm_types::spec::{
-    COMPOSE_LABEL, ComposeService, Dependency, EndpointMode, NetworkAttachment, PublishMode, Resources, ServiceSpec,
+    COMPOSE_LABEL, ComposeService, Dependency, EXPOSED_MAX, EndpointMode, NetworkAttachment, PublishMode, Resources,
+    ServiceSpec,
 };
 use rswarm_types::standalone::link_parts;
 use rswarm_types::units::NanoCpus;
@@ -35,11 +37,12 @@ const FLAGS: [(&str, &str); 16] = [
     ("storage_opt", "storage-opt"),
     ("uts", "uts"),
 ];
-const OTHERS: [&str; 11] = [
+const OTHERS: [&str; 12] = [
     "blkio_config",
     "container_name",
     "cpu_period",
     "cpu_quota",
+    "expose",
     "external_links",
     "links",
     "mem_swappiness",
@@ -49,7 +52,7 @@ const OTHERS: [&str; 11] = [
     "volumes_from",
 ];
 /// Keys that change nothing in a container on Linux.
-pub const HARMLESS: [&str; 6] = ["attach", "cpu_count", "cpu_percent", "develop", "expose", "pull_refresh_after"];
+pub const HARMLESS: [&str; 5] = ["attach", "cpu_count", "cpu_percent", "develop", "pull_refresh_after"];
 /// Keys that cannot work, with their alternative.
 pub const REFUSED: [(&[&str], &str); 8] = [
     (&["cpu_rt_period", "cpu_rt_runtime"], "use cpus or cpu_shares"),
@@ -104,12 +107,15 @@ pub fn apply(
     spec.task.container.host = Arc::new(host);
     limits(service, &mut spec.task.resources, report);
     let given = service.value.get("container_name").and_then(Node::scalar).filter(|name| !name.is_empty());
+    let of_first_version = format!("{}_{}_1", context.name, service.key);
+    let given = given.or(crate::is_on(context.env, crate::COMPATIBILITY).then_some(&of_first_version));
     let restarts = |on: &&Entry| on.value.get("restart").is_some_and(|node| node.value == Value::Bool(true));
     let dependencies = service.value.get("depends_on").map_or(&[][..], Node::entries);
     let own = ComposeService {
         key: Some(service.key.clone()).filter(|key| key != spec.name_in_stack()).unwrap_or_default(),
         container_name: given.unwrap_or_default().to_owned(),
         restarts_with: dependencies.iter().filter(restarts).map(|on| context.service_name(&on.key)).collect(),
+        exposed: exposed(service),
     };
     spec.compose = (own != ComposeService::default()).then_some(own);
     let name = given.map_or_else(|| format!("{}-{}-1", context.name, service.key), str::to_owned);
@@ -131,6 +137,13 @@ pub fn apply(
         spec.endpoint.mode = EndpointMode::DnsRr;
         spec.endpoint.ports.iter_mut().for_each(|port| port.mode = PublishMode::Host);
     }
+}
+
+/// Returns the ports of `expose`. They open nothing, so an invalid one is no error.
+fn exposed(service: &Entry) -> Vec<String> {
+    let texts = service.value.get("expose").map(Node::texts).unwrap_or_default();
+    let ports = texts.into_iter().filter_map(|text| parse_publish(text).ok()).flatten();
+    ports.take(EXPOSED_MAX).map(|port| format!("{}/{}", port.target, port.protocol)).collect()
 }
 
 struct Keys<'a, 'r> {

@@ -56,7 +56,7 @@ pub fn finish(
     let entry_of =
         |spec: &ServiceSpec| services.entries().iter().rfind(|entry| context.service_name(&entry.key) == spec.name);
     let entries: Vec<&Entry> = specs.iter().filter_map(entry_of).collect();
-    check(&entries, specs, report);
+    check(context, &entries, specs, report);
     // Without errors, the services that others name exist, and form no cycle.
     if report.has_errors() {
         return Vec::new();
@@ -88,7 +88,7 @@ fn find(specs: &[ServiceSpec], name: &str) -> Option<usize> {
 }
 
 /// Reports the conflicts between services.
-fn check(entries: &[&Entry], specs: &[ServiceSpec], report: &mut Report<'_>) {
+fn check(context: &Context<'_>, entries: &[&Entry], specs: &[ServiceSpec], report: &mut Report<'_>) {
     for (at, (Entry { key, value, place }, spec)) in entries.iter().zip(specs).enumerate() {
         let mut refuse = |keys: &[&str], problem: String| {
             report.error(
@@ -112,7 +112,9 @@ fn check(entries: &[&Entry], specs: &[ServiceSpec], report: &mut Report<'_>) {
                     && port.mode == PublishMode::Host;
                 !may_be_apart && other.endpoint.ports.iter().any(|theirs| theirs.meets(port))
             };
-            if let Some(other) = specs[..at].iter().find(meets) {
+            let is_needed = |at: usize| context.needs(entries[at]);
+            let mut earlier = (0..at).filter(|other| is_needed(at) && is_needed(*other)).map(|other| &specs[other]);
+            if let Some(other) = earlier.find(meets) {
                 refuse(
                     &["ports"],
                     format!("{} publishes port {} too; change one of the ports", other.name, port.published),

@@ -24,6 +24,8 @@ struct Use {
     is_writable: bool,
     /// A service keeps data there.
     is_data: bool,
+    /// The command needs one of the services.
+    is_needed: bool,
 }
 
 enum Source {
@@ -57,14 +59,21 @@ pub fn resolve(
         Paths { context, compose, root: context.file(".").full, uses: BTreeMap::new(), archives: BTreeMap::new() };
     for entry in entries {
         let key = format!("services.{}.volumes", entry.key);
-        entry.value.get("volumes").map_or(&[][..], Node::items).iter().for_each(|item| paths.note(&key, item, report));
+        let is_needed = context.needs(entry);
+        for item in entry.value.get("volumes").map_or(&[][..], Node::items) {
+            report.only_if(is_needed, |report| paths.note(&key, item, is_needed, report));
+        }
     }
     let mut sources = BTreeMap::new();
     for (path, used) in paths.uses.clone() {
-        match paths.decide(&path, used, &mut |text| report.warn_at(used.place, &format!("{} {text}", path.display()))) {
-            Ok(source) => drop(sources.insert(path, source)),
-            Err(problem) => report.error(used.place, format!("{} {problem}", path.display())),
-        }
+        report.only_if(used.is_needed, |report| {
+            match paths
+                .decide(&path, used, &mut |text| report.warn_at(used.place, &format!("{} {text}", path.display())))
+            {
+                Ok(source) => drop(sources.insert(path, source)),
+                Err(problem) => report.error(used.place, format!("{} {problem}", path.display())),
+            }
+        });
     }
     let labels = context.labelled(BTreeMap::new());
     for container in specs.iter_mut().map(|spec| &mut spec.task.container) {
@@ -127,7 +136,7 @@ impl Paths<'_> {
         self.context.folder.join(path).full
     }
 
-    fn note(&mut self, key: &str, item: &Node, report: &mut Report<'_>) {
+    fn note(&mut self, key: &str, item: &Node, is_needed: bool, report: &mut Report<'_>) {
         let Some(mount) = volumes::mount(key, item, report).filter(|mount| mount.kind == MountKind::Bind) else {
             return;
         };
@@ -174,8 +183,14 @@ impl Paths<'_> {
         let options = item.scalar().and_then(|text| text.splitn(3, ':').nth(2));
         let says_rw =
             options.map_or(item.get("read_only").is_some(), |options| options.split(',').any(|one| one == "rw"));
-        let used =
-            self.uses.entry(path).or_insert(Use { place: item.place, found, is_writable: false, is_data: false });
+        let used = self.uses.entry(path).or_insert(Use {
+            place: item.place,
+            found,
+            is_writable: false,
+            is_data: false,
+            is_needed,
+        });
+        used.is_needed |= is_needed;
         used.is_writable |= !mount.read_only;
         used.is_data |= !mount.read_only && (found != Found::File || says_rw);
     }
@@ -257,6 +272,7 @@ impl Paths<'_> {
             return self.new_data(path, &outer, warn);
         }
         match self.pack(&secret, path, &[]) {
+            Ok(()) if used.is_writable && home.mounts_originals && home.is_only_node => {}
             Ok(()) if used.is_writable && home.mounts_originals => {
                 warn(format!("has no backups, and is read-only on other nodes than {node}; if it is data, add :rw"))
             }

@@ -166,7 +166,7 @@ pub async fn planned(
         let answer = daemon.change(change, |mut c, r| async move { c.deploy_stack(r).await }).await?;
         let mut warnings = answer.warnings;
         if !answer.unprotected.is_empty() {
-            warnings.push(format!("These volumes have no backup: {}", answer.unprotected.join(", ")));
+            warnings.push(format!("This data has no backup: {}", answer.unprotected.join(", ")));
         }
         Ok(Done::new(format!("Deploying {name}")).with_warnings(warnings).then_open(href("stacks", &name)))
     });

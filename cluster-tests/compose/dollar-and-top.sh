@@ -1,4 +1,4 @@
-# Each of these steps still differs from Docker.
+# A dollar sign that begins no variable is text, and `top` works.
 # variant: one node
 echo '{"services":{"web":{"image":"$REGISTRY/web:1","restart":"unless-stopped","environment":["NAME=$COMPOSE_PROJECT_NAME-web"],"volumes":[],"labels":["price=5$"]}},"volumes":{}}' > compose.yaml
 docker compose up -d

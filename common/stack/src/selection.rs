@@ -1,0 +1,34 @@
+//! Finds the parts of a project that a command needs. As in Compose, the other parts may lack their files and variables.
+
+use std::collections::BTreeSet;
+
+use crate::tree::Node;
+
+/// The keys under which a service names other services.
+const REFERENCES: [&str; 6] = ["depends_on", "ipc", "links", "network_mode", "pid", "volumes_from"];
+
+/// Returns the selected services, and those that they need to be built and to run.
+pub fn needed(services: &Node, selected: &[String]) -> BTreeSet<String> {
+    let (mut open, mut all) = (Vec::from_iter(selected.iter().map(String::as_str)), BTreeSet::new());
+    while let Some(key) = open.pop() {
+        let Some(service) = services.get(key).filter(|_| all.insert(key.to_owned())) else { continue };
+        let contexts = service.get("build").and_then(|build| build.get("additional_contexts"));
+        let references = REFERENCES.iter().filter_map(|key| service.get(key)).chain(contexts);
+        // The name may have a prefix such as `service:`, or an alias or a mode after it.
+        open.extend(references.flat_map(words).flat_map(|word| word.split([':', '='])));
+    }
+    all
+}
+
+/// Returns whether one of these settings of a service may refer to the top-level object with this key.
+pub fn mentions(service: &Node, settings: &[&str], key: &str) -> bool {
+    let has_key = |word: &str| {
+        word == key || word.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c)).any(|name| name == key)
+    };
+    settings.iter().filter_map(|setting| service.get(setting)).flat_map(words).any(has_key)
+}
+
+/// Returns the keys of a mapping, and all scalars in a node.
+fn words(node: &Node) -> Vec<&str> {
+    node.entries().iter().map(|entry| entry.key.as_str()).chain(node.texts()).collect()
+}
