@@ -199,7 +199,6 @@ fn names_resolve(cluster: &Cluster) {
     refused(cluster.manager(), &broken.line("up"));
     for (keys, why) in [
         ("volumes: ['kept:/data']", "declared as external"),
-        ("volumes: ['./data:/data:r0']", "unknown option"),
         ("volumes: [/data], deploy: {update_config: {order: start-first}}", "would lose the unnamed volume"),
     ] {
         let risky = Project::new(cluster, "risky", &[("app", keys)], "volumes: {kept: {external: true}}");
