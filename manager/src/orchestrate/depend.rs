@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::history::Origin;
-use rswarm_types::level::MIGRATIONS_LEVEL;
+use rswarm_types::level::{HOME_LEVEL, MIGRATIONS_LEVEL};
 use rswarm_types::message::{Reason, StopReason, WAITS_FOR_SERVICES};
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
@@ -123,6 +123,12 @@ fn is_met(state: &State, dependency: &Dependency) -> bool {
             if service.spec.is_asleep() || service.is_stopped() =>
         {
             true
+        }
+        // A project's override file turns a service off in this way.
+        _ if service.spec.is_compose() && service.spec.mode == (ServiceMode::Replicated { replicas: 0 }) => true,
+        // A proxy looks the name up at its start, and the name answers only for a container with a process.
+        DependencyCondition::Started if service.spec.is_compose() && state.level() >= HOME_LEVEL => {
+            present_tasks(state, service).any(Task::has_started)
         }
         DependencyCondition::Started => present_tasks(state, service).any(was_started),
         // If a task has a health check, its worker reports it as running only after the check has succeeded.

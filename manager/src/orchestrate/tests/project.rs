@@ -1,7 +1,10 @@
 //! Tests that a project's services return to their home, and which of their tasks a node may start alone.
 
+use std::sync::Arc;
+
 use rswarm_types::command::{StackChange, StackService};
 use rswarm_types::parse::{parse_mount, parse_publish};
+use rswarm_types::service::Service;
 use rswarm_types::spec::{
     COMPOSE_LABEL, Dependency, DependencyCondition, FOREVER, STACK_LABEL, ServiceSpec, UpdateOrder,
 };
@@ -262,4 +265,32 @@ fn up_starts_an_ended_container_without_a_new_version() {
     assert!(lab.running(WEB).is_empty());
     assert!(deploy(&mut lab, "shop", WEB, never));
     assert_eq!(lab.running(WEB)[0].spec_version, first.spec_version);
+}
+
+#[test]
+fn a_dependency_without_replicas_is_not_waited_for() {
+    let mut lab = Lab::new(2);
+    assert!(deploy(&mut lab, "db", ServiceId(60), |spec| spec.mode =
+        rswarm_types::spec::ServiceMode::Replicated { replicas: 0 }));
+    let on_db = Dependency { service: "db_web".into(), condition: DependencyCondition::Healthy };
+    assert!(deploy(&mut lab, "shop", WEB, |spec| spec.depends_on = vec![on_db]));
+    assert_eq!(lab.running(WEB).len(), 1);
+}
+
+#[test]
+fn a_dependent_waits_until_its_dependency_has_a_process() {
+    let mut lab = project(|_| {});
+    let mut web = Service::clone(lab.service(WEB));
+    web.id = ServiceId(60);
+    Arc::make_mut(&mut web.spec).depends_on =
+        vec![Dependency { service: "shop_web".into(), condition: DependencyCondition::Started }];
+    assert!(switch(&mut lab, StackVerb::Stop));
+    let edit = StackEdit { stack: "shop".into(), verb: StackVerb::Start, ..StackEdit::default() };
+    lab.run(Body::EditStack(StackEdit { names: vec!["shop_web".into()], ..edit })).unwrap();
+    lab.pass();
+    let own = lab.tasks(WEB).into_iter().find(|task| task.is_live()).unwrap();
+    for (pid, waits) in [(0, true), (7, false)] {
+        report(&mut lab, &own, TaskStatus { state: TaskState::Starting, pid, ..TaskStatus::default() });
+        assert_eq!(crate::orchestrate::depend::unmet(&lab.state, &web).is_some(), waits);
+    }
 }
