@@ -164,6 +164,8 @@ impl ContainerCall {
             // The client has disconnected.
             None => drop(sender.send(message(Message::Leave(Nothing {}))).await),
             Some(_) => {
+                // The client of `run --rm` waits for the removal, which waits for the end of this call.
+                drop((self, sender));
                 // Ignore errors: the client may have disconnected.
                 let _ = writer.shutdown().await;
                 // Closing a connection with unread input resets it, and the client then reports a failure.

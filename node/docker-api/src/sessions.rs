@@ -8,6 +8,9 @@ use rswarm_api::pb;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+/// A client holds this from the start of a container until it has the container's output.
+pub type Attaching = mpsc::Sender<()>;
+
 /// Maximum number of stored `exec` commands. The oldest finished one is removed first.
 const EXECS_MAX: usize = 4_096;
 /// Maximum number of stored commands for each token, whose holder must not be able to use up the daemon's memory.
@@ -42,7 +45,7 @@ struct Known {
     /// below feature level 6 does not store this in their records.
     closing: VecDeque<String>,
     /// Clients that attached to a container before its start.
-    waiting: BTreeMap<String, Vec<oneshot::Sender<()>>>,
+    waiting: BTreeMap<String, Vec<oneshot::Sender<Attaching>>>,
     execs: BTreeMap<String, Exec>,
     /// Ids of the commands in `execs`, oldest first.
     order: Vec<String>,
@@ -113,7 +116,7 @@ impl Sessions {
     }
 
     /// Returns a receiver that is notified when the container was started. The sender is dropped if the start fails.
-    pub fn wait(&self, container: &str) -> oneshot::Receiver<()> {
+    pub fn wait(&self, container: &str) -> oneshot::Receiver<Attaching> {
         let (sender, receiver) = oneshot::channel();
         let mut known = self.lock();
         known.waiting.retain(|_, clients| {
@@ -125,7 +128,7 @@ impl Sessions {
     }
 
     /// Returns the clients that are still waiting for a container.
-    pub fn take_waiting(&self, container: &str) -> Vec<oneshot::Sender<()>> {
+    pub fn take_waiting(&self, container: &str) -> Vec<oneshot::Sender<Attaching>> {
         let waiting = self.lock().waiting.remove(container).unwrap_or_default();
         waiting.into_iter().filter(|waiter| !waiter.is_closed()).collect()
     }

@@ -26,7 +26,7 @@ use crate::hijack::{Duplex, Hijacked, hijack};
 use crate::json::{Json, Object};
 use crate::request::{Request, typed};
 use crate::server::Engine;
-use crate::sessions::Exec;
+use crate::sessions::{Attaching, Exec};
 
 /// Maximum size of a token's command with its variables. The command stays in memory after it has ended.
 const TOKEN_EXEC_BYTES_MAX: usize = 256 << 10;
@@ -170,18 +170,18 @@ async fn call_when_started(
     id: String,
     runs: u64,
     what: What,
-    started: oneshot::Receiver<()>,
+    started: oneshot::Receiver<Attaching>,
 ) -> Option<ContainerCall> {
     let ended = pb::WaitContainerRequest { name: id.clone(), runs, is_any: true, ..Default::default() };
-    tokio::select! {
+    let _attaching = tokio::select! {
         biased;
         // The container was removed or never started, so there is no output.
         told = started => told.ok()?,
         // Another client has started the container, and it has already exited.
         _ = daemon.node(ended, |mut c, r| async move { c.wait_container(r).await }) => return None,
-    }
+    };
     match ContainerCall::open(daemon, &id, what).await {
-        Ok(call) => Some(call),
+        Ok(mut call) => call.started().await.is_ok().then_some(call),
         Err(error) => {
             tracing::debug!(error = error.text, "container exited before a client could attach");
             None

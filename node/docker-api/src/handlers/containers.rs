@@ -18,7 +18,7 @@ use rswarm_types::standalone::Standalone;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use serde_json::Value;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -31,6 +31,7 @@ use crate::json::{Json, Object, some_or_null};
 use crate::node_info::PATIENCE;
 use crate::request::{Request, typed};
 use crate::server::Engine;
+use crate::sessions::Attaching;
 use crate::specs::{Wanted, container_update, exposed_port, standalone_spec};
 
 /// Maximum time to wait until a killed container has exited.
@@ -337,7 +338,7 @@ pub async fn start(engine: &Engine, asked: &Request, name: &str) -> Result<Respo
     let waiting = engine.sessions.take_waiting(&id);
     if details.state == "running" {
         // Another client has started the container since these clients attached.
-        tell(waiting);
+        tell(waiting).await;
         return Ok(empty(StatusCode::NOT_MODIFIED));
     }
     let starting = engine.sessions.starting(&id);
@@ -351,7 +352,7 @@ pub async fn start(engine: &Engine, asked: &Request, name: &str) -> Result<Respo
         }
         return Err(not_started(&status));
     }
-    tell(waiting);
+    tell(waiting).await;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
@@ -363,12 +364,19 @@ fn if_found(details: Result<pb::ContainerDetails, ApiError>) -> Result<Option<pb
     }
 }
 
-/// Tells clients that attached before the start that the container runs.
-fn tell(waiting: Vec<oneshot::Sender<()>>) {
+/// Tells clients that attached before the start that the container runs, and waits until they have its output.
+///
+/// The first attachment gets the early output, and the resize that follows a start is an attachment too.
+async fn tell(waiting: Vec<oneshot::Sender<Attaching>>) {
+    const ATTACHED_WITHIN: Duration = Duration::from_secs(5);
+    let (attaching, mut attached) = mpsc::channel(1);
     for waiter in waiting {
         // Ignore errors: the client may have disconnected.
-        let _ = waiter.send(());
+        let _ = waiter.send(attaching.clone());
     }
+    drop(attaching);
+    // The start has succeeded even if a client is slow.
+    let _ = timeout(ATTACHED_WITHIN, attached.recv()).await;
 }
 
 /// Waits until a container with `--rm` that failed to start has been removed.
