@@ -19,11 +19,10 @@ pub const PROGRAM: &str = "docker-compose";
 /// The argument with which Docker's client asks a plugin to describe itself.
 pub const PLUGIN_QUESTION: &str = "docker-cli-plugin-metadata";
 
-later!(LaterCompose { "all-resources" });
 later!(LaterUp { "watch" });
 later!(LaterBuild { "builder" = VALUE, "check", "print", "provenance" = VALUE, "sbom" = VALUE });
 later!(LaterConfig {
-    "hash" = VALUE, "lock-image-digests", "no-env-resolution", "no-path-resolution", "resolve-image-digests"
+    "lock-image-digests", "no-env-resolution", "no-path-resolution", "resolve-image-digests"
 });
 
 /// Returns whether a command line's first word has Compose's name.
@@ -74,8 +73,6 @@ pub struct Compose {
     /// Print the version
     #[arg(long = "version", short = 'v', id = "shows_version")]
     pub shows_version: bool,
-    #[command(flatten)]
-    pub later: Later<LaterCompose>,
     #[command(subcommand)]
     pub verb: Option<Verb>,
 }
@@ -163,6 +160,7 @@ pub struct WaitLimit {
 /// Create or update services, and start them
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm compose up -d db")]
+#[command(mut_arg("watch", |arg| arg.short('w')))]
 pub struct Up {
     #[command(flatten)]
     pub create: Create,
@@ -561,6 +559,9 @@ pub struct Config {
     /// Format of the output [default: yaml, or a table for --variables]
     #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json"])]
     pub format: Option<String>,
+    /// Only print a hash of the settings of these services, separated by commas, or of all with "*"
+    #[arg(long, value_name = "SERVICES", conflicts_with = "services")]
+    pub hash: Option<String>,
     /// Only print the names of the images
     #[arg(long)]
     pub images: bool,

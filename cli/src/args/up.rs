@@ -35,6 +35,9 @@ pub struct Project {
     /// Name containers as Compose's first version did, e.g. shop_db_1 [default: COMPOSE_COMPATIBILITY]
     #[arg(long)]
     pub compatibility: bool,
+    /// Also create the networks and volumes that no service uses
+    #[arg(long)]
+    pub all_resources: bool,
 }
 
 /// Flags for a deploy with Compose's meaning.

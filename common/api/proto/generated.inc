@@ -12212,9 +12212,6 @@ pub struct NodeContents {
 /// volumes, secrets: the stack's volumes that may have data, and its secrets.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackHome {
-    /// The cluster has no other node.
-    #[prost(bool, tag = "7100")]
-    pub is_only_node: bool,
     #[prost(bytes = "bytes", tag = "1")]
     pub node: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
@@ -12247,6 +12244,9 @@ pub struct StackHome {
     pub site: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "6004")]
     pub far_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The cluster has no other node.
+    #[prost(bool, tag = "7100")]
+    pub is_only_node: bool,
 }
 /// home: the name of the stack's home; empty = it has none, or that node was removed.
 /// removed: the record's removed groups that a restore of the stack brings back.

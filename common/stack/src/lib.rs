@@ -90,6 +90,10 @@ pub struct Stack {
     pub name: String,
     /// The networks that its services use, sorted by name.
     pub networks: Vec<StackNetwork>,
+    /// The networks that the files declare and no service uses.
+    pub unused_networks: Vec<StackNetwork>,
+    /// The stack's own volumes that no service uses, as mounts without a target.
+    pub unused_volumes: Vec<rswarm_types::spec::Mount>,
     /// The secrets and configs that the stack creates, with their current content.
     pub payloads: Vec<NewPayload>,
     /// The files of these secrets and configs, if they are on the stack's home.

@@ -35,6 +35,8 @@ pub struct Report<'a> {
     is_strict: bool,
     /// The files have Compose's meaning, whose rules are less strict.
     pub is_compose: bool,
+    /// Nothing will be started, so services may compete for a port.
+    pub is_only_printed: bool,
     /// The paths of all files for messages. [`Position::file`] is an index into this list.
     files: Vec<PathBuf>,
     /// The indexes of the files in `files`, by their absolute paths.
@@ -74,6 +76,7 @@ impl<'a> Report<'a> {
             read,
             is_strict,
             is_compose: false,
+            is_only_printed: false,
             files: Vec::new(),
             opened: BTreeMap::new(),
             errors: Vec::new(),

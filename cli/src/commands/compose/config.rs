@@ -20,6 +20,8 @@ pub fn config(project: &Project, args: &Config) -> Result<()> {
     // As in Compose, the lists need no valid settings.
     let text = if args.only_services {
         lines(services.iter().map(|own| own.key.clone()).collect())
+    } else if args.hash.is_some() {
+        hashes(&merged(project, args)?, services.iter().map(|own| &own.key).collect())?
     } else if args.images {
         lines(services.into_iter().map(image_of).collect())
     } else if args.volumes {
@@ -50,7 +52,7 @@ pub fn config(project: &Project, args: &Config) -> Result<()> {
 fn merged(project: &Project, args: &Config) -> Result<String> {
     let form = ConfigForm {
         is_interpolated: !args.no_interpolate,
-        is_json: args.format.as_deref() == Some("json"),
+        is_json: args.format.as_deref() == Some("json") || args.hash.is_some(),
         is_checked: !args.no_consistency,
         is_normalised: !args.no_normalize,
         services: &args.services,
@@ -61,6 +63,18 @@ fn merged(project: &Project, args: &Config) -> Result<String> {
     }
     config.warnings.iter().filter(|_| !args.quiet).for_each(|warning| note(&shortened(&format!("{warning}\n"))));
     Ok(config.text)
+}
+
+/// Returns a line for each of these services in a project's JSON.
+fn hashes(json: &str, keys: BTreeSet<&String>) -> Result<String> {
+    let mut project: serde_json::Value =
+        serde_json::from_str(json).map_err(|error| Error::Failed(error.to_string()))?;
+    project.sort_all_objects();
+    let line = |key: &String| {
+        let hash = ring::digest::digest(&ring::digest::SHA256, project["services"][key].to_string().as_bytes());
+        format!("{key} {}\n", hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    };
+    Ok(keys.into_iter().map(line).collect())
 }
 
 fn variables(all: &BTreeMap<String, UsedVariable>, format: Option<&str>) -> String {

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use rswarm_api::{Wire as _, pb};
 use rswarm_client::lists::nodes_of;
+use rswarm_types::TimestampMs;
 use rswarm_types::message::TaskFailure;
 use rswarm_types::parse::{fits_container, parse_publish};
 use rswarm_types::service::Service;
@@ -113,10 +114,15 @@ fn record(own: &Container, local: Option<&pb::Container>, no_trunc: bool) -> Obj
     let words = [container.entrypoint().unwrap_or_default(), &container.args].concat().join(" ");
     let command = local.map_or(words, |local| local.command.clone());
     let created = task.map_or(own.service.meta.updated_at, |task| task.meta.created_at);
+    // A container is older than its present task.
+    let created = local.filter(|local| local.created_at > 0).map_or(created, |local| TimestampMs(local.created_at));
     let (health, code) = (health(own, local), task.and_then(|task| task.status.exit_code).unwrap_or(0));
     let changed = task.map_or(created, |task| task.status.at);
     let status = match (state(own, local), health) {
-        ("paused", _) => format!("Up {} (Paused)", duration(now().since(changed))),
+        // The task's time is that of its last change of health.
+        ("running" | "paused", _) if let Some(local) = local.filter(|local| local.status.starts_with("Up ")) => {
+            local.status.clone()
+        }
         ("created", _) => "Created".to_owned(),
         ("running", "") => format!("Up {}", duration(now().since(changed))),
         ("running", "starting") => format!("Up {} (health: starting)", duration(now().since(changed))),

@@ -1,6 +1,7 @@
 //! The command `logs`, and the logs that `up` shows.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use rswarm_api::{Wire, pb};
@@ -11,15 +12,19 @@ use rswarm_types::task::{Slot, Task};
 
 use super::containers::short_name;
 use super::project::Project;
+use super::up::REPLACED_WITHIN;
 use crate::args::compose::Logs;
 use crate::client::{Client, reference};
-use crate::commands::list_tasks;
+use crate::commands::{list_tasks, stack};
+use crate::enter::Signals;
 use crate::errors::{Error, Result};
-use crate::human::log_time;
+use crate::human::{log_time, now};
 use crate::logs::{moment, tail};
 use crate::output::{note, write, write_errors};
 use crate::patience::hush;
 
+/// Time between two checks whether followed containers have ended.
+const LOOK_PERIOD: Duration = Duration::from_secs(1);
 /// Length in bytes after which a line is broken.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
@@ -27,9 +32,46 @@ pub async fn logs(client: &Client, project: &Project, args: &Logs) -> Result<()>
     let all = project.services(client).await?;
     let mut services = project.select(&all, &args.services)?;
     services.retain(|service| !service.spec.is_one_off());
-    let mut printer = Printer::new(client, services, args)?;
+    let mut printer = Printer::new(client, services.clone(), args)?;
     hush();
-    printer.print(args.follow).await
+    if !args.follow || have_ended(client, project, &services).await? {
+        return printer.print(false).await;
+    }
+    let (mut signals, began_ns) = (Signals::ends()?, now().0 * 1_000_000);
+    tokio::select! {
+        printed = printer.print(true) => return printed,
+        number = signals.next() => return Err(Error::Ended { code: 128 + number, why: String::new() }),
+        () = until_ended(client, project, &services) => {}
+    }
+    // The last lines may still be on their way, and `--tail` does not limit new ones.
+    if printer.request.tail.take().is_some() {
+        printer.request.since_ns = printer.request.since_ns.max(began_ns);
+    }
+    printer.print(false).await
+}
+
+/// Returns whether all containers of these services have ended, and none will start by itself.
+async fn have_ended(client: &Client, project: &Project, services: &[&Service]) -> Result<bool> {
+    if services.iter().any(|own| own.spec.schedule.is_some() || own.spec.can_sleep() || !own.spec.is_compose()) {
+        return Ok(false);
+    }
+    let are_over = async || {
+        let mut tasks = stack::tasks_of(client, &project.name).await?;
+        tasks.retain(|task| services.iter().any(|service| service.id == task.service));
+        Result::Ok(!tasks.is_empty() && tasks.iter().all(|task| task.status.state.is_terminal()))
+    };
+    if !are_over().await? {
+        return Ok(false);
+    }
+    tokio::time::sleep(REPLACED_WITHIN).await;
+    are_over().await
+}
+
+async fn until_ended(client: &Client, project: &Project, services: &[&Service]) {
+    // The stream of lines reports a lost connection, and may outlive a leader.
+    while !have_ended(client, project, services).await.unwrap_or(false) {
+        tokio::time::sleep(LOOK_PERIOD).await;
+    }
 }
 
 /// Prints the log of a task as its container has written it.

@@ -42,7 +42,6 @@ pub async fn run(to: &Addressee, args: Compose) -> Result<()> {
 }
 
 async fn dispatch(to: &Addressee, args: Compose) -> Result<()> {
-    args.later.refuse()?;
     let ansi = if args.no_ansi { Some("never".to_owned()) } else { args.ansi };
     if let Some(warning) = args.parallel.and_then(parallel_warning) {
         note(warning);
@@ -71,7 +70,11 @@ async fn dispatch(to: &Addressee, args: Compose) -> Result<()> {
         Some(Verb::Version(args)) => link::version(&args),
         Some(Verb::PluginMetadata) => link::describe_plugin(),
         Some(Verb::Link(args)) => link::link(&args),
-        Some(Verb::Config(args)) => config::config(&with_files(&args.services)?, &args),
+        Some(Verb::Config(mut args)) => {
+            let hashed = args.hash.iter().filter(|list| *list != "*").flat_map(|list| list.split(','));
+            args.services.extend(hashed.map(str::to_owned));
+            config::config(&with_files(&args.services)?, &args)
+        }
         Some(Verb::Up(args)) => {
             args.later.refuse()?;
             let project = with_files(&args.create.deploy.services)?;

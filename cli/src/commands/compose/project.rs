@@ -26,6 +26,8 @@ pub struct Project {
     files: Option<ProjectFiles>,
     /// Commands mean all of the project's services, whatever files there are.
     pub is_named: bool,
+    /// Deploys also create what no service uses.
+    pub has_all_resources: bool,
 }
 
 pub struct ProjectFiles {
@@ -38,7 +40,7 @@ pub struct ProjectFiles {
 
 impl Project {
     pub fn named(name: &str) -> Self {
-        Self { name: name.to_owned(), files: None, is_named: true }
+        Self { name: name.to_owned(), files: None, is_named: true, has_all_resources: false }
     }
 
     /// Finds the project's files as Compose does. Naming a service enables its profiles.
@@ -57,7 +59,12 @@ impl Project {
         let variables =
             folder.files.first().map(|first| rswarm_stack::variables(&input, &first.dir)).unwrap_or_default();
         let has_folder_name = args.project_name.is_none() && !rswarm_stack::names_project(&input);
-        Ok(Self { name, files: Some(ProjectFiles { folder, outline, variables, has_folder_name }), is_named: false })
+        Ok(Self {
+            name,
+            files: Some(ProjectFiles { folder, outline, variables, has_folder_name }),
+            is_named: false,
+            has_all_resources: args.all_resources,
+        })
     }
 
     /// Like [`Self::open`], for commands that also work with only the project's name.
@@ -183,6 +190,17 @@ impl Project {
         Ok(all.iter().filter(is_meant).collect())
     }
 
+    /// Like [`Self::select`], with the orphans if the flag or its variable asks for them. Only the flag also means the
+    /// services of other profiles.
+    pub fn select_with_orphans<'a>(&self, all: &'a [Service], keys: &[String], flag: bool) -> Result<Vec<&'a Service>> {
+        if !keys.is_empty() || !self.removes_orphans(flag) {
+            return self.select(all, keys);
+        }
+        let outlined = || self.files.iter().flat_map(|files| &files.outline.services);
+        let is_orphan = |service: &Service| outlined().all(|own| own.name != service.spec.name);
+        Ok(all.iter().filter(|service| flag || self.enables(service) || is_orphan(service)).collect())
+    }
+
     /// Returns the containers of the named services, or of all that the files enable.
     pub async fn containers(&self, client: &Client, keys: &[String]) -> Result<Vec<Container>> {
         let (all, tasks) = tokio::try_join!(self.services(client), stack::tasks_of(client, &self.name))?;
@@ -203,6 +221,7 @@ impl Project {
             stack: self.name.clone(),
             compose: true,
             prune: flags.remove_orphans,
+            has_unused_networks: self.has_all_resources,
             ignores_orphans: self.is_on("COMPOSE_IGNORE_ORPHANS"),
             force_recreate: flags.flags.force_recreate || flags.renew_anon_volumes,
             rolls_back_on_failure: flags.rollback_on_failure,

@@ -34,10 +34,7 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
         project.check_owns_stack(client).await?;
     }
     let all = project.services(client).await?;
-    let services = match project.removes_orphans(args.remove_orphans) && args.services.is_empty() {
-        true => all.iter().collect(),
-        false => project.select(&all, &args.services)?,
-    };
+    let services = project.select_with_orphans(&all, &args.services, args.remove_orphans)?;
     let is_whole = args.services.is_empty() && services.len() == all.len();
     // The removal ends the specs and may end the record, and both tell what belongs to a project that has only its name.
     let (mut specs, mut has_own_files) = (Vec::new(), true);

@@ -1,5 +1,6 @@
 //! The commands `stop`, `start`, `restart` and `kill`.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use rswarm_api::pb;
@@ -120,10 +121,7 @@ async fn check_jobs(client: &Client, project: &Project, all: &[Service], service
 pub async fn kill(client: &Client, project: &Project, args: &Kill) -> Result<()> {
     let number = signal::number(&args.signal).map_err(|error| Error::Usage(format!("invalid --signal {error}")))?;
     let all = project.services(client).await?;
-    let services = match project.removes_orphans(args.remove_orphans) && args.services.is_empty() {
-        true => all.iter().collect(),
-        false => project.select(&all, &args.services)?,
-    };
+    let services = project.select_with_orphans(&all, &args.services, args.remove_orphans)?;
     match number {
         SIGKILL => stop_within(client, project, &services, &kill_order(), args.limit).await?,
         SIGTERM => {
@@ -218,6 +216,10 @@ async fn stop_within(
 /// # Errors
 /// Returns [`Error::Conflict`] if a container may still run on a node that is down, or if a service was started again.
 pub async fn until_stopped(client: &Client, services: &[&Service]) -> Result<()> {
+    // Dependents stop first, so this order names the service that the others wait for.
+    let specs = Vec::from_iter(services.iter().map(|service| &*service.spec));
+    let mut services = services.to_vec();
+    services.sort_by_cached_key(|own| Reverse(with_dependencies(&specs, [own.spec.name.clone()].into()).len()));
     let mut failed = Vec::new();
     for service in services {
         let name = &service.spec.name;

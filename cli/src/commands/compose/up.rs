@@ -8,6 +8,7 @@ use rswarm_client::service::Action;
 use rswarm_types::TaskId;
 use rswarm_types::level::REPLACE_LEVEL;
 use rswarm_types::service::Service;
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{StackVerb, Starting};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -30,7 +31,7 @@ use crate::patience::{hush, waiting_for};
 use crate::watch::{self, Look};
 
 /// Time in which the managers create the successor of a task that has ended.
-const REPLACED_WITHIN: Duration = Duration::from_millis(200);
+pub const REPLACED_WITHIN: Duration = Duration::from_millis(200);
 /// Maximum wait for the end of a surplus container, in addition to its own grace period. Its node may be down.
 const REMOVED_WITHIN: Duration = Duration::from_secs(15);
 /// Exit code after Ctrl-C.
@@ -43,13 +44,40 @@ pub async fn deploy(client: &Client, project: &Project, flags: &DeployFlags, dep
     let existing = if deployment.options.starting == Starting::None { Vec::new() } else { existing };
     switch(client, project, StackVerb::Start, &existing, &Default::default()).await?;
     let (is_stable, wait) = (!deployment.is_start_enough, deployment.wait.clone());
-    let removes_orphans = deployment.options.prune && !deployment.is_dry_run;
+    let (removes_orphans, is_dry_run) = (deployment.options.prune, deployment.is_dry_run);
     deployment.run(client).await?;
-    if removes_orphans {
+    if removes_orphans && !is_dry_run {
         super::one_off::remove_ended(client, project).await?;
     }
+    if project.has_all_resources && !is_dry_run {
+        super::volumes::create_unused(client, project).await?;
+    }
     set_replicas(client, &Vec::from_iter(&all), &flags.scale).await?;
-    if wait.detach { Ok(()) } else { until_started(client, &existing, is_stable, wait.timeout).await }
+    if wait.detach {
+        return Ok(());
+    }
+    until_started(client, &existing, is_stable, wait.timeout).await?;
+    if is_dry_run { Ok(()) } else { until_scaled_down(client, project, &flags.scale).await }
+}
+
+/// Waits until the surplus containers of these services are gone, as they are when Compose returns.
+async fn until_scaled_down(client: &Client, project: &Project, scales: &[(String, u64)]) -> Result<()> {
+    if scales.is_empty() {
+        return Ok(());
+    }
+    let surplus = async || {
+        let mut tasks = stack::tasks_of(client, &project.name).await?;
+        tasks.retain(|task| {
+            task.desired == DesiredState::Remove && scales.iter().any(|(key, _)| key == task.spec.key())
+        });
+        Result::Ok(tasks)
+    };
+    let grace = surplus().await?.iter().filter_map(|task| task.spec.task.container.stop_grace).max();
+    let look = async || {
+        let pending = |task: &Task| Look::Pending(format!("{} stops", task.spec.container_name(task.slot)));
+        Ok(surplus().await?.first().map_or(Look::Done(()), pending))
+    };
+    watch::until(Some(grace.unwrap_or_default() + REMOVED_WITHIN), look).await.map(drop)
 }
 
 /// Scales existing services without any other change.
@@ -66,26 +94,15 @@ async fn set_replicas(client: &Client, services: &[&Service], scales: &[(String,
 pub async fn scale(client: &Client, project: &Project, args: &Scale, progress: ProgressFlag) -> Result<()> {
     let services = args.services.iter().map(|(key, _)| key.clone()).collect();
     let flags = DeployFlags { scale: args.services.clone(), no_deps: args.no_deps, services, ..DeployFlags::default() };
-    let all = project.services(client).await?;
     if project.has_files() {
         let deployment = project.deployment(&flags, &progress, WaitFlags::default())?;
-        deploy(client, project, &flags, Deployment { is_start_enough: true, ..deployment }).await?;
-    } else {
-        let services = selected(project, &all, &DeployFlags { no_deps: true, ..flags.clone() })?;
-        set_replicas(client, &services, &flags.scale).await?;
-        until_started(client, &services, false, None).await?;
+        return deploy(client, project, &flags, Deployment { is_start_enough: true, ..deployment }).await;
     }
-    // The surplus containers are gone when Compose returns.
-    let look = async || {
-        let tasks = stack::tasks_of(client, &project.name).await?;
-        let surplus = tasks.iter().find(|task| {
-            flags.services.iter().any(|key| key == task.spec.key()) && task.desired == DesiredState::Remove
-        });
-        Ok(surplus
-            .map_or(Look::Done(()), |task| Look::Pending(format!("{} stops", task.spec.container_name(task.slot)))))
-    };
-    let graces = all.iter().filter_map(|own| own.spec.task.container.stop_grace);
-    watch::until(Some(graces.max().unwrap_or_default() + REMOVED_WITHIN), look).await.map(drop)
+    let all = project.services(client).await?;
+    let services = selected(project, &all, &DeployFlags { no_deps: true, ..flags.clone() })?;
+    set_replicas(client, &services, &flags.scale).await?;
+    until_started(client, &services, false, None).await?;
+    until_scaled_down(client, project, &flags.scale).await
 }
 
 /// Returns the services that `up` starts.
@@ -221,10 +238,12 @@ impl Session<'_> {
             },
         };
         let Some(code) = code else { return Ok(()) };
-        let order = self.args.timeout.order();
+        // Other services may use the dependencies of the named ones.
+        let (order, mut services) = (self.args.timeout.order(), self.services.clone());
+        services.retain(|service| self.is_named(&service.spec));
         tokio::select! {
-            stopped = stop_services(self.client, self.project, &self.services, &order) => stopped?,
-            _ = signals.next() => stop_services(self.client, self.project, &self.services, &kill_order()).await?,
+            stopped = stop_services(self.client, self.project, &services, &order) => stopped?,
+            _ = signals.next() => stop_services(self.client, self.project, &services, &kill_order()).await?,
         }
         let code = match &self.args.exit_code_from {
             Some(key) if code != i32::from(INTERRUPTED) => self.exit_code_of(key).await?,
@@ -241,6 +260,12 @@ impl Session<'_> {
         }
         hush();
         Ok(())
+    }
+
+    /// Returns whether the command line names a service, or none at all.
+    fn is_named(&self, spec: &ServiceSpec) -> bool {
+        let named = &self.args.create.deploy.services;
+        named.is_empty() || named.iter().chain(&self.args.exit_code_from).any(|key| key == spec.key())
     }
 
     fn aborts(&self) -> bool {
@@ -268,9 +293,7 @@ impl Session<'_> {
                     return Ok(Look::Done(Some(code)));
                 }
             }
-            let named = &self.args.create.deploy.services;
-            let is_awaited = |task: &&Task| named.is_empty() || named.iter().any(|key| key == task.spec.key());
-            let mut awaited = tasks.iter().filter(is_awaited);
+            let mut awaited = tasks.iter().filter(|task| self.is_named(&task.spec));
             let is_idle = awaited.clone().any(|task| !self.ended.contains(&task.id)) && awaited.all(has_ended);
             idle_since = is_idle.then(|| idle_since.unwrap_or_else(Instant::now));
             let is_over = idle_since.is_some_and(|since| since.elapsed() >= REPLACED_WITHIN);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rswarm_api::pb;
 use rswarm_types::service::Service;
-use rswarm_types::spec::{STACK_LABEL, ServiceSpec, is_project_volume};
+use rswarm_types::spec::{Mount, STACK_LABEL, ServiceSpec, VolumeOptions, is_project_volume};
 
 use super::project::{Project, no_such_service};
 use crate::args::compose::Images;
@@ -13,7 +13,7 @@ use crate::commands::stack::history;
 use crate::commands::volume::cluster_volume;
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
-use crate::output::out;
+use crate::output::{note, out};
 use crate::render;
 
 /// Returns the specs of the named services, or of all. A project that is down has those of its last deploy.
@@ -44,6 +44,19 @@ pub fn declared_in(project: &str, specs: &[ServiceSpec]) -> BTreeSet<String> {
     let mounts = specs.iter().flat_map(ServiceSpec::named_volumes);
     let own = mounts.filter(|mount| mount.volume.labels.get(STACK_LABEL).is_some_and(|stack| stack == project));
     own.map(|mount| mount.source.clone()).filter(|name| !is_project_volume(project, name)).collect()
+}
+
+/// Creates the volumes on this node that no service would create, unless a node has them.
+pub async fn create_unused(client: &Client, project: &Project) -> Result<()> {
+    let existing = cluster_volume::all(client, false).await?;
+    let mut unused = project.load(rswarm_stack::load)?.unused_volumes;
+    unused.retain(|mount| existing.iter().all(|volume| volume.view.name != mount.source));
+    for Mount { source: name, volume: VolumeOptions { labels, driver, options, .. }, .. } in unused {
+        note(&format!("Creating volume {name}\n"));
+        let volume = pb::Volume { name, driver, labels, options, ..Default::default() };
+        client.node(volume, async |mut c, r| c.create_volume(r).await).await?;
+    }
+    Ok(())
 }
 
 pub async fn list(client: &Client, project: &Project, args: &Images) -> Result<()> {

@@ -72,7 +72,9 @@ fn the_manual_lists_exactly_the_refused_commands_and_flags() {
     for command in commands(&own_help(&[])).iter().map(String::as_str).chain([""]) {
         let help = own_help(&[command]);
         let section = help.split_once("Not supported:").map_or("", |(_, section)| section);
-        refused.extend(flags(section).iter().map(|flag| format!("{command} {flag}").trim().to_owned()));
+        refused.extend(
+            flags(section).iter().filter(|flag| flag.starts_with("--")).map(|flag| format!("compose {command} {flag}")),
+        );
     }
     let (flags, commands): (BTreeSet<_>, BTreeSet<_>) =
         listed("## What `rswarm compose` refuses").into_iter().partition(|name| name.contains("--"));

@@ -52,7 +52,7 @@ fn a_project(cluster: &Cluster) {
 
 fn a_stack(cluster: &Cluster) {
     let blog = Project::new(cluster, "blog", "deploy: {replicas: '${COUNT:-1}'}", "");
-    let deploy = "rswarm stack deploy -c compose.yml blog";
+    let deploy = "rswarm stack deploy --resolve-image never -c compose.yml blog";
     assert_eq!(screen(&blog, deploy), ["web  created"]);
     assert_eq!(screen(&blog, deploy), ["web unchanged"]);
     assert_eq!(screen(&blog, &format!("COUNT=2 {deploy}")), ["web  scaled to 2"]);

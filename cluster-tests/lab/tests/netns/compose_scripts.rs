@@ -1,6 +1,6 @@
 //! What install scripts, backup loops and proxies expect from a Compose project. The parts share one cluster.
 
-use rswarm_lab::cluster::Cluster;
+use rswarm_lab::cluster::{BUSYBOX, Cluster};
 
 use super::prepare::Project;
 
@@ -53,7 +53,7 @@ fn containers_are_watched_and_scaled(cluster: &Cluster) {
 
 fn labels_and_ports_are_found(cluster: &Cluster) {
     let keys = "expose: [3000], ports: ['8080:80'], volumes: ['rows:/rows', './upload.py:/script:ro']";
-    let wiki = Project::new(cluster, "wiki", keys, "volumes: {rows: {}}");
+    let wiki = Project::new(cluster, "wiki", keys, "volumes: {rows: {}, spare: {}}\nnetworks: {spare: {}}");
     let own = "-f label=com.docker.compose.project=wiki";
     let id = wiki.says("rswarm compose up -d >/dev/null 2>&1; rswarm compose ps -q", "");
     assert_eq!(
@@ -69,6 +69,10 @@ fn labels_and_ports_are_found(cluster: &Cluster) {
     wiki.says(&format!("{DOCKER} inspect -f '{mounts}' wiki-web-1"), "/wiki/upload.py:/script");
     wiki.says("sed -i s/3000/3001/ compose.yml; rswarm compose up -d; rswarm compose ps", "3001/tcp");
     assert_eq!(wiki.says("rswarm compose ps -q", ""), id);
+    wiki.says(
+        "rswarm compose --all-resources up -d; rswarm volume inspect wiki_spare; rswarm network inspect wiki_spare",
+        "",
+    );
     assert!(!wiki.says("cd /; rswarm compose -p wiki down -v >/dev/null; rswarm volume ls", "").contains("wiki_rows"));
 }
 
@@ -77,6 +81,8 @@ fn a_project_has_one_environment(cluster: &Cluster) {
     mail.says(r"mkdir mail; mv compose.yml mail; printf 'COMPOSE_FILE=mail/compose.yml\nTAG=1\n' >.env", "");
     mail.says("rswarm compose up -d; rswarm compose exec -T -e TAG web sh -c 'echo $A $TAG.'", "1 1.");
     mail.says("rswarm compose run --rm -e TAG web sh -c 'echo $A $TAG.'", "1 1.");
+    let hash = |tag: u8| mail.says(&format!("TAG={tag} rswarm compose config --hash web"), "web ");
+    assert!(hash(1) == hash(1) && hash(1) != hash(2));
     mail.says("sed -i /old:/d mail/compose.yml; rswarm compose up -d", "mail_old");
     assert!(!mail.says("COMPOSE_IGNORE_ORPHANS=1 rswarm compose up -d", "").contains("mail_old"));
     mail.says("echo COMPOSE_REMOVE_ORPHANS=true >>.env; rswarm compose up -d", "Removing service mail_old");
@@ -88,7 +94,8 @@ fn a_changed_network_is_replaced(cluster: &Cluster) {
     let network = "networks: {default: {internal: '${INTERNAL:-false}', labels: {a: '${LABEL:-one}'}, \
                    ipam: {config: [{subnet: '10.77.${NET:-1}.0/24'}]}}}";
     let blog = Project::new(cluster, "blog", "init: true", &format!("  db: {{<<: *base}}\n{network}"));
-    let reach = "rswarm compose up -d; rswarm compose exec -T web ping -c 1 -w 30 db";
+    let reach =
+        "rswarm compose up -d; rswarm compose exec -T web timeout 60 sh -c 'until ping -c 1 -w 1 db; do :; done'";
     blog.says(&format!("{reach}; rswarm compose exec -T web touch /own"), "(10.77.1.");
     blog.says(&format!("export NET=2; {reach}; rswarm compose exec -T web ls /own"), "(10.77.2.");
     let routes = "rswarm compose exec -T web ip route";
@@ -110,12 +117,21 @@ fn output_arrives_completely(cluster: &Cluster) {
     let ci = Project::new(cluster, "ci", keys, "  db: {<<: *base}");
     ci.says("rswarm compose up --no-log-prefix --abort-on-container-exit web >out 2>errors; cat errors", "trouble");
     ci.says("seq 50000 >wanted; grep -v '^[A-Z]\\|exited' out | cmp wanted -", "");
+    assert_eq!(
+        ci.says("rswarm compose ps --services; rswarm compose logs --follow --tail 1 web", ""),
+        "db\nweb-1  | 50000\n"
+    );
     // The command ends with the named service, and the next one starts the same container.
     let again = "rswarm compose up --attach-dependencies web >/dev/null 2>&1; rswarm compose ps --all --quiet web";
     assert_eq!(ci.says(again, ""), ci.says(again, ""));
     let by_id =
         format!("echo \"services: {{web: {{image: $({DOCKER} inspect -f '{{{{.Image}}}}' ci-web-1)}}}}\" >id.yml");
     ci.says(&format!("{by_id}; rswarm compose -f compose.yml -f id.yml run --rm web echo found"), "found");
+    // The resize after the start must not take the output.
+    let run = format!(
+        "script -qc 'stty cols 80 rows 24; {DOCKER} run -t --rm --network none {BUSYBOX} echo hi' /dev/null </dev/null"
+    );
+    assert_eq!(ci.says(&format!("for i in $(seq 15); do {run}; done"), "").matches("hi").count(), 15);
     // The command reads none of its input.
     ci.says(
         &format!("rswarm compose up -d db; for i in $(seq 20); do echo y | {DOCKER} exec -i ci-db-1 true; done"),

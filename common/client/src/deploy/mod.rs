@@ -257,6 +257,9 @@ impl<C: Caller> Preparation<'_, C> {
             stack.pulls = stack.services.iter().map(|spec| (spec.task.container.image.clone(), pull)).collect();
         }
         let others = options.selection.as_ref().map_or(Ok(Vec::new()), |own| own.apply(&mut stack, &present))?;
+        if options.has_unused_networks {
+            stack.networks.append(&mut stack.unused_networks);
+        }
         let missing = daemon.missing_networks(&stack).await?;
         if !missing.is_empty() {
             return Err(Reason::Cluster(missing));

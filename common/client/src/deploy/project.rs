@@ -80,6 +80,8 @@ pub struct Options {
     pub stop_grace: Option<std::time::Duration>,
     /// No warning names the services that are not in the files.
     pub ignores_orphans: bool,
+    /// The deploy also creates the networks that no service uses.
+    pub has_unused_networks: bool,
     /// [`Caller::locate`] chooses a new home, so the old one may be gone.
     pub replaces_home: bool,
     /// Whether the cluster stores the logins, so that nodes can pull the images.

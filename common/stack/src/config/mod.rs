@@ -30,6 +30,7 @@ pub fn project_text(
     form: crate::ConfigForm<'_>,
     report: &mut Report<'_>,
 ) -> String {
+    report.is_only_printed = true;
     let mut tree = report.only_if(form.is_checked, |report| merged(project, input, form.is_interpolated, report));
     let mut out = String::new();
     if form.is_interpolated && form.is_normalised {

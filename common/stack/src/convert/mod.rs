@@ -137,11 +137,14 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     }
     let backup = volume_settings::stack_backup(tree, report);
     let without_backup = volume_settings::without_backup(tree, &volumes, &services);
+    let unused_volumes = volumes::unused(&volumes, &services);
     let volumes = volume_settings::policies(context, tree, &volumes, &services, report);
-    let (name, networks) = (context.name.into(), networks.used());
+    let (name, unused_networks, networks) = (context.name.into(), networks.unused(), networks.used());
     Stack {
         name,
         networks,
+        unused_networks,
+        unused_volumes,
         payloads,
         source_files: payloads::source_files(context, tree, &names),
         services,

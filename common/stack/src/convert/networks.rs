@@ -307,6 +307,12 @@ impl Networks {
         attachments
     }
 
+    /// Returns the other networks, except the default one.
+    pub fn unused(&self) -> Vec<StackNetwork> {
+        let unused = self.declared.iter().filter(|(key, declared)| !declared.is_used && *key != DEFAULT);
+        unused.map(|(_, declared)| declared.network.clone()).collect()
+    }
+
     /// Returns the networks that are used by at least one service, sorted by name.
     pub fn used(self) -> Vec<StackNetwork> {
         let used = self.declared.into_values().filter(|declared| declared.is_used);

@@ -1,10 +1,10 @@
 //! Converts the volumes of a stack, and the mounts of its services.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_types::parse::mount::{check_node_path, driver_name};
 use rswarm_types::parse::{ParseError, ShortVolume, parse_compose_volume, parse_tmpfs};
-use rswarm_types::spec::{BindOptions, Mount, MountKind};
+use rswarm_types::spec::{BindOptions, Mount, MountKind, STACK_LABEL, ServiceSpec, VolumeOptions};
 use rswarm_types::validate;
 
 use super::networks::{external_name, own_name};
@@ -49,6 +49,22 @@ pub fn declared(context: &Context<'_>, node: Option<&Node>, report: &mut Report<
         }
     }
     volumes
+}
+
+/// Returns the stack's own volumes that none of these services mounts.
+pub fn unused(volumes: &Volumes, services: &[ServiceSpec]) -> Vec<Mount> {
+    let mounted = BTreeSet::from_iter(services.iter().flat_map(ServiceSpec::named_volumes).map(|mount| &mount.source));
+    let as_mount = |Volume { name, labels, driver, options }: &Volume| {
+        let volume = VolumeOptions {
+            labels: labels.clone(),
+            driver: driver.clone(),
+            options: options.clone(),
+            ..Default::default()
+        };
+        Mount { kind: MountKind::Volume, source: name.clone(), volume, ..Mount::default() }
+    };
+    let own = volumes.values().filter(|volume| volume.labels.contains_key(STACK_LABEL));
+    own.filter(|volume| !mounted.contains(&volume.name)).map(as_mount).collect()
 }
 
 fn volume(context: &Context<'_>, entry: &Entry, report: &mut Report<'_>) -> Volume {
@@ -185,6 +201,11 @@ pub fn mount(path: &str, node: &Node, report: &mut Report<'_>) -> Option<Mount> 
 fn short(path: &str, node: &Node, report: &mut Report<'_>) -> Option<Mount> {
     let text = report.text(path, node)?;
     let ShortVolume { mount, mut ignored, unknown } = report.accept(path, node.place, parse_compose_volume(&text))?;
+    if report.is_compose {
+        // Some projects have an option on each mount, and every `up` repeats the warning.
+        ignored.iter().for_each(|option| report.warn(format!("Ignoring the unsupported volume option {option}")));
+        return Some(mount);
+    }
     ignored.extend(unknown);
     if !ignored.is_empty() {
         report.warn(format!("Ignoring unsupported volume options: {} ({text})", ignored.join(", ")));

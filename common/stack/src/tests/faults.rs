@@ -318,7 +318,7 @@ fn keys_without_effect_are_named_with_their_places_or_refused() {
              1.yml:5:5: services.web.pid\n  1.yml:11:26: services.web.networks.default.ipv4_address",
             "Ignoring deprecated options:\n\ncontainer_name: Setting the container name is not supported.\n\nexpose: Exposing ports is \
              unnecessary - services on the same network can access each other's containers on any port.",
-            "With --compose, or with rswarm up, these options take effect: container_name, ipv4_address, pid, privileged",
+            "With --compose, or with rswarm up, these options take effect: container_name, expose, ipv4_address, pid, privileged",
         ]
     );
     let (files, env) = ([file("a.yml", &text)], env(&[]));

@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_network_gets_another_subnet_when_its_containers_have_stopped() {
-        let (mut lab, change) = (project(), files("10.77.0.0/16"));
+        let (mut lab, change) = (project(), files("10.77.1.192/26"));
         assert!(running(&lab, &files("10.77.1.0/24")).is_empty());
         assert_eq!(running(&lab, &change), [["shop_web"]]);
         let stop = StackEdit { stack: "shop".into(), verb: StackVerb::Stop, ..StackEdit::default() };
@@ -127,7 +127,8 @@ mod tests {
             &mut lab,
             Body::DeployStack(Box::new(StackChange { replaced_networks: vec!["shop_default".into()], ..change })),
         );
-        assert!(format!("{:?}", lab.running(WEB)[0].attachments).contains("10.77.0."));
+        let addresses = lab.running(WEB)[0].attachments[0].addresses;
+        assert!(addresses.v4.is_some_and(|address| address.octets()[3] > 192), "{addresses:?}");
         lab.assert_converged();
     }
 

@@ -89,6 +89,7 @@ fn find(specs: &[ServiceSpec], name: &str) -> Option<usize> {
 
 /// Reports the conflicts between services.
 fn check(context: &Context<'_>, entries: &[&Entry], specs: &[ServiceSpec], report: &mut Report<'_>) {
+    let is_started = !report.is_only_printed;
     for (at, (Entry { key, value, place }, spec)) in entries.iter().zip(specs).enumerate() {
         let mut refuse = |keys: &[&str], problem: String| {
             report.error(
@@ -112,7 +113,7 @@ fn check(context: &Context<'_>, entries: &[&Entry], specs: &[ServiceSpec], repor
                     && port.mode == PublishMode::Host;
                 !may_be_apart && other.endpoint.ports.iter().any(|theirs| theirs.meets(port))
             };
-            let is_needed = |at: usize| context.needs(entries[at]);
+            let is_needed = |at: usize| is_started && context.needs(entries[at]);
             let mut earlier = (0..at).filter(|other| is_needed(at) && is_needed(*other)).map(|other| &specs[other]);
             if let Some(other) = earlier.find(meets) {
                 refuse(
