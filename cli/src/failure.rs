@@ -37,6 +37,9 @@ impl Failure<'_> {
         let brief = deploy.filter(|deploy| deploy.is_brief);
         let awaited = tracker.map(Tracker::awaited).unwrap_or_default();
         let Some(culprit) = tracker.and_then(Tracker::culprit) else {
+            if let Some((deploy, reason)) = brief.zip(tracker.and_then(Tracker::pause_reason)) {
+                return Error::Failed(format!("{}: {reason}{NEXT}{}", deploy.key(service), advice(deploy, true)));
+            }
             return Error::Failed(match brief.filter(|_| !awaited.is_empty()) {
                 Some(deploy) => {
                     let others = Vec::from_iter(awaited.iter().map(|name| deploy.key(name))).join(", ");
@@ -49,17 +52,25 @@ impl Failure<'_> {
         let lines: String = lines.iter().map(|line| format!("{NEXT}  {line}")).collect();
         let log = |title: &str| if lines.is_empty() { String::new() } else { format!("{title}{lines}") };
         let Some(deploy) = deploy else { return Error::Failed(start + &why + &log(&format!("{NEXT}its last lines:"))) };
+        let is_paused = tracker.and_then(Tracker::pause_reason).is_some();
         let problem = match brief {
             Some(_) => format!("{} {}{}", deploy.key(service), culprit.fate, log("; its last lines:")),
-            None => start + why.lines().next().unwrap_or_default() + &log(&format!("{NEXT}its last lines:")),
+            // The further lines of a pause have advice for a single service.
+            None if is_paused => {
+                start + why.lines().next().unwrap_or_default() + &log(&format!("{NEXT}its last lines:"))
+            }
+            None => start + &why + &log(&format!("{NEXT}its last lines:")),
         };
-        // Commands for a single service would not change the user's files.
-        let files = if deploy.files.is_empty() { "the files" } else { &deploy.files };
-        let back = match culprit.can_go_back && deploy.suggests_rollback {
-            true => format!(", or go back: rswarm stack rollback {}", deploy.stack),
-            false => String::new(),
-        };
-        Error::Failed(format!("{problem}{NEXT}correct {files} and deploy again{back}"))
+        Error::Failed(format!("{problem}{NEXT}{}", advice(deploy, culprit.can_go_back)))
+    }
+}
+
+/// Says what to do after a failed deploy. Commands for a single service would not change the user's files.
+fn advice(deploy: &Deployed, can_go_back: bool) -> String {
+    let files = if deploy.files.is_empty() { "the files" } else { &deploy.files };
+    match can_go_back && deploy.suggests_rollback {
+        true => format!("correct {files} and deploy again, or go back: rswarm stack rollback {}", deploy.stack),
+        false => format!("correct {files} and deploy again"),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use rswarm_types::TaskId;
 use rswarm_types::message::{TaskFailure, bare_error, lists_unmet};
+use rswarm_types::service::UpdateState;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 
@@ -46,6 +47,12 @@ impl Tracker {
         };
         let can_go_back = service.previous.is_some() && self.undone.is_none();
         Some(Culprit { task: task.id, fate: what + result, can_go_back })
+    }
+
+    /// Returns why the service's update is paused, if it is.
+    pub fn pause_reason(&self) -> Option<String> {
+        let status = self.service()?.service.update.as_ref().filter(|status| status.state == UpdateState::Paused)?;
+        Some(format!("{}{}", status.message, super::trouble::said_by_its_task(status, &self.present.tasks)))
     }
 
     /// Returns the dependencies that keep the service's tasks from starting.

@@ -286,7 +286,7 @@ fn named<'a>(status: &UpdateStatus, tasks: &'a [Task]) -> Option<&'a Task> {
 }
 
 /// Formats the reason of the failed task: ` (web.2: non-zero exit (1))`.
-fn said_by_its_task(status: &UpdateStatus, tasks: &[Task]) -> String {
+pub(super) fn said_by_its_task(status: &UpdateStatus, tasks: &[Task]) -> String {
     let reason = named(status, tasks).map(|task| (task, reason(task))).filter(|(_, reason)| !reason.is_empty());
     reason.map(|(task, reason)| format!(" ({}: {reason})", task.short_name())).unwrap_or_default()
 }

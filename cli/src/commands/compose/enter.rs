@@ -1,5 +1,8 @@
 //! The commands `exec`, `attach`, `cp`, `export` and `commit`, which name services instead of containers.
 
+use rswarm_api::{Wire as _, pb};
+use rswarm_client::lists::nodes_of;
+
 use super::containers;
 use super::project::Project;
 use crate::args::compose::Cp;
@@ -10,7 +13,9 @@ use crate::args::{enter as of_container, image_from};
 use crate::client::Client;
 use crate::commands::container::{copy, enter};
 use crate::commands::image::from;
+use crate::commands::some_nodes;
 use crate::errors::{Error, Result};
+use crate::view::node_names;
 
 pub async fn exec(client: &Client, project: &Project, args: Exec) -> Result<()> {
     let Exec { process, index, privileged, service_and_command: mut words } = args;
@@ -52,11 +57,18 @@ pub async fn commit(client: &Client, project: &Project, args: Commit) -> Result<
         .await
 }
 
-/// Returns the id of a replica's container, which may be stopped.
+/// Returns the id of a replica's container on this node, which may be stopped.
 async fn with_files(client: &Client, project: &Project, Replica { service, index }: &Replica) -> Result<String> {
     let all = containers::of_key(client, project, service, *index).await?;
     let found = all.iter().find(|container| container.task.is_some() && !container.service.spec.is_one_off());
-    found.map(containers::Container::run_id).ok_or_else(|| no_container(service))
+    let container = found.ok_or_else(|| no_container(service))?;
+    let here = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.node;
+    if let Some(node) = container.task.as_ref().and_then(|task| task.node).filter(|node| node.to_pb() != here) {
+        let nodes = some_nodes(client, nodes_of(container.task.as_slice())).await?;
+        let name = node_names(&nodes).remove(&node).unwrap_or_default();
+        return Err(Error::Conflict(format!("{} is on node {name}; run this command there", container.name())));
+    }
+    Ok(container.run_id())
 }
 
 fn no_container(key: &str) -> Error {

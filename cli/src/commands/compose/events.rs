@@ -50,7 +50,8 @@ async fn warn_of_other_nodes(client: &Client, project: &Project, keys: &[String]
     let away: Vec<_> =
         tasks.filter(|task| task.is_active() && task.node.is_some_and(|node| node.to_pb() != here)).collect();
     if !away.is_empty() {
-        let nodes = some_nodes(client, nodes_of(&away)).await?;
+        let mut nodes = some_nodes(client, nodes_of(&away)).await?;
+        nodes.retain(|view| view.node.id.to_pb() != here);
         let names =
             Vec::from_iter(nodes.iter().map(|view| view.node.display_name()).collect::<BTreeSet<_>>()).join(", ");
         note(&format!("warning: the events of the containers on {names} are missing; look there: rswarm events\n"));

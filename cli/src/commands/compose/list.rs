@@ -49,7 +49,9 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
     let here = client.node(pb::ContainersRequest { all: true, size: false }, async |mut c, r| c.containers(r).await);
     let here = here.await.map(|list| list.containers).unwrap_or_default();
     let local = |own: &Container| {
-        own.task.as_ref().and_then(|task| here.iter().find(|it| it.id == task.container().to_string()))
+        let found = own.task.as_ref().and_then(|task| here.iter().find(|it| it.id == task.container().to_string()));
+        // A container that has moved leaves a stopped one with the same id behind.
+        found.filter(|it| !own.is_running() || ["running", "paused"].contains(&it.state.as_str()))
     };
     shown.retain(|own| {
         let is_up = matches!(own.state(), "running" | "restarting");

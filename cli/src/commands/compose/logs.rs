@@ -1,9 +1,10 @@
 //! The command `logs`, and the logs that `up` shows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::stream::SelectAll;
 use rswarm_api::{Wire, pb};
 use rswarm_types::TaskId;
 use rswarm_types::service::Service;
@@ -34,6 +35,7 @@ pub async fn logs(client: &Client, project: &Project, args: &Logs) -> Result<()>
     services.retain(|service| !service.spec.is_one_off());
     let mut printer = Printer::new(client, services.clone(), args)?;
     hush();
+    printer.skip_beyond_tail().await?;
     if !args.follow || have_ended(client, project, &services).await? {
         return printer.print(false).await;
     }
@@ -142,14 +144,38 @@ impl<'a> Printer<'a> {
         Self { uses_stderr: true, ..self }
     }
 
-    /// Prints the lines that an earlier call has not printed.
-    pub async fn print(&mut self, follow: bool) -> Result<()> {
-        let (client, mut read, mut streams) = (self.client, BTreeMap::<TaskId, Position>::new(), Vec::new());
+    /// Lets `--tail` count the lines of each container. The cluster counts those of each of its runs.
+    async fn skip_beyond_tail(&mut self) -> Result<()> {
+        let Some(tail) = self.request.tail.filter(|tail| *tail > 0) else { return Ok(()) };
+        let (mut all, mut read) = (self.open(false).await?, BTreeMap::<TaskId, Position>::new());
+        let mut last = BTreeMap::<String, VecDeque<(TaskId, Position)>>::new();
+        while let Some(data) = all.next().await {
+            for line in Vec::<LogLine>::from_pb(data.map_err(|status| self.client.explain(status))?.lines)? {
+                self.learn(line.task).await?;
+                let Some(Some(container)) = self.prefixes.get(&line.task) else { continue };
+                let own = last.entry(container.clone()).or_default();
+                own.push_back((line.task, read.entry(line.task).or_default().advance(&line)));
+                if own.len() as u64 > tail {
+                    self.printed.extend(own.pop_front());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn open(&self, follow: bool) -> Result<SelectAll<tonic::Streaming<pb::StreamData>>> {
+        let mut streams = SelectAll::new();
         for service in &self.services {
             let request = pb::LogsRequest { name: service.id.to_string(), follow, ..self.request.clone() };
-            streams.push(client.read(request, async |mut c, r| c.logs(r).await).await?);
+            streams.push(self.client.read(request, async |mut c, r| c.logs(r).await).await?);
         }
-        let (mut all, mut is_incomplete) = (futures::stream::select_all(streams), false);
+        Ok(streams)
+    }
+
+    /// Prints the lines that an earlier call has not printed.
+    pub async fn print(&mut self, follow: bool) -> Result<()> {
+        let (client, mut read) = (self.client, BTreeMap::<TaskId, Position>::new());
+        let (mut all, mut is_incomplete) = (self.open(follow).await?, false);
         while let Some(data) = all.next().await {
             let data = data.map_err(|status| client.explain(status))?;
             if !data.error.is_empty() && !data.is_gone {

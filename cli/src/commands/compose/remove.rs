@@ -11,7 +11,7 @@ use rswarm_types::NodeId;
 use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
-use rswarm_types::spec::{BUILT_LABEL, IMAGE_LABEL, ServiceSpec};
+use rswarm_types::spec::{BUILT_LABEL, IMAGE_LABEL, ServiceSpec, unnamed_volume_owner};
 use rswarm_types::stack::StackVerb;
 use rswarm_types::tag::{TagRecord, TagSource};
 
@@ -176,8 +176,7 @@ fn out_of_reach(ClusterVolume { view, group, .. }: &ClusterVolume) -> Option<Err
 }
 
 fn is_unnamed_of(service: &str, volume: &str) -> bool {
-    let slot = volume.strip_prefix(service).and_then(|rest| rest.strip_prefix('.')?.split_once('.'));
-    slot.is_some_and(|(slot, _)| slot.parse::<u64>().is_ok() || slot.parse::<NodeId>().is_ok())
+    unnamed_volume_owner(volume) == Some(service)
 }
 
 /// Deletes these volumes, and the unnamed ones of these services, from all nodes.

@@ -14,7 +14,7 @@ use rswarm_types::signal;
 use rswarm_types::spec::{DependencyCondition, ServiceSpec};
 use rswarm_types::stack::{ProjectOrigin, StackEdit, StackVerb};
 use rswarm_types::standalone::StopOrder;
-use rswarm_types::task::Task;
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 
 use super::project::Project;
@@ -164,7 +164,10 @@ fn members<'a>(project: &Project, all: &'a [Service], keys: &[String]) -> Result
 
 pub fn tell(verb: &str, services: &[&Service]) {
     if is_for_person() && !services.is_empty() {
-        return note(&format!("{verb} {}\n", Vec::from_iter(services.iter().map(|own| own.spec.key())).join(", ")));
+        let name = |spec: &ServiceSpec| {
+            if spec.is_one_off() { spec.container_name(Slot::Number(1)) } else { spec.key().to_owned() }
+        };
+        return note(&format!("{verb} {}\n", Vec::from_iter(services.iter().map(|own| name(&own.spec))).join(", ")));
     }
     services.iter().for_each(|service| note(&format!("{verb} service {}\n", service.spec.name)));
 }

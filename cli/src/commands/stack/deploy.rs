@@ -227,10 +227,8 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
         Some(watch) => watch.follow(client, answer.version, &awaited, &specs, wait).await,
         None => edge::converge(client, &awaited, &specs, wait).await,
     };
-    match &summary {
-        Some(summary) if matches!(converged, Ok(true)) => summary.print(client, &name).await?,
-        Some(summary) => summary.print_unfinished()?,
-        None => {}
+    if let Some(summary) = &summary {
+        summary.print_after(client, &name, &converged).await?;
     }
     for request in prepared.late_tags {
         // The node refuses the tag if no task has downloaded the image there. The deploy does not need it.
@@ -276,7 +274,7 @@ pub fn tell(answer: &pb::StackAnswer) -> Result<Vec<Awaited>> {
 }
 
 /// Returns the deployed services. The unchanged ones count too, because they may never have started.
-fn awaited(answer: &pb::StackAnswer) -> Result<Vec<Awaited>> {
+pub fn awaited(answer: &pb::StackAnswer) -> Result<Vec<Awaited>> {
     let version = Some(answer.version).filter(|version| *version > 0);
     let deployed = answer.outcomes.iter().filter_map(|own| match own.outcome.as_ref()? {
         Outcome::ServiceCreated(named) | Outcome::ServiceUpdated(named) => Some(named),

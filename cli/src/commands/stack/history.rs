@@ -6,19 +6,22 @@ use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::spec::ServiceSpec;
 use tokio::time::Instant;
 
+use super::deploy::awaited;
 use super::restore::Restores;
+use super::summary::{self, Summary};
 use super::{diff, tell};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{History, Rollback};
 use crate::client::{Client, reference};
 use crate::commands::network::edge;
 use crate::commands::services_of_stack;
+use crate::commands::volume::data_checks::{can_ask, confirm_left_data};
 use crate::errors::{Error, Result};
 use crate::human::now;
 use crate::output::{line, note, out};
 use crate::render;
 use crate::visible::one_line;
-use crate::wait::{Awaited, converge, converge_tasks};
+use crate::wait::{Awaited, Deployed, converge, converge_tasks};
 use crate::watch::{self, Look};
 
 pub async fn history(client: &Client, args: History) -> Result<()> {
@@ -55,11 +58,18 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         note(&format!("Stack {} would return to deploy {}\n", args.stack, plan.restores));
         return diff::print(client, plan).await.map(drop);
     }
-    if !args.with_data {
-        let plan =
-            async { Ok(client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?.services) };
-        // The managers record the consent of a rollback themselves.
-        crate::commands::volume::data_checks::confirm_left_data(plan, &request.accept_data).await?;
+    let mut summary = None;
+    if !args.with_data && (can_ask() || summary::is_wanted(&args.wait)) {
+        // Old managers have no plans. After any other failure, the rollback itself fails too.
+        if let Ok(plan) = client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await {
+            if summary::is_wanted(&args.wait) {
+                let mut specs = present(client, &args.stack).await?.1;
+                specs.retain(|spec| !spec.is_one_off());
+                summary = Some(Summary::of_rollback(&plan, &specs)?);
+            }
+            // The managers record the consent of a rollback themselves.
+            confirm_left_data(async { Ok(plan.services) }, &request.accept_data).await?;
+        }
     }
     // Neither version may start on the data of the other one, so all tasks wait from before the rollback.
     if let Some(restores) = &restores {
@@ -74,7 +84,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     if answer.restores > 0 {
         line(&format!("Rolling back stack {} to deploy {}", args.stack, answer.restores))?;
     }
-    let awaited = tell(&answer)?;
+    let awaited = if summary.is_some() { awaited(&answer)? } else { tell(&answer)? };
     let WaitFlags { detach, quiet, timeout, .. } = args.wait;
     let wait = crate::args::cluster_volume::Waiting { detach, quiet, timeout };
     let mut errors = Vec::new();
@@ -84,10 +94,17 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         errors.extend(resume_updates(client, &request, &before).await.err());
     }
     if args.wait.detach {
+        errors.extend(summary.and_then(|summary| summary.print_unfinished().err()));
         return Error::gather(errors);
     }
-    let running = async { edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &args.wait).await };
-    errors.extend(running.await.err());
+    let deploy = Deployed { stack: args.stack.clone(), files: String::new(), suggests_rollback: false, is_brief: true };
+    let flags = WaitFlags { deploy: summary.is_some().then_some(deploy), ..args.wait.clone() };
+    let running =
+        async { edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &flags).await }.await;
+    if let Some(summary) = summary {
+        errors.extend(summary.print_after(client, &args.stack, &running).await.err());
+    }
+    errors.extend(running.err());
     // The latest backups may have the rejected data, also if a service has failed.
     if restores.is_some_and(|restores| restores.has_target()) {
         errors.extend(super::data::back_up_all(client, &args.stack, &wait).await.err());

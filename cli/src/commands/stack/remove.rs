@@ -58,7 +58,7 @@ fn tell_removed(stack: &str, answer: &pb::StackAnswer) -> Result<()> {
         }
         _ => None,
     });
-    match Vec::from_iter(services).join(", ") {
+    match Vec::from_iter(BTreeSet::from_iter(services)).join(", ") {
         names if names.is_empty() => tell(answer).map(drop),
         names => line(&format!("Removing {names}")),
     }

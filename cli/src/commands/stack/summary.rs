@@ -18,6 +18,8 @@ const SETTINGS_MAX: usize = 4;
 /// Maximum number of unchanged services that are named.
 const UNCHANGED_MAX: usize = 12;
 
+const RUN_AGAIN: &str = "run again";
+
 pub fn is_wanted(flags: &WaitFlags) -> bool {
     is_for_person() && !flags.quiet
 }
@@ -42,6 +44,15 @@ struct Change {
 impl Summary {
     /// Describes the plan of a deploy with these services.
     pub fn of(plan: &pb::StackPlan, specs: &[ServiceSpec]) -> Result<Self> {
+        Self::new(plan, specs, specs)
+    }
+
+    /// Describes the plan of a rollback of a stack that has these services.
+    pub fn of_rollback(plan: &pb::StackPlan, specs: &[ServiceSpec]) -> Result<Self> {
+        Self::new(plan, specs, &[])
+    }
+
+    fn new(plan: &pb::StackPlan, specs: &[ServiceSpec], sent: &[ServiceSpec]) -> Result<Self> {
         let mut changed = BTreeMap::new();
         for planned in &plan.services {
             let before = Option::<Service>::from_pb(planned.before.clone())?;
@@ -50,7 +61,8 @@ impl Summary {
             let (verb, reason) = match (&before, &after) {
                 (Some(old), Some(new)) => {
                     let has_new_network = plan.on_replaced_networks.contains(&spec.name);
-                    let Some(update) = update(old, new, has_new_network) else { continue };
+                    let sent = sent.iter().find(|sent| sent.name == spec.name);
+                    let Some(update) = update(old, new, sent, has_new_network) else { continue };
                     update
                 }
                 (None, _) => ("created".to_owned(), String::new()),
@@ -65,8 +77,11 @@ impl Summary {
         Ok(Self { unchanged: unchanged.collect::<BTreeSet<_>>().into_iter().collect(), changed })
     }
 
-    /// Prints the summary of a deploy that has succeeded, with the addresses of the changed services.
-    pub async fn print(&self, client: &Client, stack: &str) -> Result<()> {
+    /// Prints the summary after the wait for the services. After a success, it has the addresses of the changed ones.
+    pub async fn print_after(&self, client: &Client, stack: &str, converged: &Result<bool>) -> Result<()> {
+        if !matches!(converged, Ok(true)) {
+            return self.print_unfinished();
+        }
         let mut all = if self.changed.is_empty() { Vec::new() } else { addresses::locations(client, stack).await? };
         all.retain(|own| self.changed.contains_key(&own.service.spec.name));
         self.lines(&all, true).iter().try_for_each(|text| line(text))?;
@@ -83,7 +98,7 @@ impl Summary {
 
     fn lines(&self, locations: &[Location], is_done: bool) -> Vec<String> {
         let rows = self.changed.iter().map(|(name, Change { key, verb, reason, is_removal })| {
-            let verb = if is_done || *is_removal { verb } else { "deployed" };
+            let verb = if is_done || *is_removal || verb == RUN_AGAIN { verb } else { "deployed" };
             let what = if reason.is_empty() { verb.to_owned() } else { format!("{verb} ({reason})") };
             let location = locations.iter().find(|own| own.service.spec.name == *name);
             let node = location.filter(|own| own.is_away).map(|own| format!(" on {}", own.nodes));
@@ -104,8 +119,15 @@ impl Summary {
 }
 
 /// Returns what becomes of an existing service, and why. `None`: nothing.
-fn update(old: &Service, new: &Service, has_new_network: bool) -> Option<(String, String)> {
-    let mut settings = changed_settings(&old.spec, &new.spec);
+fn update(old: &Service, new: &Service, sent: Option<&ServiceSpec>, has_new_network: bool) -> Option<(String, String)> {
+    // The managers add a constraint for deployers, which is no change of the files.
+    let is_added = |rule: &String| {
+        let lacks_it = |spec: &ServiceSpec| !spec.task.placement.constraints.contains(rule);
+        lacks_it(&old.spec) && sent.is_some_and(lacks_it)
+    };
+    let mut wanted = ServiceSpec::clone(&new.spec);
+    wanted.task.placement.constraints.retain(|rule| !is_added(rule));
+    let mut settings = changed_settings(&old.spec, &wanted);
     settings.extend(has_new_network.then(|| "network".to_owned()));
     let reason = match settings.len() {
         0 => String::new(),
@@ -117,8 +139,9 @@ fn update(old: &Service, new: &Service, has_new_network: bool) -> Option<(String
     let (had, has) = (old.spec.tasks_at_most(), new.spec.tasks_at_most());
     let verb = match () {
         () if old.spec_version != new.spec_version && new.spec.mode.is_job() && reason.is_empty() => {
-            "run again".to_owned()
+            RUN_AGAIN.to_owned()
         }
+        () if old.spec_version != new.spec_version && had != has => format!("recreated, and scaled to {has}"),
         () if old.spec_version != new.spec_version => "recreated".to_owned(),
         () if old.is_stopped() && !new.is_stopped() => "started".to_owned(),
         () if has_new_network || old.run_state.restarted != new.run_state.restarted => "restarted".to_owned(),

@@ -46,7 +46,10 @@ fn a_project(cluster: &Cluster) {
             "       correct compose.yml and deploy again, or go back: rswarm stack rollback shop",
         ]
     );
-    shop.says("rswarm stack rollback shop; rswarm compose exec -T db true", "");
+    assert_eq!(
+        screen(&shop, "rswarm stack rollback shop"),
+        ["Rolling back stack shop to deploy 2", "db  recreated (command changed)", "web unchanged"]
+    );
     assert_eq!(screen(&shop, "rswarm down"), ["Removing db, web"]);
 }
 

@@ -52,7 +52,7 @@ fn containers_are_watched_and_scaled(cluster: &Cluster) {
 }
 
 fn labels_and_ports_are_found(cluster: &Cluster) {
-    let keys = "expose: [3000], ports: ['8080:80'], volumes: ['rows:/rows', './upload.py:/script:ro']";
+    let keys = "expose: [3000], ports: ['8080:80'], volumes: ['rows:/rows', './upload.py:/script:ro', /unnamed]";
     let wiki = Project::new(cluster, "wiki", keys, "volumes: {rows: {}, spare: {}}\nnetworks: {spare: {}}");
     let own = "-f label=com.docker.compose.project=wiki";
     let id = wiki.says("rswarm compose up -d >/dev/null 2>&1; rswarm compose ps -q", "");
@@ -124,6 +124,7 @@ fn output_arrives_completely(cluster: &Cluster) {
     // The command ends with the named service, and the next one starts the same container.
     let again = "rswarm compose up --attach-dependencies web >/dev/null 2>&1; rswarm compose ps --all --quiet web";
     assert_eq!(ci.says(again, ""), ci.says(again, ""));
+    assert_eq!(ci.says("rswarm compose logs --tail 2 --no-log-prefix web", "").lines().count(), 2);
     let by_id =
         format!("echo \"services: {{web: {{image: $({DOCKER} inspect -f '{{{{.Image}}}}' ci-web-1)}}}}\" >id.yml");
     ci.says(&format!("{by_id}; rswarm compose -f compose.yml -f id.yml run --rm web echo found"), "found");

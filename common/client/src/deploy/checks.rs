@@ -159,11 +159,12 @@ pub(super) fn check_profiles(stack: &Stack, present: &[ServiceView]) -> Result<(
 }
 
 /// Warns of each service of the stack that is not in its files.
-pub(super) fn note_orphans(stack: &Stack, present: &[ServiceView], notes: &mut Vec<String>) {
-    for ServiceSpec { name, .. } in members(&stack.name, present) {
+pub(super) fn note_orphans(stack: &Stack, present: &[ServiceView], is_compose_command: bool, notes: &mut Vec<String>) {
+    for spec in members(&stack.name, present) {
+        let (name, flag) = (&spec.name, if is_compose_command { "--remove-orphans" } else { "--prune" });
         if !stack.skipped.contains(name) && stack.services.iter().all(|listed| listed.name != *name) {
             notes.push(format!(
-                "warning: service {name} is not in this deploy, and keeps running; to remove it, add --prune"
+                "warning: service {name} is not in this deploy, and keeps running; to remove it, add {flag}"
             ));
         }
     }

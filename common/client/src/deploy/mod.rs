@@ -431,7 +431,7 @@ impl<C: Caller> Preparation<'_, C> {
                 checks::check_profiles(stack, present)?;
             }
         } else if is_whole && !self.options.ignores_orphans {
-            checks::note_orphans(stack, present, &mut self.notes);
+            checks::note_orphans(stack, present, self.options.selection.is_some(), &mut self.notes);
         }
         self.caller.check(stack, present, &mut self.notes).await.map_err(Reason::Caller)?;
         Ok(())

@@ -214,13 +214,22 @@ pub fn folder_labels(folder: &str, files: &[String]) -> BTreeMap<String, String>
 pub fn add_compose_labels(kind: &str, name: &str, labels: &mut BTreeMap<String, String>, projects: &BTreeSet<String>) {
     let project = labels.get(STACK_LABEL).and_then(|stack| projects.get(stack));
     // Under Compose, a folder is no volume, and an unnamed volume has no labels.
-    let is_declared = |project: &&String| !is_project_volume(project, name) && !labels.contains_key(ANONYMOUS_LABEL);
+    let is_unnamed = labels.contains_key(ANONYMOUS_LABEL) || unnamed_volume_owner(name).is_some();
+    let is_declared = |project: &&String| !is_project_volume(project, name) && !is_unnamed;
     let Some(project) = project.filter(is_declared) else { return };
     let key = name.strip_prefix(&format!("{project}_")).unwrap_or(name);
     for (name, value) in [("project", project.as_str()), (kind, key), ("version", COMPOSE_VERSION)] {
         let (name, value) = compose_label(name, value);
         labels.entry(name).or_insert(value);
     }
+}
+
+/// Returns the service in the name of an unnamed volume, which is `SERVICE.SLOT.PATH`.
+#[must_use]
+pub fn unnamed_volume_owner(volume: &str) -> Option<&str> {
+    let (service, rest) = volume.split_once('.')?;
+    let (slot, _) = rest.split_once('.')?;
+    (slot.parse::<u64>().is_ok() || slot.parse::<crate::NodeId>().is_ok()).then_some(service)
 }
 
 fn compose_label(name: &str, value: &str) -> (String, String) {

@@ -20,7 +20,7 @@ pub use cluster::ClusterSpec;
 pub use compose::{
     ARCHIVE_ROOT, COMPOSE_LABEL, COMPOSE_VERSION, CONTAINER_LABEL, ComposeService, DOCKER_SOCKETS, EXPOSED_MAX,
     add_compose_labels, compose_labels, file_volume, folder_labels, folder_volume, is_project_volume, path_name,
-    short_hash,
+    short_hash, unnamed_volume_owner,
 };
 pub use container::{
     ANONYMOUS_LABEL, BindOptions, ContainerSpec, Healthcheck, HostAddress, HostEntry, Mount, MountKind, Privileges,
