@@ -88,8 +88,11 @@ async fn last_lines(client: &Client, task: TaskId) -> Vec<String> {
     drop(tokio::time::timeout(READ_WITHIN, read).await);
     // The id of a project's first task also means the later runs of its container, each with its last lines.
     let own = all.iter().filter(|line| Some(line.task) == all.last().map(|last| last.task));
-    own.map(|line| visible(&ellipsis(String::from_utf8_lossy(&line.text).trim_end(), LINE_LENGTH_MAX)).into_owned())
-        .collect()
+    own.map(|line| {
+        visible(&ellipsis(String::from_utf8_lossy(&line.text).replace('\t', " ").trim_end(), LINE_LENGTH_MAX))
+            .into_owned()
+    })
+    .collect()
 }
 
 /// If an error suggests a command that explains the tasks, replaces the suggestion with the advice of that command.

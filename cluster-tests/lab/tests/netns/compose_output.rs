@@ -50,6 +50,9 @@ fn a_project(cluster: &Cluster) {
         screen(&shop, "rswarm stack rollback shop"),
         ["Rolling back stack shop to deploy 2", "db  recreated (command changed)", "web unchanged"]
     );
+    shop.says("sed -i 's,depends_on,volumes: [./a.conf:/a:ro]\\, &,' compose.yml; echo 1 >a.conf; rswarm up", "");
+    shop.says("echo 2 >a.conf; rswarm up; rswarm stack rollback shop; echo 3 >a.conf", "");
+    assert_eq!(screen(&shop, "rswarm up"), [format!("web  recreated (/a changed)   {address}"), "db unchanged".into()]);
     assert_eq!(screen(&shop, "rswarm down"), ["Removing db, web"]);
 }
 

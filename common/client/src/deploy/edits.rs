@@ -3,14 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use rswarm_api::pb;
+use rswarm_api::{Wire as _, pb};
 use rswarm_stack::source::FOLDER;
 use rswarm_types::command::Fate;
+use rswarm_types::history::{Deploy, Origin};
 use rswarm_types::source::StackSource;
 use tonic::Status;
 
 use super::{Meaning, Project, Question};
-use crate::daemon::{Daemon, unreadable};
+use crate::daemon::{Daemon, reference, unreadable};
 use crate::diff::NetworkNames;
 use crate::plan::{self, Entry};
 use crate::source::Opened;
@@ -41,6 +42,10 @@ pub(super) async fn track(
     let mut entries = plan::entries(&planned, &NetworkNames::new()).map_err(unreadable)?;
     let changed = settings(&entries);
     entries.retain(|entry| entry.kind == "service" && entry.fate == Fate::Updated && kept.drift.contains(&entry.name));
+    if has_drift && !entries.is_empty() {
+        let restored = restored(daemon, &change.name, &planned).await?;
+        entries.retain(|entry| !restored.contains(&entry.name));
+    }
     let replaced = Vec::from_iter(settings(&entries)).join(", ");
     if has_drift && !replaced.is_empty() {
         notes.push(format!("warning: services were edited since the last deploy, and these files replace: {replaced}"));
@@ -54,6 +59,17 @@ pub(super) async fn track(
     }
     let settings: Vec<String> = edited.intersection(&changed).cloned().collect();
     Ok((can_undo && !settings.is_empty()).then(|| Question::UndoesEdit { stack: change.name.clone(), settings }))
+}
+
+/// Returns the planned services whose containers are as a rollback has left them. They differ from their files, because
+/// they keep the earlier images and copies, but nobody has edited them.
+async fn restored(daemon: &Daemon, stack: &str, plan: &pb::StackPlan) -> Result<Vec<String>, Status> {
+    let history = daemon.read(reference(stack), |mut c, r| c.get_stack_history(r)).await?;
+    let deploys = Vec::<Deploy>::from_pb(history.deploys).map_err(unreadable)?;
+    let Some(rollback) = deploys.last().filter(|last| last.origin == Origin::Rollback) else { return Ok(Vec::new()) };
+    let present = plan.services.iter().filter_map(|own| own.before.as_ref());
+    let restored = present.filter(|service| service.spec_version <= rollback.index);
+    Ok(restored.filter_map(|service| Some(service.spec.as_ref()?.name.clone())).collect())
 }
 
 fn edited(source: &StackSource) -> BTreeSet<String> {

@@ -208,7 +208,7 @@ fn check_ports(state: &State, change: &StackChange) -> Result<(), Refusal> {
                 Some((other, true)) => {
                     return Err(Refusal::Conflict(format!(
                         "{taken} {other}, which is in the stack but no longer in the file\n       \
-                         remove such services at the same time: rswarm stack deploy --prune"
+                         to remove such services at the same time, add --prune"
                     )));
                 }
                 Some((other, false)) if other != name => {
