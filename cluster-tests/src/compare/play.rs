@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use rswarm_lab::{Lab, Output, until};
 
+use super::Release;
 use super::engine::{Dockerd, Engine, PATIENCE, Program};
 use super::excuses::{self, Effect, Excuse, Situation};
 use super::facts::{self, Facts, Kind, Observer};
@@ -144,6 +145,7 @@ impl<'a> Game<'a> {
             if !differences.is_empty() {
                 match parting {
                     Some(excuse) => self.played.excuses.extend([excuse.name]),
+                    None if self.has_pulled_forgotten_tag(&differences) => self.played.excuses.extend(["Tag of 0.5.0"]),
                     None => self.played.failure = Some(Failure { step: step.clone(), differences, output }),
                 }
                 break;
@@ -152,6 +154,14 @@ impl<'a> Game<'a> {
             self.played.steps += 1;
         }
         Ok(self.played)
+    }
+
+    /// Returns whether rswarm has asked the registry for a tag that 0.5.0 had pulled, because that release recorded none.
+    fn has_pulled_forgotten_tag(&self, differences: &[Difference]) -> bool {
+        let tag = |text: &String| text.split_once(": ").map(|(tag, _)| tag.to_owned());
+        let is_old =
+            |one: &Difference| one.kind == Kind::Image && self.old_tags.iter().any(|old| tag(old) == tag(&one.text));
+        self.script.variant == Variant::UpgradeFrom(Release::V0_5) && differences.iter().any(is_old)
     }
 
     fn engines(&self) -> impl Iterator<Item = &Engine<'a>> {
