@@ -53,7 +53,13 @@ impl Release {
             String::from_utf8_lossy(&output.stdout).contains(self.version())
         });
         match program {
-            Some(program) => host.spawn("daemon", &[&program, "daemon"]).unwrap(),
+            Some(program) => {
+                // The fixture's folders are copies, so 0.6.0 would wait for the original disk and folders.
+                let records =
+                    "cd /var/lib/rswarm/containers 2>/dev/null && rm -rf .disks/srv.json .folders/srv.*; true";
+                host.exec(&["sh", "-c", records]).unwrap().text().unwrap();
+                host.spawn("daemon", &[&program, "daemon"]).unwrap();
+            }
             None => host.start_daemon(&["--feature-level", &self.level.to_string()]).unwrap(),
         }
         host.await_socket(STOP).unwrap();
