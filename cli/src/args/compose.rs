@@ -55,7 +55,7 @@ pub struct Compose {
     /// When to redraw the progress with ANSI control codes
     #[arg(long, value_name = "WHEN", value_parser = ["auto", "always", "never"], hide = true)]
     pub ansi: Option<String>,
-    /// The same as --ansi never
+    /// Print the progress as plain lines, like --ansi never
     #[arg(long, hide = true)]
     pub no_ansi: bool,
     /// No effect: there are no further messages (accepted for compatibility with Compose)

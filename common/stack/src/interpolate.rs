@@ -234,7 +234,7 @@ impl Expansion<'_> {
     }
 }
 
-/// What the files do with a variable.
+/// A variable in the compose files, as `config --variables` lists it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UsedVariable {
     /// The word after `:-` or `-`.

@@ -223,7 +223,7 @@ pub struct ConfigForm<'a> {
     pub is_json: bool,
     /// Whether errors in the settings count, or only those in the syntax.
     pub is_checked: bool,
-    /// Whether defaults and long forms are added.
+    /// The output gets the defaults and long forms that Compose prints.
     pub is_normalised: bool,
     /// The keys of the services to print, with their dependencies; empty = all.
     pub services: &'a [String],

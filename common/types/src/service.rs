@@ -218,7 +218,7 @@ pub struct RunState {
     pub restarted: TimestampMs,
     /// How the last of these commands stops the tasks.
     pub order: crate::standalone::StopOrder,
-    /// The last command was the restart of a project's service, which waits only for the services that restart with it.
+    /// A user has restarted this project's service. Its new tasks wait only for the dependencies that restart too.
     pub is_restart: bool,
 }
 

@@ -45,7 +45,7 @@ pub async fn logs(client: &Client, project: &Project, args: &Logs) -> Result<()>
         number = signals.next() => return Err(Error::Ended { code: 128 + number, why: String::new() }),
         () = until_ended(client, project, &services) => {}
     }
-    // The last lines may still be on their way, and `--tail` does not limit new ones.
+    // A second read gets the lines that the stream had not delivered yet. `--tail` limits only older lines.
     if printer.request.tail.take().is_some() {
         printer.request.since_ns = printer.request.since_ns.max(began_ns);
     }

@@ -144,12 +144,12 @@ pub fn specs_of(change: &pb::StackChange) -> Result<Vec<ServiceSpec>> {
     Ok(Wire::from_pb(change.services.iter().filter_map(|s| s.spec.clone()).collect())?)
 }
 
-/// What happens to data just before a deploy.
+/// The changes to data that a command makes just before its deploy.
 #[derive(Default)]
 pub struct DataSteps {
-    /// These folders become volumes.
+    /// The folders that `--to-volume` turns into volumes.
     folders: Vec<PathBuf>,
-    /// These services lose their unnamed volumes.
+    /// The services whose unnamed volumes `--renew-anon-volumes` deletes.
     renewed: Vec<ServiceSpec>,
 }
 

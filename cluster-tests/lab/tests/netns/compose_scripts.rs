@@ -1,4 +1,4 @@
-//! What install scripts, backup loops and proxies expect from a Compose project. The parts share one cluster.
+//! Tests that install scripts, backup loops and proxies work with a Compose project. The parts share one cluster.
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster};
 

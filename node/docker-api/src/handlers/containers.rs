@@ -366,7 +366,8 @@ fn if_found(details: Result<pb::ContainerDetails, ApiError>) -> Result<Option<pb
 
 /// Tells clients that attached before the start that the container runs, and waits until they have its output.
 ///
-/// The first attachment gets the early output, and the resize that follows a start is an attachment too.
+/// The reaper gives the early output to the first call that attaches. Docker's client resizes the terminal after the
+/// start, and that call also attaches, so it must come second.
 async fn tell(waiting: Vec<oneshot::Sender<Attaching>>) {
     const ATTACHED_WITHIN: Duration = Duration::from_secs(5);
     let (attaching, mut attached) = mpsc::channel(1);
