@@ -30,18 +30,24 @@ pub(super) fn unchanged(state: &State, after: &State, change: &StackChange) -> V
 fn unchanged_networks(state: &State, change: &StackChange) -> Vec<String> {
     let there = |name: &str| state.networks().find(|network| network.spec.name == name && !network.removing);
     let told = |wanted: &NetworkSpec| {
-        let differences = settings::network_differences(&there(&wanted.name)?.spec, wanted);
+        let network = there(&wanted.name)?;
+        let differences = settings::network_differences(&network.spec, wanted);
         let is_same = differences.is_empty();
         let is_project = change.services.iter().any(|new| new.spec.is_compose());
-        let advice = match is_project && state.level() >= rswarm_types::level::REPLACE_LEVEL {
-            true => "to replace it, take all other containers off it, and let an admin run: rswarm up",
-            false => "existing networks cannot be changed: rename the network in the file, or remove the stack first",
+        let advice = || match is_project && state.level() >= rswarm_types::level::REPLACE_LEVEL {
+            true => match state.check_replacement(network, wanted) {
+                Ok(()) => "to replace it, take all other containers off it, and let an admin run: rswarm up".into(),
+                Err(refusal) => refusal.to_string(),
+            },
+            false => "existing networks cannot be changed: rename the network in the file, or remove the stack first"
+                .to_owned(),
         };
         (!is_same).then(|| {
             format!(
-                "network {} keeps its current settings, although the file changes: {}\n       {advice}",
+                "network {} keeps its current settings, although the file changes: {}\n       {}",
                 wanted.name,
-                differences.join(", ")
+                differences.join(", "),
+                advice()
             )
         })
     };

@@ -38,6 +38,7 @@ pub(super) fn replaceable(state: &State, change: &StackChange, is_admin: bool) -
         if !is_own || !is_allowed || network_differences(&network.spec, &wanted.spec).is_empty() {
             return None;
         }
+        state.check_replacement(network, &wanted.spec).ok()?;
         let running = match needs_empty_network(&network.spec, &wanted.spec) {
             true => running_services(state, change, network)?,
             false => BTreeSet::new(),
@@ -130,6 +131,21 @@ mod tests {
         let addresses = lab.running(WEB)[0].attachments[0].addresses;
         assert!(addresses.v4.is_some_and(|address| address.octets()[3] > 192), "{addresses:?}");
         lab.assert_converged();
+    }
+
+    #[test]
+    fn a_deploy_keeps_a_network_whose_new_subnet_belongs_to_another_one() {
+        let (mut lab, change) = (project(), files("10.77.2.0/24"));
+        let mut other = change.networks[0].spec.clone();
+        other.name = "blog_default".into();
+        let networks = vec![NetworkSpecWithId { id: NetworkId(71), spec: other }];
+        run(&mut lab, Body::DeployStack(Box::new(StackChange { name: "blog".into(), networks, ..Default::default() })));
+        assert!(running(&lab, &change).is_empty(), "no service stops for it");
+        run(
+            &mut lab,
+            Body::DeployStack(Box::new(StackChange { replaced_networks: vec!["shop_default".into()], ..change })),
+        );
+        assert_eq!(lab.state.network(NETWORK).unwrap().blocks[0].subnet.to_string(), "10.77.1.0/24");
     }
 
     #[test]

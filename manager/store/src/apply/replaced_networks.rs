@@ -12,6 +12,17 @@ use rswarm_types::{Refusal, ServiceId};
 use super::Draft;
 use super::network::check_own_addresses;
 use super::stack::is_of_stack;
+use crate::State;
+
+impl State {
+    /// Checks that a network can get these settings.
+    ///
+    /// # Errors
+    /// If the new addresses are invalid or belong to another network.
+    pub fn check_replacement(&self, network: &Network, wanted: &NetworkSpec) -> Result<(), Refusal> {
+        Draft::scratch(self).rebuild(&mut network.clone(), wanted)
+    }
+}
 
 impl Draft {
     /// Changes the networks, and returns the services that have lost their addresses.
@@ -23,6 +34,10 @@ impl Draft {
                 continue;
             };
             if needs_empty_network(&network.spec, &wanted.spec) {
+                // The deploy goes on with the present network, and its review gives the reason.
+                if self.state.check_replacement(&network, &wanted.spec).is_err() {
+                    continue;
+                }
                 readdressed.extend(self.release_addresses(&network));
                 self.rebuild(&mut network, &wanted.spec)?;
             }
