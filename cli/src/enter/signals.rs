@@ -27,6 +27,11 @@ impl Signals {
         Self::of(ENDING)
     }
 
+    /// Like [`Self::ends`], without Ctrl-C.
+    pub fn terminations() -> Result<Self> {
+        Self::of(&ENDING[1..])
+    }
+
     fn of(kinds: &[(u8, SignalKind)]) -> Result<Self> {
         let listen = |(number, kind): &(u8, SignalKind)| signal(*kind).map(|signal| (*number, signal));
         let all: std::io::Result<Vec<_>> = kinds.iter().map(listen).collect();

@@ -9,7 +9,7 @@ use rswarm_types::spec::{STACK_LABEL, add_compose_labels};
 use crate::daemon::Daemon;
 
 impl Daemon {
-    /// Gives the networks of projects the labels by which scripts find them. Only use them for display.
+    /// Gives the networks of projects the labels by which scripts find them. Never store them.
     pub async fn label_networks(&self, networks: &mut [Network]) {
         let stacks: BTreeSet<&String> = networks.iter().filter_map(|own| own.spec.labels.get(STACK_LABEL)).collect();
         if stacks.is_empty() {

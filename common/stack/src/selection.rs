@@ -12,6 +12,11 @@ pub fn needed(services: &Node, selected: &[String]) -> BTreeSet<String> {
     let (mut open, mut all) = (Vec::from_iter(selected.iter().map(String::as_str)), BTreeSet::new());
     while let Some(key) = open.pop() {
         let Some(service) = services.get(key).filter(|_| all.insert(key.to_owned())) else { continue };
+        // Another service may build this one's image.
+        let image = service.get("image").and_then(Node::scalar).filter(|_| service.get("build").is_none());
+        let builds_it = |other: &Node| other.get("build").is_some() && other.get("image").and_then(Node::scalar) == image;
+        let builders = services.entries().iter().filter(|other| image.is_some() && builds_it(&other.value));
+        open.extend(builders.map(|other| other.key.as_str()));
         let contexts = service.get("build").and_then(|build| build.get("additional_contexts"));
         let references = REFERENCES.iter().filter_map(|key| service.get(key)).chain(contexts);
         // The name may have a prefix such as `service:`, or an alias or a mode after it.

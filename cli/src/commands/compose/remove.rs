@@ -70,6 +70,8 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
         let declared = outline.volumes.iter().filter(|volume| !volume.is_external).map(|volume| volume.name.clone());
         let mut names = volumes::declared_in(&project.name, &specs);
         names.extend(declared.filter(|name| is_own(name) && (args.services.is_empty() || is_mounted(name))));
+        // The files may have given a volume up since the last deploy.
+        names.retain(|name| outline.volumes.iter().all(|volume| !volume.is_external || volume.name != *name));
         let owners = specs.iter().map(|spec| spec.name.as_str()).chain(outlined().map(|own| own.name.as_str()));
         remove_volumes(client, &names, &Vec::from_iter(owners)).await?;
     }

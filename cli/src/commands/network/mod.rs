@@ -233,7 +233,8 @@ pub async fn remove_unused(client: &Client, filters: &Filters, until: Option<u64
     for local in local::all(client).await?.iter().filter(|l| l.users.is_empty() && may_go(&l.network)) {
         gone.extend(pruned(remove_local(client, local.network.id).await, &local.network)?);
     }
-    let of_cluster = local::of_cluster(client).await?;
+    let mut of_cluster = local::of_cluster(client).await?;
+    client.daemon().label_networks(&mut of_cluster).await;
     let services = services_beside(client, &of_cluster).await?;
     for network in of_cluster.iter().filter(|n| may_go(n) && !services.iter().any(|view| is_on(view, n.id))) {
         let id = network.id.to_string();

@@ -208,7 +208,14 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
     };
     let (wait, grace) = (&WaitFlags { deploy: Some(deployed), ..wait.clone() }, Wire::from_pb(change.stop_grace)?);
     let deploy = client.change(change, async |mut c, r| c.deploy_stack(r).await);
-    let answer = networks::without(client, (&name, &on_replaced_networks), grace, deploy).await?;
+    let answer = match networks::without(client, (&name, &on_replaced_networks), (grace, wait.timeout), deploy).await {
+        Ok(answer) => answer,
+        Err(error) if steps.renewed.is_empty() => return Err(error),
+        Err(error) => {
+            note("the services that get new volumes are removed; repeat this command to create them again\n");
+            return Error::gather(renewal.err().into_iter().chain([error]).collect());
+        }
+    };
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     refusal.iter().for_each(|error| note(&format!("warning: the networks cannot be replaced: {error}\n")));
     let awaited = if summary.is_some() { awaited(&answer)? } else { tell(&answer)? };
@@ -223,24 +230,29 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
     if wait.detach {
         return summary.map_or(Ok(()), |summary| summary.print_unfinished()).and(renewal);
     }
-    let converged = match watch {
-        Some(watch) => watch.follow(client, answer.version, &awaited, &specs, wait).await,
-        None => edge::converge(client, &awaited, &specs, wait).await,
+    let finish = async {
+        let converged = match watch {
+            Some(watch) => watch.follow(client, answer.version, &awaited, &specs, wait).await,
+            None => edge::converge(client, &awaited, &specs, wait).await,
+        };
+        let mut errors = Vec::from_iter(renewal.err());
+        if let Some(summary) = &summary {
+            errors.extend(summary.print_after(client, &name, &converged).await.err());
+        }
+        for request in prepared.late_tags {
+            // The node refuses the tag if no task has downloaded the image there. The deploy does not need it.
+            drop(super::prepare::pull(client, request, true).await);
+        }
+        warn_of_covered(client, &specs).await;
+        // After Ctrl-C, a backup could save a migration halfway.
+        let done = match converged {
+            Ok(true) => data::after_deploy(client, &name, &specs, protects, wait).await,
+            ended => ended.map(drop),
+        };
+        errors.extend(done.err());
+        Error::gather(errors)
     };
-    if let Some(summary) = &summary {
-        summary.print_after(client, &name, &converged).await?;
-    }
-    for request in prepared.late_tags {
-        // The node refuses the tag if no task has downloaded the image there. The deploy does not need it.
-        drop(super::prepare::pull(client, request, true).await);
-    }
-    warn_of_covered(client, &specs).await;
-    // After Ctrl-C, a backup could save a migration halfway.
-    let done = match converged {
-        Ok(true) => data::after_deploy(client, &name, &specs, protects, wait).await,
-        ended => ended.map(drop),
-    };
-    Error::gather(renewal.err().into_iter().chain(done.err()).collect())
+    networks::until_terminated(&on_replaced_networks, finish).await
 }
 
 pub fn id_of(named: &Named) -> Result<String> {

@@ -38,7 +38,7 @@ pub async fn has_changed_network(client: &Client, change: &pb::StackChange) -> R
 pub async fn without<T>(
     client: &Client,
     (stack, names): (&str, &[String]),
-    grace: Option<Duration>,
+    (grace, limit): (Option<Duration>, Option<Duration>),
     deploy: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     if names.is_empty() {
@@ -57,7 +57,8 @@ pub async fn without<T>(
     let mut signals = Signals::ends()?;
     note("Stopping the services on the changed networks; this deploy starts them again\n");
     let replace = async {
-        compose::stop_services(client, &project, &services, &StopOrder { grace, ..StopOrder::default() }).await?;
+        let order = StopOrder { grace, ..StopOrder::default() };
+        watch::within(limit, compose::stop_services(client, &project, &services, &order)).await?;
         // After the limit, the deploy keeps the network, and says so.
         watch::until(Some(RELEASED_WITHIN), released).await?;
         deploy.await
@@ -73,5 +74,18 @@ pub async fn without<T>(
     match compose::switch(client, &project, StackVerb::Start, &services, &StopOrder::default()).await {
         Ok(()) => Err(error),
         Err(second) => Err(Error::Several(vec![error, second])),
+    }
+}
+
+/// Runs what follows [`without`]. A signal that a process has handled once no longer ends it by itself.
+pub async fn until_terminated(names: &[String], rest: impl Future<Output = Result<()>>) -> Result<()> {
+    if names.is_empty() {
+        return rest.await;
+    }
+    let mut signals = Signals::terminations()?;
+    // Dropping the rest is harmless, because the cluster has the deploy.
+    tokio::select! {
+        result = rest => result,
+        number = signals.next() => Err(Error::Ended { code: 128 + number, why: String::new() }),
     }
 }

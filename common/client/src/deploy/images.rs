@@ -66,7 +66,10 @@ impl Daemon {
             stack.builds.iter().filter(|build| !found.contains_key(&build.image)).filter(is_used).cloned().collect();
         found.extend(self.built_earlier(&unbuilt, settling, notes).await?);
         for id in stack.services.iter().map(|spec| &spec.task.container.image).filter(|image| is_image_id(image)) {
-            found.insert(id.clone(), Resolution::Held(self.image_with_id(id, notes).await?));
+            match self.image_with_id(id, notes).await {
+                Ok(held) => drop(found.insert(id.clone(), Resolution::Held(held))),
+                Err(why) => notes.push(format!("warning: only nodes that have {id} can run it: {}", why.message())),
+            }
         }
         let names = stack.services.iter().map(|spec| ImageName::of(&spec.task.container.image).name).collect();
         let records = if settling.lookup == Lookup::Never { Vec::new() } else { self.tags(&stack.name, names).await? };

@@ -19,12 +19,12 @@ pub(super) struct Replaceable {
     pub running: BTreeSet<String>,
 }
 
-/// Returns no network for a commit or an edit, because nobody has asked them to stop containers. Nor may a deploy that
+/// Returns no network for a commit, an edit or `run`, because nobody has asked them to change one. Nor may a deploy that
 /// rolls itself back replace one, because a rollback keeps the networks.
 pub(super) fn replaceable(state: &State, change: &StackChange, is_admin: bool) -> Vec<Replaceable> {
     let is_project = change.services.iter().any(|new| new.spec.is_compose());
-    if !is_project || change.starting == Starting::Keep || change.rolls_back_on_failure || state.level() < REPLACE_LEVEL
-    {
+    let is_asked = change.starting != Starting::Keep && !change.is_run() && !change.rolls_back_on_failure;
+    if !is_project || !is_asked || state.level() < REPLACE_LEVEL {
         return Vec::new();
     }
     let is_own_overlay = |spec: &NetworkSpec| {
@@ -33,7 +33,7 @@ pub(super) fn replaceable(state: &State, change: &StackChange, is_admin: bool) -
     };
     let changed = change.networks.iter().filter_map(|wanted| {
         let network = state.find_network(&wanted.spec.name).ok().filter(|own| own.spec.name == wanted.spec.name)?;
-        let is_allowed = is_admin || rules::allows_network(state, &change.name, &wanted.spec);
+        let is_allowed = is_admin || may_deployer_replace(state, &change.name, &network.spec, &wanted.spec);
         let is_own = is_own_overlay(&network.spec) && is_own_overlay(&wanted.spec);
         if !is_own || !is_allowed || network_differences(&network.spec, &wanted.spec).is_empty() {
             return None;
@@ -48,6 +48,12 @@ pub(super) fn replaceable(state: &State, change: &StackChange, is_admin: bool) -
             .then(|| Replaceable { name: network.spec.name.clone(), running })
     });
     changed.collect()
+}
+
+/// An admin may have created the network, so a deployer neither removes an admin's settings nor opens it.
+fn may_deployer_replace(state: &State, stack: &str, old: &NetworkSpec, new: &NetworkSpec) -> bool {
+    let opens = old.internal && !new.internal || old.is_encrypted() && !new.is_encrypted();
+    !opens && [old, new].into_iter().all(|spec| rules::allows_network(state, stack, spec))
 }
 
 /// Returns the deploy's services with a task on the network. `None`: something else uses the network.
@@ -154,7 +160,11 @@ mod tests {
         assert!(replaceable(&lab.state, &change, false).is_empty());
         change.networks[0].spec.ipam.subnets.clear();
         change.networks[0].spec.internal = true;
-        assert_eq!(replaceable(&lab.state, &change, false).len(), 1);
+        assert!(replaceable(&lab.state, &change, false).is_empty(), "an admin has chosen the present subnet");
+        let (mut open, stack) = (change.networks[0].spec.clone(), "shop");
+        open.internal = false;
+        assert!(may_deployer_replace(&lab.state, stack, &open, &change.networks[0].spec));
+        assert!(!may_deployer_replace(&lab.state, stack, &change.networks[0].spec, &open));
         change.networks[0].spec.ingress = true;
         assert!(running(&lab, &change).is_empty());
     }

@@ -260,7 +260,8 @@ pub async fn remove(engine: &Engine, name: &str) -> Result<Response, ApiError> {
 pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = Filters::read(asked.option("filters"), &PRUNE_FILTERS)?;
     let until = super::until(&filters)?;
-    let (local, of_cluster) = (local(engine).await?, of_cluster(engine).await?);
+    let (local, mut of_cluster) = (local(engine).await?, of_cluster(engine).await?);
+    engine.daemon.label_networks(&mut of_cluster).await;
     let used = used(engine, &local).await?;
     let local = local.into_iter().map(|one| Found::Local(Box::new(one)));
     let mut gone = Vec::new();
