@@ -64,6 +64,11 @@ fn adopt(inner: &Arc<Inner>, id: &str) -> io::Result<()> {
         return Ok(());
     }
     if dir.process("shim")?.is_none() && dir.exit()?.is_none() {
+        // A power failure empties or removes the files that were not synced, although the container has run.
+        if inner.is_after_boot {
+            lose(inner, id, dir.order().ok().as_ref(), HOST_RESTARTED.to_owned());
+            return Ok(());
+        }
         // The container was never created. While this function holds the lock, no delayed shim can start either.
         match dir.lock() {
             Ok(_held) if dir.join(AGAIN).exists() => {
@@ -71,7 +76,12 @@ fn adopt(inner: &Arc<Inner>, id: &str) -> io::Result<()> {
                 lose(inner, id, dir.order().ok().as_ref(), why.to_owned());
                 return Ok(());
             }
-            Ok(_held) => return remove::remove_files(inner, id, true),
+            Ok(held) => {
+                // No shim starts without the plan, and the removal needs the lock.
+                fs::remove_file(dir.join("plan.json"))?;
+                drop(held);
+                return remove::remove_files(inner, id, true);
+            }
             Err(e) if e.kind() == ErrorKind::WouldBlock => {}
             Err(e) => return Err(e),
         }

@@ -198,6 +198,10 @@ fn launch(inner: &Arc<Inner>, dir: &StateDir, order: &Order) -> Result<Started, 
     limit_files(dir, order).map_err(|error| StartError::other(error.to_string()))?;
     let spawned = write_order(dir, order).and_then(|()| spawn(inner, dir));
     let mut child = spawned.map_err(|error| StartError::other(format!("cannot start the shim: {error}")))?;
+    // After a power failure, the plan gives the container its name and files back. The shim starts meanwhile.
+    if let Err(error) = File::open(dir.join("plan.json")).and_then(|plan| plan.sync_all()) {
+        tracing::warn!(container.id = order.plan.id, %error, "cannot sync a container's plan");
+    }
     let reported = await_report(&mut child, dir);
     reported.and_then(|started| register(inner, dir, order, &child, started)).inspect_err(|_| {
         let _ = child.kill();

@@ -166,6 +166,23 @@ async fn a_shim_that_died_with_the_daemon_is_reported_as_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_container_keeps_its_files_if_a_power_failure_has_emptied_the_records_of_its_run() {
+    let mut lab = Lab::embedded();
+    let count = ["sh", "-c", "echo x >> /runs; exit $(wc -l < /runs)"];
+    lab.runtime().start(lab.plan("t", &count)).await.unwrap();
+    lab.ended("t").await;
+    lab.runtime.take().unwrap().close().await;
+    for file in ["shim", "init", "started", "exit"] {
+        fs::write(lab.config.containers_dir.join("t").join(file), "").unwrap();
+    }
+    fs::remove_dir_all(&lab.config.run_dir).unwrap();
+    lab.reopen().await;
+    assert_eq!(lab.state("t"), Some(ContainerState::Lost(rswarm_types::message::HOST_RESTARTED.into())));
+    lab.runtime().start_again(lab.plan("t", &count)).await.unwrap();
+    assert!(matches!(lab.ended("t").await, Outcome::Exited(exit) if exit.code == 2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_container_with_a_damaged_plan_does_not_keep_running() {
     let mut lab = Lab::embedded();
     lab.runtime().start(lab.plan("t", &["sleep", "600"])).await.unwrap();
