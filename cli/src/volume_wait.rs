@@ -80,8 +80,12 @@ pub async fn volume_named(client: &Client, name: &str) -> Result<ClusterVolume> 
 pub async fn until(client: &Client, name: &str, goal: &Goal, before: &VolumeGroup, is_quiet: bool) -> Result<String> {
     let (mut meter, mut deadline) = (Meter::new(is_quiet), None);
     let look = async || {
-        let stage = match judge(goal, before, &volume_named(client, name).await?) {
-            Standing::Works(stage) => stage,
+        let volume = volume_named(client, name).await?;
+        let stage = match judge(goal, before, &volume) {
+            Standing::Works(stage) => {
+                deadline = None;
+                stage
+            }
             Standing::Settles { text, .. }
                 if Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + SETTLED_WITHIN) =>
             {
@@ -98,6 +102,11 @@ pub async fn until(client: &Client, name: &str, goal: &Goal, before: &VolumeGrou
             }
             Standing::Done(text) => {
                 meter.show(&[]);
+                for folder in
+                    volume.view.unused_folders.iter().filter(|_| matches!(goal, Goal::Restore | Goal::Running))
+                {
+                    note(&format!("warning: {folder}\n"));
+                }
                 return Ok(Look::Done(text));
             }
             Standing::Failed(why) => {

@@ -18,6 +18,7 @@ use rswarm_types::volume::{HELD_VOLUMES_MAX, HeldVolume, storage};
 
 use crate::enter::Caller;
 use crate::host::Host;
+use crate::local::standing::Phase;
 use crate::local::volumes::used_by;
 use crate::worker::Worker;
 
@@ -31,6 +32,8 @@ impl Worker {
             let used = used_by(std::iter::once(&standing.record));
             for volume in volumes.iter_mut().filter(|volume| used.contains(&volume.name)) {
                 volume.containers.push(standing.record.spec.name.clone());
+                let has_stopped = matches!(standing.phase, Phase::Created | Phase::Exited);
+                volume.stopped.extend(has_stopped.then(|| standing.record.spec.name.clone()));
             }
         }
         caller.send(&pb::NodeVolumes { volumes }.encode_to_vec()[..]).await;
@@ -122,6 +125,7 @@ pub(crate) async fn folders(volumes: &Volumes, order: pb::ListVolumesOrder) -> R
             size: disk_usage(&volume.data, Some(deadline)),
             name: volume.name,
             containers: Vec::new(),
+            stopped: Vec::new(),
         });
         measured.collect::<Vec<_>>()
     };

@@ -262,7 +262,7 @@ pub struct Rollback {
     /// Also restore the backups from before the images of that deploy were replaced
     #[arg(long)]
     pub with_data: bool,
-    /// Leave this volume as it is, because it was removed before these backups
+    /// Leave this volume or folder as it is
     #[arg(long, value_name = "VOLUME", requires = "with_data")]
     pub skip_volume: Vec<String>,
     #[command(flatten)]

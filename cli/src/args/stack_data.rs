@@ -40,7 +40,7 @@ pub struct Restore {
     /// Use the backups from before the images of this deploy were replaced
     #[arg(long, value_name = "DEPLOY", conflicts_with = "at", value_parser = clap::value_parser!(u64).range(1..))]
     pub deploy: Option<u64>,
-    /// Give up an unfinished restore, and start the tasks with the data that they have now
+    /// Give up an unfinished restore or move, and start the tasks with the data that they have now
     #[arg(long, conflicts_with_all = ["at", "deploy", "dry_run"])]
     pub cancel: bool,
     /// Show which backups would be restored, without changing anything

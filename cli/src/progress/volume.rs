@@ -2,7 +2,7 @@
 
 pub use rswarm_client::volume::{Stage, stage};
 use rswarm_client::volume::{backup_stage, with_obstacle};
-use rswarm_types::volume::{Origin, Phase, VolumeGroup};
+use rswarm_types::volume::{Origin, Phase, RestoreSource, VolumeGroup};
 
 use crate::human::{rfc3339, size};
 use crate::render::cluster_volume::ClusterVolume;
@@ -108,6 +108,14 @@ fn arrival(group: &VolumeGroup, volume: &ClusterVolume, message: String) -> Stan
     match &group.phase {
         Phase::Unconfirmed { reason, .. } => failed(&format!("it is unconfirmed: {reason}")),
         _ if view.is_node_down => failed("that node is down"),
+        Phase::Restoring(restore) if matches!(restore.source, RestoreSource::Volumes { .. }) => {
+            Standing::Works(stage(group, volume).unwrap_or_default())
+        }
+        Phase::Ready if group.owner.is_none() => {
+            let why = group.outcome.as_ref().map_or("another command changed it", |outcome| &outcome.message);
+            Standing::Failed(format!("no node has volume {}: {why}", view.name))
+        }
+        _ if group.is_marked && view.is_returning => Standing::Works(Stage::new("returning the data to its folder")),
         _ if !group.is_marked => {
             let text = with_obstacle(volume, format!("waiting until {} has put the data in place", view.node));
             Standing::Settles { text, is_required: true }
@@ -132,13 +140,21 @@ fn backup(before: &VolumeGroup, group: &VolumeGroup, volume: &ClusterVolume) -> 
     {
         (Some(last), _) if last.error.is_empty() => {
             let (id, time) = (last.snapshot.chars().take(8).collect::<String>(), rfc3339(last.wall));
-            Standing::Done(format!("backup {id} has the data of {time} ({})", size(last.size.0)))
+            let inexact = rswarm_client::volume::inexact(&last.changed).map(|text| format!("; {text}"));
+            Standing::Done(format!(
+                "backup {id} has the data of {time} ({}){}",
+                size(last.size.0),
+                inexact.unwrap_or_default()
+            ))
         }
         (Some(last), _) if last.snapshot.is_empty() => {
             Standing::Failed(format!("the backup of volume {name} failed: {}", last.error))
         }
         (Some(last), _) => Standing::Failed(format!("the backup of volume {name} was stored, but: {}", last.error)),
         (None, Some(run)) => Standing::Works(backup_stage(run, volume)),
+        (None, None) if group.backup.repeats => {
+            Standing::Settles { text: "the leader has not repeated its backup yet".into(), is_required: true }
+        }
         (None, None) => Standing::Failed(format!("the backup of volume {name} ended without a result")),
     }
 }

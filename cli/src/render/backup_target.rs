@@ -70,6 +70,7 @@ pub fn backups(all: &[pb::StoredBackup], now: TimestampMs) -> Listing {
             .with("Volumes", backup.volumes.join(","))
             .with("Paths", backup.paths.join(","))
             .with("Cluster", &backup.cluster)
+            .with("Changed", backup.changed.join(","))
     };
     Listing {
         headers: &[
@@ -79,10 +80,14 @@ pub fn backups(all: &[pb::StoredBackup], now: TimestampMs) -> Listing {
             ("Size", "SIZE"),
             ("Paths", "PATHS"),
             ("Cluster", "CLUSTER"),
+            ("Changed", "INEXACT"),
             ("Volumes", "VOLUMES"),
         ],
         table: match all.iter().any(|backup| backup.is_foreign) {
             true => "{{.ID}}\t{{.CreatedAt}}\t{{.CreatedSince}}\t{{.Size}}\t{{.Volumes}}\t{{.Cluster}}",
+            false if all.iter().any(|backup| !backup.changed.is_empty()) => {
+                "{{.ID}}\t{{.CreatedAt}}\t{{.CreatedSince}}\t{{.Size}}\t{{.Volumes}}\t{{.Changed}}"
+            }
             false => "{{.ID}}\t{{.CreatedAt}}\t{{.CreatedSince}}\t{{.Size}}\t{{.Volumes}}",
         },
         quiet: "ID",

@@ -20,6 +20,10 @@ fn record(row: &StackDataRow) -> Object {
     let backup = match row.backed_up {
         _ if !row.no_backup.is_empty() => format!("no: {}", row.no_backup),
         0 => "none yet".to_owned(),
+        _ if row.is_gone => "none: the target has lost its backups".to_owned(),
+        at if !row.changed.is_empty() => {
+            format!("{} (inexact: {})", ago(TimestampMs(at), now()), row.changed.join(", "))
+        }
         at => ago(TimestampMs(at), now()),
     };
     let moves = match row.no_move.as_str() {

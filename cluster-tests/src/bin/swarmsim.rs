@@ -1,13 +1,13 @@
 //! Runs simulations of whole clusters and prints the seeds that violate an invariant.
 #![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::process::ExitCode;
 
 use clap::Parser;
 use rswarm_cluster_tests::sequences::{Failure, Script, in_lab};
 use rswarm_cluster_tests::sim::{
-    Act, Events, Outcome, Story, command, failover, recovery, run, scaling, sequence, volumes,
+    Act, Events, Outcome, Sequence, Story, backups, command, failover, recovery, run, scaling, sequence, volumes,
 };
 
 /// Number of lines to show from a failed run without --verbose.
@@ -50,6 +50,12 @@ struct Arguments {
     /// Play the sequences on real hosts, without shortening them; needs root
     #[arg(long, requires = "sequences")]
     lab: bool,
+    /// Play all sequences of this many commands on a project with backups, and lose the leader or a node at each entry of their last restore or move
+    #[arg(long, value_name = "LENGTH", conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes", "boots", "sequences"])]
+    backups: Option<usize>,
+    /// Play one of those sequences, such as 'UpNew RollBackWithData Leader@3'
+    #[arg(long, conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes", "boots", "sequences", "backups"])]
+    orders: Option<Sequence>,
     /// Show the whole trace, and the program's own log (RUST_LOG) on standard error
     #[arg(long)]
     verbose: bool,
@@ -77,6 +83,9 @@ fn main() -> ExitCode {
     }
     if arguments.sequences {
         return sequences(&arguments);
+    }
+    if arguments.backups.is_some() || arguments.orders.is_some() {
+        return enumerate(&arguments);
     }
     let mut failed = 0;
     let mut events = Events::new();
@@ -135,6 +144,28 @@ fn sequences(arguments: &Arguments) -> ExitCode {
         println!("{:5} {kind}: {seeds:?}", seeds.len());
     }
     if kinds.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Plays the sequences of commands on a project with backups, first without losses, and prints those that fail.
+fn enumerate(arguments: &Arguments) -> ExitCode {
+    let all = arguments.backups.map(Sequence::all).unwrap_or_default();
+    let (mut open, mut played, mut failed) = (VecDeque::from(all), 0, 0);
+    open.extend(arguments.orders.clone());
+    while let Some(sequence) = open.pop_front() {
+        let verdict = backups(arguments.seed, &sequence, None);
+        if arguments.orders.is_some() {
+            println!("{}", verdict.story.join("\n"));
+        } else if sequence.loss.is_none() && verdict.violation.is_none() {
+            open.extend(sequence.with_losses(verdict.entries));
+        }
+        played += 1;
+        if let Some(violation) = verdict.violation {
+            println!("{sequence}: {violation}");
+            failed += 1;
+        }
+    }
+    println!("{played} sequences, {failed} failed");
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn words(events: &Events) -> String {

@@ -99,7 +99,7 @@ struct Unit {
 
 /// Returns the current wall time of the simulation.
 pub fn wall(trace: &Trace) -> TimestampMs {
-    BEGAN.after(trace.elapsed())
+    BEGAN.after(trace.elapsed() + trace.skipped())
 }
 
 impl Kernel {

@@ -6,7 +6,8 @@
 //! cluster must converge.
 
 mod run;
-pub use run::{Outcome, Story, absence, command, failover, recovery, run, scaling, sequence, volumes};
+pub use run::{Outcome, Story, absence, backups, command, failover, recovery, run, scaling, sequence, volumes};
+pub use sequences::backups::{Loss, Order, Sequence, Verdict};
 pub use trace::{Event, Events};
 pub use volumes::{Act, Moment};
 

@@ -16,6 +16,7 @@ use super::clients::Client;
 use super::cluster::{Cluster, MANAGERS, WORKERS};
 use super::dice::Dice;
 use super::faults;
+use super::sequences::backups::{Sequence, Verdict};
 use super::trace::{Events, Trace, hash};
 use super::volumes::{Act, play};
 use super::witness::Counts;
@@ -157,6 +158,18 @@ pub fn sequence(seed: u64, script: &Script) -> Played {
     let size = (script.managers, script.workers + 1);
     let outcome = block_on_hosts(seed, size, async |cluster| played = super::sequences::run(cluster, script).await);
     Played { violation: outcome.violation.or(played.violation), ..played }
+}
+
+/// Plays a sequence of commands on a project with backups, with all barriers between its groups or `without` one.
+///
+/// # Panics
+/// Panics if the tokio runtime cannot be created.
+pub fn backups(seed: u64, sequence: &Sequence, without: Option<Invariant>) -> Verdict {
+    let mut verdict = Verdict::default();
+    Invariant::switch_off(without);
+    let outcome = block_on_hosts(seed, (1, 1), async |cluster| sequence.play(cluster, &mut verdict).await);
+    Invariant::switch_off(None);
+    Verdict { violation: outcome.violation, ..verdict }
 }
 
 fn block_on(seed: u64, story: impl AsyncFnOnce(&Arc<Cluster>)) -> Outcome {

@@ -71,11 +71,13 @@ pub struct Trace {
     began: Instant,
     lines: Arc<Mutex<Vec<String>>>,
     events: Arc<Mutex<Events>>,
+    /// The time by which all wall clocks were set forward.
+    skipped: Arc<Mutex<Duration>>,
 }
 
 impl Default for Trace {
     fn default() -> Self {
-        Self { began: Instant::now(), lines: Arc::default(), events: Arc::default() }
+        Self { began: Instant::now(), lines: Arc::default(), events: Arc::default(), skipped: Arc::default() }
     }
 }
 
@@ -102,6 +104,15 @@ impl Trace {
     /// Returns the virtual time since the start of the run.
     pub fn elapsed(&self) -> Duration {
         self.began.elapsed()
+    }
+
+    /// Sets all wall clocks forward. Simulating each heartbeat of a day would take too long.
+    pub fn skip(&self, time: Duration) {
+        *self.skipped.lock().unwrap_or_else(PoisonError::into_inner) += time;
+    }
+
+    pub fn skipped(&self) -> Duration {
+        *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns all lines and clears the trace.

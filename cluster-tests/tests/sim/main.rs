@@ -1,5 +1,6 @@
 //! Tests of whole clusters in the simulator.
 
+mod backups;
 mod seeds;
 mod sequences;
 mod volumes;

@@ -40,6 +40,7 @@ fn without_any_one_invariant_there_is_a_violation() {
             Invariant::NoticesLostDisk => (Act::LostDisk, &["older data"]),
             Invariant::DoubtsNewEra => (Act::NewEra, &["stuck volume", "older data"]),
             Invariant::SurvivesRemovals => (Act::Removal, &["stuck volume", "destroyed write"]),
+            barrier => unreachable!("{barrier:?} concerns several groups"),
         };
         let mut found = Vec::new();
         let harmful = (1..=SEEDS).find(|seed| {

@@ -1315,7 +1315,7 @@ pub struct Move {
     #[prost(bool, tag = "6")]
     pub has_images: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Restore {
     #[prost(bytes = "bytes", tag = "1")]
     pub to: ::prost::bytes::Bytes,
@@ -1331,10 +1331,27 @@ pub struct Restore {
     pub problem: ::prost::alloc::string::String,
     #[prost(bool, tag = "60")]
     pub is_delivered: bool,
+    #[prost(string, tag = "7000")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7001")]
+    pub is_full: bool,
+    #[prost(message, repeated, tag = "7002")]
+    pub places: ::prost::alloc::vec::Vec<FolderPlace>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FolderPlace {
+    #[prost(message, optional, tag = "1")]
+    pub folder: ::core::option::Option<FolderInPlace>,
+    #[prost(string, tag = "2")]
+    pub project: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_arriving: bool,
+    #[prost(string, tag = "4")]
+    pub refusal: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreSource {
-    #[prost(oneof = "restore_source::Kind", tags = "1, 2, 50, 60")]
+    #[prost(oneof = "restore_source::Kind", tags = "1, 2, 50, 60, 7000")]
     pub kind: ::core::option::Option<restore_source::Kind>,
 }
 /// Nested message and enum types in `RestoreSource`.
@@ -1357,7 +1374,14 @@ pub mod restore_source {
         #[prost(string, optional, tag = "2")]
         pub volume: ::core::option::Option<::prost::alloc::string::String>,
     }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Volumes {
+        #[prost(string, repeated, tag = "1")]
+        pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(bool, tag = "2")]
+        pub takes_folders: bool,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "1")]
         Backup(Backup),
@@ -1367,9 +1391,11 @@ pub mod restore_source {
         Snapshot(super::SnapshotSource),
         #[prost(string, tag = "60")]
         Folder(::prost::alloc::string::String),
+        #[prost(message, tag = "7000")]
+        Volumes(Volumes),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotSource {
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
@@ -1385,6 +1411,15 @@ pub struct SnapshotSource {
     pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "bytes", optional, tag = "60")]
     pub reader: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "7000")]
+    pub older: ::prost::alloc::vec::Vec<SnapshotPart>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotPart {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replica {
@@ -1438,6 +1473,8 @@ pub struct CopyLabel {
     pub backup: ::core::option::Option<EntryId>,
     #[prost(bool, tag = "6")]
     pub is_unpaused: bool,
+    #[prost(bool, tag = "7000")]
+    pub has_placeholders: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeptCopy {
@@ -1498,6 +1535,8 @@ pub struct BackupTarget {
     pub cluster: ::core::option::Option<BackupStatus>,
     #[prost(bool, tag = "6000")]
     pub is_default: bool,
+    #[prost(bool, tag = "7000")]
+    pub is_claimed: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupStatus {
@@ -1517,6 +1556,14 @@ pub struct BackupStatus {
     pub damage: ::prost::alloc::vec::Vec<Damage>,
     #[prost(string, optional, tag = "6000")]
     pub shared_on: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7000")]
+    pub repeats: bool,
+    #[prost(message, repeated, tag = "7001")]
+    pub restless: ::prost::alloc::vec::Vec<BackupItem>,
+    #[prost(message, repeated, tag = "7002")]
+    pub folders: ::prost::alloc::vec::Vec<FolderIdentity>,
+    #[prost(string, repeated, tag = "7003")]
+    pub pinned: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Damage {
@@ -1525,7 +1572,7 @@ pub struct Damage {
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupRun {
     #[prost(message, optional, tag = "1")]
     pub entry: ::core::option::Option<EntryId>,
@@ -1539,6 +1586,14 @@ pub struct BackupRun {
     pub maintains: bool,
     #[prost(message, optional, tag = "6")]
     pub progress: ::core::option::Option<Progress>,
+    #[prost(string, tag = "7000")]
+    pub round: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7001")]
+    pub is_save_point: bool,
+    #[prost(bool, tag = "7002")]
+    pub is_whole: bool,
+    #[prost(message, repeated, tag = "7003")]
+    pub items: ::prost::alloc::vec::Vec<BackupItem>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupResult {
@@ -1556,10 +1611,250 @@ pub struct BackupResult {
     pub has_repository: bool,
     #[prost(string, tag = "7")]
     pub damage: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "7000")]
+    pub changed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7001")]
+    pub missing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7002")]
+    pub is_gone: bool,
+}
+/// Rounds and operations of stacks, since level 7.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupRound {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_save_point: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<RoundMember>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RoundMember {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub group: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub maintains: bool,
+    #[prost(bool, tag = "4")]
+    pub is_whole: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupItem {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(enumeration = "backup_item::Reading", tag = "2")]
+    pub reading: i32,
+}
+/// Nested message and enum types in `BackupItem`.
+pub mod backup_item {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Reading {
+        Copied = 0,
+        Checked = 1,
+        Rechecked = 2,
+        CopiedIfItFits = 3,
+        Tolerated = 4,
+        Unchecked = 5,
+        LeftOut = 6,
+    }
+    impl Reading {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Copied => "READING_COPIED",
+                Self::Checked => "READING_CHECKED",
+                Self::Rechecked => "READING_RECHECKED",
+                Self::CopiedIfItFits => "READING_COPIED_IF_IT_FITS",
+                Self::Tolerated => "READING_TOLERATED",
+                Self::Unchecked => "READING_UNCHECKED",
+                Self::LeftOut => "READING_LEFT_OUT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "READING_COPIED" => Some(Self::Copied),
+                "READING_CHECKED" => Some(Self::Checked),
+                "READING_RECHECKED" => Some(Self::Rechecked),
+                "READING_COPIED_IF_IT_FITS" => Some(Self::CopiedIfItFits),
+                "READING_TOLERATED" => Some(Self::Tolerated),
+                "READING_UNCHECKED" => Some(Self::Unchecked),
+                "READING_LEFT_OUT" => Some(Self::LeftOut),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FolderIdentity {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub identity: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub has_files: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SeenFolders {
+    #[prost(message, optional, tag = "1")]
+    pub run: ::core::option::Option<EntryId>,
+    #[prost(message, repeated, tag = "2")]
+    pub folders: ::prost::alloc::vec::Vec<FolderIdentity>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackOperation {
+    #[prost(message, optional, tag = "1")]
+    pub began: ::core::option::Option<EntryId>,
+    #[prost(enumeration = "stack_operation::Phase", tag = "2")]
+    pub phase: i32,
+    #[prost(uint64, tag = "3")]
+    pub wall: u64,
+    #[prost(bool, tag = "4")]
+    pub is_move: bool,
+    #[prost(string, repeated, tag = "5")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub created: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    pub home: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "8")]
+    pub rollback: ::core::option::Option<StackRollback>,
+    #[prost(string, repeated, tag = "9")]
+    pub replaced: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "10")]
+    pub author: ::prost::alloc::string::String,
+    #[prost(string, tag = "11")]
+    pub failure: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `StackOperation`.
+pub mod stack_operation {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Phase {
+        Filling = 0,
+        Stopping = 1,
+        Placing = 2,
+        Moving = 3,
+        Done = 4,
+        Failed = 5,
+    }
+    impl Phase {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Filling => "PHASE_FILLING",
+                Self::Stopping => "PHASE_STOPPING",
+                Self::Placing => "PHASE_PLACING",
+                Self::Moving => "PHASE_MOVING",
+                Self::Done => "PHASE_DONE",
+                Self::Failed => "PHASE_FAILED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PHASE_FILLING" => Some(Self::Filling),
+                "PHASE_STOPPING" => Some(Self::Stopping),
+                "PHASE_PLACING" => Some(Self::Placing),
+                "PHASE_MOVING" => Some(Self::Moving),
+                "PHASE_DONE" => Some(Self::Done),
+                "PHASE_FAILED" => Some(Self::Failed),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NewOperation {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub adoptions: ::prost::alloc::vec::Vec<volume_change::Adopt>,
+    #[prost(message, repeated, tag = "3")]
+    pub restores: ::prost::alloc::vec::Vec<GroupRestore>,
+    #[prost(message, optional, tag = "4")]
+    pub operation: ::core::option::Option<StackOperation>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupRestore {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub group: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub from: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub to: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "4")]
+    pub source: ::core::option::Option<RestoreSource>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OperationStep {
+    #[prost(oneof = "operation_step::Kind", tags = "1, 2, 3, 4")]
+    pub kind: ::core::option::Option<operation_step::Kind>,
+}
+/// Nested message and enum types in `OperationStep`.
+pub mod operation_step {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Stop(super::Plain),
+        #[prost(message, tag = "2")]
+        Switch(super::Plain),
+        #[prost(bool, tag = "3")]
+        FinishAndMoveHome(bool),
+        #[prost(string, tag = "4")]
+        Cancel(::prost::alloc::string::String),
+    }
+}
+/// to: number of a deploy; 0 = the one before the last. basis: as in `StackChange`. Since level 4.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackRollback {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(string, tag = "3")]
+    pub basis: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "6000")]
+    pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6001")]
+    pub with_data: bool,
+    #[prost(string, repeated, tag = "6002")]
+    pub skipped_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeChange {
-    #[prost(oneof = "volume_change::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(
+        oneof = "volume_change::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 7000, 7001, 7002, 7003"
+    )]
     pub kind: ::core::option::Option<volume_change::Kind>,
 }
 /// Nested message and enum types in `VolumeChange`.
@@ -1609,6 +1904,15 @@ pub mod volume_change {
         #[prost(message, optional, tag = "3")]
         pub result: ::core::option::Option<super::BackupResult>,
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Operate {
+        #[prost(string, tag = "1")]
+        pub stack: ::prost::alloc::string::String,
+        #[prost(message, optional, tag = "2")]
+        pub began: ::core::option::Option<super::EntryId>,
+        #[prost(message, optional, tag = "3")]
+        pub step: ::core::option::Option<super::OperationStep>,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "1")]
@@ -1629,6 +1933,14 @@ pub mod volume_change {
         ClusterBackup(ClusterBackup),
         #[prost(message, tag = "9")]
         Verified(Verified),
+        #[prost(string, tag = "7000")]
+        AskRound(::prost::alloc::string::String),
+        #[prost(message, tag = "7001")]
+        StartRound(super::BackupRound),
+        #[prost(message, tag = "7002")]
+        BeginOperation(super::NewOperation),
+        #[prost(message, tag = "7003")]
+        Operate(Operate),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1674,7 +1986,7 @@ pub mod step {
         #[prost(bool, tag = "3")]
         pub is_drain: bool,
     }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct BeginRestore {
         #[prost(bytes = "bytes", tag = "1")]
         pub to: ::prost::bytes::Bytes,
@@ -1841,6 +2153,10 @@ pub struct VolumeReport {
     pub doubt: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "50")]
     pub pause: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "7000")]
+    pub folders: ::core::option::Option<SeenFolders>,
+    #[prost(message, repeated, tag = "7001")]
+    pub refused: ::prost::alloc::vec::Vec<FolderPlace>,
 }
 /// Nested message and enum types in `VolumeReport`.
 pub mod volume_report {
@@ -3783,22 +4099,6 @@ pub mod stack_change {
         }
     }
 }
-/// to: number of a deploy; 0 = the one before the last. basis: as in `StackChange`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StackRollback {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "2")]
-    pub to: u64,
-    #[prost(string, tag = "3")]
-    pub basis: ::prost::alloc::string::String,
-    #[prost(string, repeated, tag = "6000")]
-    pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(bool, tag = "6001")]
-    pub with_data: bool,
-    #[prost(string, repeated, tag = "6002")]
-    pub skipped_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
 /// The records of stacks and of the data of services, since 0.6.0. `common/types/src/` explains their fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackRecord {
@@ -3840,6 +4140,14 @@ pub struct StackRecord {
     pub source_files: ::prost::alloc::vec::Vec<SourceFile>,
     #[prost(string, repeated, tag = "7001")]
     pub compose_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7002")]
+    pub left_out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "7003")]
+    pub round_asked: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "7004")]
+    pub operation: ::core::option::Option<StackOperation>,
+    #[prost(bool, tag = "7005")]
+    pub is_changed_by_deployer: bool,
 }
 /// Nested message and enum types in `StackRecord`.
 pub mod stack_record {
@@ -3924,7 +4232,7 @@ pub struct ListedService {
     #[prost(string, tag = "2")]
     pub image_name: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProjectFolder {
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
@@ -3936,6 +4244,12 @@ pub struct ProjectFolder {
     pub is_written: bool,
     #[prost(enumeration = "project_folder::State", tag = "5")]
     pub state: i32,
+    #[prost(message, repeated, tag = "7000")]
+    pub binds: ::prost::alloc::vec::Vec<FolderBind>,
+    #[prost(bool, tag = "7001")]
+    pub is_returning: bool,
+    #[prost(string, tag = "7002")]
+    pub why_away: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `ProjectFolder`.
 pub mod project_folder {
@@ -3955,6 +4269,7 @@ pub mod project_folder {
         Plain = 0,
         InPlace = 1,
         Volume = 2,
+        Away = 3,
     }
     impl State {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -3966,6 +4281,7 @@ pub mod project_folder {
                 Self::Plain => "STATE_PLAIN",
                 Self::InPlace => "STATE_IN_PLACE",
                 Self::Volume => "STATE_VOLUME",
+                Self::Away => "STATE_AWAY",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3974,10 +4290,18 @@ pub mod project_folder {
                 "STATE_PLAIN" => Some(Self::Plain),
                 "STATE_IN_PLACE" => Some(Self::InPlace),
                 "STATE_VOLUME" => Some(Self::Volume),
+                "STATE_AWAY" => Some(Self::Away),
                 _ => None,
             }
         }
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FolderBind {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub mount: ::core::option::Option<Mount>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SavePoint {
@@ -7167,15 +7491,21 @@ pub struct StoredBackup {
     pub repository: ::prost::alloc::string::String,
     #[prost(bool, tag = "56")]
     pub is_foreign: bool,
+    /// Since level 7: some of the files that changed while restic read them, as VOLUME/PATH; none = the backup is exact.
+    #[prost(string, repeated, tag = "7000")]
+    pub changed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// backups: the oldest first.
 /// damage: why the verification failed.
+/// unreadable: why the list lacks snapshots; only with `allows_gaps`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredBackupList {
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<StoredBackup>,
     #[prost(string, tag = "2")]
     pub damage: ::prost::alloc::string::String,
+    #[prost(string, tag = "7000")]
+    pub unreadable: ::prost::alloc::string::String,
 }
 /// Everything that restic needs for one repository. Nodes never store it.
 /// target_url: the address of the target. path: the repository's path below it.
@@ -7213,6 +7543,9 @@ pub struct RepositoryOrder {
     /// Nothing may be written to the repository, not even a lock.
     #[prost(bool, tag = "3")]
     pub is_read_only: bool,
+    /// Since level 7: a snapshot that restic cannot read does not fail the list.
+    #[prost(bool, tag = "7000")]
+    pub allows_gaps: bool,
 }
 /// Nested message and enum types in `RepositoryOrder`.
 pub mod repository_order {
@@ -7292,6 +7625,64 @@ pub mod stored_change {
         ToKept(super::Plain),
         #[prost(message, tag = "50")]
         CopyToKept(super::Plain),
+    }
+}
+/// How a restore fills a project's folder. `worker/src/real_host/managed/folders/places.rs` explains the fields. Since level 7.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredPlace {
+    #[prost(message, optional, tag = "1")]
+    pub place: ::core::option::Option<FolderPlace>,
+    #[prost(enumeration = "stored_place::Content", tag = "2")]
+    pub content: i32,
+    #[prost(string, optional, tag = "3")]
+    pub outside: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub renames: bool,
+    #[prost(uint64, optional, tag = "5")]
+    pub present_bytes: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "6")]
+    pub kept: ::core::option::Option<KeptCopy>,
+}
+/// Nested message and enum types in `StoredPlace`.
+pub mod stored_place {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Content {
+        Restored = 0,
+        Volume = 1,
+        Folder = 2,
+    }
+    impl Content {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Restored => "CONTENT_RESTORED",
+                Self::Volume => "CONTENT_VOLUME",
+                Self::Folder => "CONTENT_FOLDER",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CONTENT_RESTORED" => Some(Self::Restored),
+                "CONTENT_VOLUME" => Some(Self::Volume),
+                "CONTENT_FOLDER" => Some(Self::Folder),
+                _ => None,
+            }
+        }
     }
 }
 /// An `after` hook that has not run yet.
@@ -7599,6 +7990,7 @@ pub struct ListVolumesOrder {
 }
 /// size: absent if it was not measured in time.
 /// containers: names of the standalone containers that mount the volume, including stopped ones.
+/// stopped: those of them that do not run. Since 0.7.0.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeVolume {
     #[prost(string, tag = "1")]
@@ -7607,6 +7999,8 @@ pub struct NodeVolume {
     pub size: ::core::option::Option<u64>,
     #[prost(string, repeated, tag = "3")]
     pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "7000")]
+    pub stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeVolumes {
@@ -10976,6 +11370,12 @@ pub struct VolumeView {
     /// Since 0.6.0: the id of `node`. A host that has joined again shares its name with its former node.
     #[prost(bytes = "bytes", optional, tag = "18")]
     pub node_id: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Since level 7. unused_folders: the group's folders that stay away from their paths, each with the way back.
+    /// is_returning: the leader is about to put others back.
+    #[prost(string, repeated, tag = "7000")]
+    pub unused_folders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7001")]
+    pub is_returning: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeftoverVolume {
@@ -11045,6 +11445,9 @@ pub mod change_volume_request {
         pub only_if_missing: bool,
         #[prost(bool, tag = "61")]
         pub keeps_node: bool,
+        /// Since level 7: volumes of the group that keep their present data.
+        #[prost(string, repeated, tag = "7000")]
+        pub skipped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Failover {
@@ -11107,6 +11510,68 @@ pub struct VolumeAnswer {
     pub is_unchanged: bool,
     #[prost(string, tag = "3")]
     pub volume: ::prost::alloc::string::String,
+}
+/// Backs up, restores or moves all data of a stack. Since level 7.
+/// is_dry_run: check a restore and return the notes, but change nothing.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackDataRequest {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_dry_run: bool,
+    #[prost(oneof = "stack_data_request::Action", tags = "3, 4, 5, 6")]
+    pub action: ::core::option::Option<stack_data_request::Action>,
+}
+/// Nested message and enum types in `StackDataRequest`.
+pub mod stack_data_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Item {
+        #[prost(string, tag = "1")]
+        pub volume: ::prost::alloc::string::String,
+        #[prost(message, optional, tag = "2")]
+        pub restore: ::core::option::Option<super::change_volume_request::Restore>,
+    }
+    /// home: the node that replaces a lost home; empty = none.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Restore {
+        #[prost(message, repeated, tag = "1")]
+        pub items: ::prost::alloc::vec::Vec<Item>,
+        #[prost(message, optional, tag = "2")]
+        pub rollback: ::core::option::Option<super::StackRollback>,
+        #[prost(string, tag = "3")]
+        pub home: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Move {
+        #[prost(string, tag = "1")]
+        pub node: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "2")]
+        pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "3")]
+        BackUp(super::Plain),
+        #[prost(message, tag = "4")]
+        Restore(Restore),
+        #[prost(message, tag = "5")]
+        MoveTo(Move),
+        #[prost(message, tag = "6")]
+        Cancel(super::Plain),
+    }
+}
+/// The backup of one group for the round that its stack has last asked for.
+/// is_due: it has not ended yet. is_copied: its pause is over. failure: why it has failed, or cannot start.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RoundProgress {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_due: bool,
+    #[prost(bool, tag = "3")]
+    pub is_copied: bool,
+    #[prost(string, tag = "4")]
+    pub failure: ::prost::alloc::string::String,
 }
 /// measures: ask the node for sizes and standalone containers.
 /// places_tasks: also run the scheduler on a copy of the state.
@@ -12250,6 +12715,7 @@ pub struct StackHome {
 }
 /// home: the name of the stack's home; empty = it has none, or that node was removed.
 /// removed: the record's removed groups that a restore of the stack brings back.
+/// has_operations: the cluster knows `ChangeStackData`. why_home_stays: why a move does not change the stack's home.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackDataView {
     #[prost(message, optional, tag = "1")]
@@ -12260,6 +12726,12 @@ pub struct StackDataView {
     pub home: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "4")]
     pub removed: ::prost::alloc::vec::Vec<RemovedGroup>,
+    #[prost(bool, tag = "7000")]
+    pub has_operations: bool,
+    #[prost(message, repeated, tag = "7001")]
+    pub round: ::prost::alloc::vec::Vec<RoundProgress>,
+    #[prost(string, tag = "7002")]
+    pub why_home_stays: ::prost::alloc::string::String,
 }
 /// name: as in the stack's files. volume: empty = the data is no volume. group: empty = it is not managed. node: empty = no node has it.
 /// backed_up: wall time of the last backup; 0 = none. no_backup, no_move: the reasons; empty = it has a target, and can move.
@@ -12282,6 +12754,11 @@ pub struct StackDataRow {
     pub no_move: ::prost::alloc::string::String,
     #[prost(bool, tag = "8")]
     pub is_travelling_file: bool,
+    /// Since level 7. changed: as in `StoredBackup`, for the last backup. is_gone: the target has lost all backups of this data.
+    #[prost(string, repeated, tag = "7000")]
+    pub changed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7001")]
+    pub is_gone: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {
@@ -13955,6 +14432,19 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Since level 7. The answer has the notes, and for a rollback also what it is going to change.
+        pub fn change_stack_data(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StackDataRequest>,
+        ) -> Reply<'static, super::StackAnswer> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StackDataRequest>,
+            ) -> Reply<'static, super::StackAnswer> {
+                caller.unary("/rswarm.v1.ControlApi/ChangeStackData", request)
+            }
+            call(&self.0, request.into_request())
+        }
         pub fn edit_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::StackEdit>,
@@ -14612,6 +15102,11 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::Ref>,
         ) -> Reply<'_, super::StackDataView>;
+        /// Since level 7. The answer has the notes, and for a rollback also what it is going to change.
+        fn change_stack_data(
+            &self,
+            request: tonic::Request<super::StackDataRequest>,
+        ) -> Reply<'_, super::StackAnswer>;
         fn edit_stack(
             &self,
             request: tonic::Request<super::StackEdit>,
@@ -14983,6 +15478,9 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/GetStackData" => {
                     call.unary(|service, request| service.get_stack_data(request))
+                }
+                "/rswarm.v1.ControlApi/ChangeStackData" => {
+                    call.unary(|service, request| service.change_stack_data(request))
                 }
                 "/rswarm.v1.ControlApi/EditStack" => {
                     call.unary(|service, request| service.edit_stack(request))
@@ -16567,6 +17065,7 @@ crate::grpc::coded!(SignInOptions);
 crate::grpc::coded!(SignInRequest);
 crate::grpc::coded!(StackAnswer);
 crate::grpc::coded!(StackChange);
+crate::grpc::coded!(StackDataRequest);
 crate::grpc::coded!(StackDataView);
 crate::grpc::coded!(StackEdit);
 crate::grpc::coded!(StackHistory);
@@ -16644,6 +17143,7 @@ crate::encoded::encoded!(RotateTokensRequest);
 crate::encoded::encoded!(SetBackupTargetRequest);
 crate::encoded::encoded!(SignInRequest);
 crate::encoded::encoded!(StackChange);
+crate::encoded::encoded!(StackDataRequest);
 crate::encoded::encoded!(StackEdit);
 crate::encoded::encoded!(StackImage);
 crate::encoded::encoded!(StackRollback);

@@ -29,6 +29,7 @@ pub mod project_files;
 mod project_labels;
 mod registry_login;
 pub mod resolve;
+pub mod restore;
 pub mod service;
 pub mod source;
 pub mod status;

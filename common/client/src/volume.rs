@@ -50,7 +50,7 @@ impl ClusterVolume {
         let Some(group) = &self.group else { return "unmanaged".into() };
         match &group.phase {
             Phase::Copying(moving) | Phase::Stopping(moving) => format!("moving to {}", self.node(moving.to)),
-            Phase::Restoring(restore) if restore.converts().is_some() => "converting".into(),
+            Phase::Restoring(restore) if restore.keeps_data() => "converting".into(),
             Phase::Restoring(restore) => format!("restoring on {}", self.node(restore.to)),
             Phase::Fencing { to } => format!("failing over to {}", self.node(*to)),
             Phase::Releasing { removes_data: true } => "removing".into(),
@@ -76,6 +76,7 @@ impl ClusterVolume {
             _ if self.settings.backup.is_none() => " (off)",
             Some(last) if !last.error.is_empty() => " (failed)",
             _ if !self.view.overdue.is_empty() => " (overdue)",
+            Some(last) if !last.changed.is_empty() => " (inexact)",
             _ => "",
         };
         format!("{age}{remark}")
@@ -162,7 +163,8 @@ pub fn stage(group: &VolumeGroup, volume: &ClusterVolume) -> Option<Stage> {
             Stage::new(format!("{text}{}", downtime(progress)))
         }
         Phase::Restoring(restore) if restore.is_filled => Stage::new("stopping the tasks"),
-        Phase::Restoring(restore) if restore.converts().is_some() => {
+        Phase::Restoring(restore) if restore.is_full => Stage::new("waiting for the stack's other data"),
+        Phase::Restoring(restore) if restore.keeps_data() => {
             Stage::of("copying the folder while the tasks run".to_owned(), progress)
         }
         Phase::Restoring(restore) => {
@@ -173,6 +175,12 @@ pub fn stage(group: &VolumeGroup, volume: &ClusterVolume) -> Option<Stage> {
         Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => return None,
     };
     Some(Stage { text: with_obstacle(volume, stage.text), bytes: stage.bytes })
+}
+
+/// Describes a backup during which these files have changed; `None` = it is exact.
+pub fn inexact(changed: &[String]) -> Option<String> {
+    (!changed.is_empty())
+        .then(|| format!("it is inexact, because files changed while it was made: {}", changed.join(", ")))
 }
 
 /// Describes a running backup.

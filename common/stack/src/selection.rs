@@ -14,7 +14,8 @@ pub fn needed(services: &Node, selected: &[String]) -> BTreeSet<String> {
         let Some(service) = services.get(key).filter(|_| all.insert(key.to_owned())) else { continue };
         // Another service may build this one's image.
         let image = service.get("image").and_then(Node::scalar).filter(|_| service.get("build").is_none());
-        let builds_it = |other: &Node| other.get("build").is_some() && other.get("image").and_then(Node::scalar) == image;
+        let builds_it =
+            |other: &Node| other.get("build").is_some() && other.get("image").and_then(Node::scalar) == image;
         let builders = services.entries().iter().filter(|other| image.is_some() && builds_it(&other.value));
         open.extend(builders.map(|other| other.key.as_str()));
         let contexts = service.get("build").and_then(|build| build.get("additional_contexts"));

@@ -154,6 +154,10 @@ codes! {
          uses. Ranges are not checked";
     DataLeftBehind = "data-left-behind", FolderLeftBehind = "folder-left-behind":
         "a task started on another node than the one with its data; than the one on which it wrote to a folder";
+    FolderUnused = "folder-unused":
+        "a project's folder is not in use, because a move or a restore has put its data into a volume";
+    OperationFailed = "operation-failed":
+        "the last restore, move or rollback with data of a stack has failed";
     ProjectSplit = "project-split":
         "a service of a Compose project runs at another site than its home, and can return";
     VolumeSplit = "volume-split", VolumeWriters = "volume-writers":

@@ -89,7 +89,7 @@ pub struct StackRollback {
     pub accept_data: Vec<String>,
     /// The client also restores the entry's save point.
     pub with_data: bool,
-    /// The removed volumes that this save point may lack.
+    /// The items that keep their present data, or that this save point may lack.
     pub skipped_volumes: Vec<String>,
 }
 

@@ -58,6 +58,10 @@ pub const HOME_LEVEL: u32 = 7;
 pub const PROJECT_LABELS_LEVEL: u32 = 7;
 /// Feature level at which a project's deploy can replace networks, and choose how long replaced containers may stop.
 pub const REPLACE_LEVEL: u32 = 7;
+/// Feature level from which a stack's groups are backed up in rounds, and large items are read where they are.
+pub const ROUND_LEVEL: u32 = 7;
+/// Feature level from which the managers finish a stack's restores and moves, and folders return to their paths.
+pub const OPERATION_LEVEL: u32 = 7;
 /// Feature level of nodes that record their disk and the owners of their ports for the next boot.
 pub const BOOT_LEVEL: u32 = 6;
 /// Level from which stacks and the data of services have records, and tasks pass the gate.
@@ -318,6 +322,12 @@ impl Body {
             Self::ForgetImages { .. } => HOME_LEVEL,
             Self::ReportFollow(report) if !report.reference.is_empty() || !report.plan.is_empty() => COMMITS_LEVEL,
             Self::Follow(change) if change.once.is_some() => RECORD_LEVEL,
+            Self::Volume(change) if change.needs_level() >= ROUND_LEVEL => change.needs_level(),
+            Self::Reconcile(changes)
+                if changes.iter().any(|c| matches!(c, Change::Volume(v) if v.needs_level() >= ROUND_LEVEL)) =>
+            {
+                ROUND_LEVEL
+            }
             Self::Volume(change) if matches!(&**change, VolumeChange::SetTarget(own) if own.is_default) => RECORD_LEVEL,
             Self::UpdateService { accept_data, .. } if !accept_data.is_empty() => RECORD_LEVEL,
             Self::RollBackStack(rollback) if !rollback.accept_data.is_empty() => RECORD_LEVEL,
@@ -411,6 +421,7 @@ impl StackChange {
         let of_others = match payloads.is_empty() {
             _ if !replaced_networks.is_empty() || stop_grace.is_some() => REPLACE_LEVEL,
             _ if project.as_ref().is_some_and(|project| !project.source_files.is_empty()) => HOME_LEVEL,
+            _ if volumes.iter().any(|policy| policy.settings.inherits_target()) => ROUND_LEVEL,
             _ if !port_sites.is_empty() => UPLOAD_SITES_LEVEL,
             _ if *starting != crate::stack::Starting::Keep || !others.is_empty() => COMMANDS_LEVEL,
             _ if project.is_some() || takeover.is_some() || !accept_data.is_empty() => RECORD_LEVEL,

@@ -314,6 +314,10 @@ pub const STANDBY_EVERY_MIN_MS: u64 = 10_000;
 pub const STANDBY_EVERY_MS: u64 = 60_000;
 /// Maximum number of copies that a node sends at the same time. The last pass of a move does not wait for its turn.
 pub const TRANSFERS_MAX: usize = 2;
+/// Size above which a backup reads an item where it is. A smaller copy is cheap, and always exact.
+pub const LARGE_ITEM_BYTES: u64 = 1 << 30;
+/// Number of files above which a backup reads an item where it is. The pause of a copy looks at each file.
+pub const LARGE_ITEM_FILES: u64 = 20_000;
 /// Share of each disk that copies, their spools and restores leave free, so that running tasks can still write.
 pub const COPY_RESERVE_PERCENT: u64 = 5;
 /// Default time for which a copy may freeze tasks, in milliseconds.

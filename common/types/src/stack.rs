@@ -6,9 +6,9 @@ use std::time::Duration;
 use crate::NodeId;
 use crate::history::{Deploy, IMAGE_FIELD, Origin};
 use crate::service_data::ServiceData;
-use crate::spec::{ServiceSpec, file_volume, folder_volume};
+use crate::spec::{Mount, ServiceSpec, file_volume, folder_volume};
 use crate::units::TimestampMs;
-use crate::volume::EntryId;
+use crate::volume::{EntryId, Operation};
 
 /// The value of `--backup` and of `x-rswarm.backup` that turns backups off.
 pub const NO_BACKUP: &str = "none";
@@ -57,6 +57,13 @@ pub struct StackRecord {
     pub source_files: Vec<SourceFile>,
     /// The compose files of the last deploy from [`Self::origin`], relative to that folder.
     pub compose_files: Vec<String>,
+    /// Those of `without_backup` that the backups of their groups leave out too. Since level 7, like the fields below.
+    pub left_out: Vec<String>,
+    /// Each group needs a backup that starts after this log index.
+    pub round_asked: Option<u64>,
+    pub operation: Option<Operation>,
+    /// A deployer has changed a container since an admin's last deploy, so no folder returns to its path.
+    pub is_changed_by_deployer: bool,
 }
 
 /// The file from which an admin's deploy on a project's home has read a secret or config.
@@ -121,6 +128,19 @@ pub struct ProjectFolder {
     /// A task has had it for writing.
     pub is_written: bool,
     pub state: FolderState,
+    /// The mounts that the folder had when it left its path. Since level 7, like the fields below.
+    pub binds: Vec<FolderBind>,
+    /// The folder is away, and the leader is about to return it to its path.
+    pub is_returning: bool,
+    /// Why the folder has not returned although its data is on the home; empty = no reason is known.
+    pub why_away: String,
+}
+
+/// A service's bind mount of a project's folder, or of a path inside it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FolderBind {
+    pub service: String,
+    pub mount: Mount,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,10 +148,20 @@ pub enum FolderState {
     /// The folder has no backups, and keeps its services on the home.
     #[default]
     Plain,
-    /// The folder is backed up where it is. Its first move turns it into a volume.
+    /// The folder is backed up where it is. A move turns it into a volume.
     InPlace,
-    /// The volume has the data, and the folder is outdated.
+    /// The volume has the data for good, and the folder is outdated.
     Volume,
+    /// The volume has the data until that returns to the folder's path. Since level 7.
+    Away,
+}
+
+impl FolderState {
+    /// Returns whether a volume has the data now.
+    #[must_use]
+    pub fn is_volume(self) -> bool {
+        matches!(self, Self::Volume | Self::Away)
+    }
 }
 
 /// The backups of all data of a stack from before an image changed.
@@ -248,6 +278,24 @@ pub enum Starting {
 }
 
 impl StackRecord {
+    /// Returns the restore or move that is under way.
+    #[must_use]
+    pub fn open_operation(&self) -> Option<&Operation> {
+        self.operation.as_ref().filter(|operation| operation.is_open())
+    }
+
+    /// Returns one volume of each group that a restore of the stack has yet to replace.
+    pub fn volumes_to_restore(&self) -> impl Iterator<Item = &String> {
+        let operation = self.operation.iter().filter(|own| own.is_before_switch());
+        self.restoring.iter().chain(operation.flat_map(|own| &own.volumes))
+    }
+
+    /// Returns the volumes whose restore keeps all tasks of the stack from starting.
+    #[must_use]
+    pub fn awaited_volumes(&self) -> &[String] {
+        self.operation.as_ref().filter(|own| own.holds_tasks()).map_or(&self.restoring, |own| &own.volumes)
+    }
+
     /// Returns the save point for which services wait.
     #[must_use]
     pub fn open_save_point(&self) -> Option<&SavePoint> {

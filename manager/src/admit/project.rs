@@ -6,7 +6,7 @@ use rswarm_store::State;
 use rswarm_types::command::StackChange;
 use rswarm_types::service_data::accepted_paths;
 use rswarm_types::spec::{Mount, MountKind, ServiceSpec};
-use rswarm_types::stack::{FolderState, StackRecord};
+use rswarm_types::stack::StackRecord;
 use rswarm_types::{Refusal, shell};
 
 /// Refuses a name that a project has only from its folder, if it leads to another project's data.
@@ -87,11 +87,11 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
             && (origin.is_same_folder(&project.origin) || is_same_project(old, new));
         for folder in old.folders.iter().filter(|folder| folder.is_written) {
             let (path, name) = (&folder.path, &old.name);
-            let mut own = new.folders.iter().filter(|own| own.state != FolderState::Volume);
+            let mut own = new.folders.iter().filter(|own| !own.state.is_volume());
             if !own.any(|own| own.source == folder.source || is_renamed && own.path == *path) {
                 continue;
             }
-            if folder.state == FolderState::Volume {
+            if folder.state.is_volume() {
                 return Err(Refusal::Conflict(format!(
                     "{path} is outdated, because its data has moved to volume {}\n       \
                      go on with that data: rswarm up -p {name}; or return to the old data: rswarm stack rm --forget {name}",
@@ -222,7 +222,7 @@ fn outdated_inside(stack: &StackRecord, spec: &ServiceSpec, mount: &Mount) -> Op
     if root.is_empty() || !Path::new(&mount.source).starts_with(root) {
         return None;
     }
-    stack.folders.iter().filter(|folder| folder.state == FolderState::Volume).find_map(|folder| {
+    stack.folders.iter().filter(|folder| folder.state.is_volume()).find_map(|folder| {
         let inner = Path::new(&folder.source).strip_prefix(&mount.source).ok()?;
         let target = Path::new(&mount.target).join(inner);
         let mut between = target.ancestors().take(inner.components().count());

@@ -41,7 +41,7 @@ pub(super) fn source_files(state: &State, task: &Task) -> Vec<SourceFile> {
 }
 
 fn is_wanted_on(state: &State, service: &Service, node: &Node) -> bool {
-    let is_restored = state.stack_of(&service.spec).is_some_and(|stack| !stack.restoring.is_empty());
+    let is_restored = state.stack_of(&service.spec).is_some_and(|stack| !stack.awaited_volumes().is_empty());
     !service.removing
         && !service.is_stopped()
         && node.spec.availability != Availability::Drain

@@ -67,6 +67,8 @@ pub struct Watch {
     saved: BTreeMap<String, Settings>,
     /// For each target, since when its last backup is known to be outdated.
     changed: BTreeMap<String, TimestampMs>,
+    /// The resumed targets on which a backup has begun since.
+    claimed: BTreeSet<String>,
 }
 
 impl Watch {
@@ -76,6 +78,12 @@ impl Watch {
             return false;
         }
         let name = &target.name;
+        // Another cluster goes on saving there until it sees a backup of this one.
+        if !target.is_claimed {
+            self.claimed.remove(name);
+        } else if !self.claimed.contains(name) {
+            return true;
+        }
         if !self.changed.contains_key(name) && self.saved.get(name).is_none_or(|saved| *saved != Settings::of(state)) {
             self.changed.insert(name.clone(), wall);
         }
@@ -89,6 +97,7 @@ impl Watch {
         self.saved.retain(|name, _| state.backup_target(name).is_some());
         self.saved.insert(target.to_owned(), Settings::of(state));
         self.changed.remove(target);
+        self.claimed.insert(target.to_owned());
     }
 }
 

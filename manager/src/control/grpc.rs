@@ -106,6 +106,7 @@ forward! {
     plan_stack(pb::StackChange) -> pb::StackPlan = plan_stack_change, name;
     get_stack_home(pb::Ref) -> pb::StackHome = stack_home, name;
     get_stack_data(pb::Ref) -> pb::StackDataView = stack_data, name;
+    change_stack_data(pb::StackDataRequest) -> pb::StackAnswer = change_data, stack;
     edit_stack(pb::StackEdit) -> pb::StackAnswer = change_record, stack;
     get_tags(pb::TagsRequest) -> pb::TagList = tags, stack;
     record_pull(pb::TagRecord) -> pb::Empty = note_pull, name;

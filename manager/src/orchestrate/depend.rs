@@ -18,10 +18,8 @@ use rswarm_types::task_state::TaskState;
 /// Returns what a service must wait for. `None`: all conditions are met, a task of the current version has already
 /// started, or a rollback has restored that version.
 pub(crate) fn unmet(state: &State, service: &Service) -> Option<Reason> {
-    let unmet: Vec<String> = service
-        .spec
-        .depends_on
-        .iter()
+    let unmet: Vec<String> = dependencies(state, service)
+        .into_iter()
         .filter(|dependency| !is_met(state, dependency) || has_lost_job(state, service, dependency))
         .filter(|dependency| !restarts_without(state, service, dependency))
         .map(rswarm_types::message::unmet)
@@ -34,6 +32,25 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<Reason> {
     };
     (!unmet.is_empty() && !has_started())
         .then(|| StopReason::WaitsForServices.with(format!("{WAITS_FOR_SERVICES}{}", unmet.join(", "))))
+}
+
+/// Returns a service's dependencies. In a project, these include what its completed jobs need: Compose would run such a
+/// job again, and thereby wait for its database.
+pub(super) fn dependencies<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Dependency> {
+    let mut all = Vec::from_iter(&service.spec.depends_on);
+    let mut next = 0;
+    while let Some(dependency) = all.get(next).copied().filter(|_| service.spec.is_compose()) {
+        next += 1;
+        let is_done = dependency.condition == DependencyCondition::Completed && is_met(state, dependency);
+        for inner in
+            state.service_named(&dependency.service).filter(|_| is_done).iter().flat_map(|job| &job.spec.depends_on)
+        {
+            if inner.service != service.spec.name && all.iter().all(|known| known.service != inner.service) {
+                all.push(inner);
+            }
+        }
+    }
+    all
 }
 
 /// Returns whether the user has restarted a container of the present version, but not this dependency. As in Compose,
@@ -110,6 +127,12 @@ fn has_first_tasks(state: &State, service: &Service) -> bool {
         && service.run_state.restarted == TimestampMs(0)
         && present_tasks(state, service).next().is_some()
         && present_tasks(state, service).all(|task| task.is_live() && task.replaces.is_none())
+}
+
+/// Returns whether a job's present version has completed, or need not run.
+pub(crate) fn has_completed(state: &State, job: &Service) -> bool {
+    let service = job.spec.name.clone();
+    is_met(state, &Dependency { service, condition: DependencyCondition::Completed })
 }
 
 /// Returns whether a dependency is met. A service that does not exist is not waited for. Neither is a sleeping or

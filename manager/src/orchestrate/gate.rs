@@ -4,6 +4,7 @@
 //! foresees: a removed node, an automatic rollback, autoscaling, and two commands at once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use rswarm_scheduler::{Cluster, Decision, Outcome};
 use rswarm_store::{Obstacle, State, Twin};
@@ -13,7 +14,7 @@ use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::volume::Origin;
+use rswarm_types::volume::{OperationPhase, Origin, VolumeGroup};
 use rswarm_types::{NodeId, ServiceId, TaskId};
 
 use super::proposal::Proposal;
@@ -114,25 +115,33 @@ fn held(spec: &ServiceSpec, obstacle: &Obstacle) -> Reason {
 }
 
 fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<Reason> {
-    let stack = state.stack_of(spec).filter(|stack| !stack.restoring.is_empty())?;
+    let stack = state.stack_of(spec).filter(|stack| !stack.awaited_volumes().is_empty())?;
     Some(Reason::other(format!(
         "waits until the data of its stack is restored: {}; \
          if that has failed, repeat the restore, or: rswarm stack restore --cancel {}",
-        stack.restoring.join(", "),
+        stack.awaited_volumes().join(", "),
         stack.name
     )))
+}
+
+/// Returns the reason for stopping a task whose version must not see the data that its stack is about to restore.
+pub(super) fn stops_for_rollback(state: &State, task: &Task) -> Option<Reason> {
+    let operation = state.stack_of(&task.spec)?.operation.as_ref()?;
+    let stops = operation.phase == OperationPhase::Stopping && operation.replaced.contains(&task.spec.name);
+    (stops && task.status.state >= TaskState::Assigned && task.desired == DesiredState::Running)
+        .then(|| Reason::other("its stack is being rolled back with its data".to_owned()))
 }
 
 /// Returns whether a service is being rolled back together with its stack's data. The rejected version must not start
 /// again meanwhile, because it would repeat its migration.
 pub(crate) fn rolls_back_with_data(state: &State, service: &Service) -> bool {
     let progress = service.update.as_ref().map(|update| update.state);
-    let is_restored =
-        |origin: &Origin| matches!(origin, Origin::Restored { entry } if entry.index > service.spec_version);
+    let is_restored = |group: &&Arc<VolumeGroup>| {
+        matches!(group.origin, Origin::Restored { .. }) && group.owned_since.index >= service.spec_version
+    };
     matches!(progress, Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused))
         && state.stack_of(&service.spec).is_some_and(|stack| {
-            !stack.restoring.is_empty()
-                || state.groups_of_stack(&stack.name).iter().any(|group| is_restored(&group.origin))
+            !stack.restoring.is_empty() || state.groups_of_stack(&stack.name).iter().any(is_restored)
         })
 }
 
@@ -155,6 +164,9 @@ fn late_obstacle(state: &State, task: &Task) -> Option<Obstacle> {
 pub(crate) fn awaited_backup(state: &State, service: &Service) -> Option<Reason> {
     let stack = state.stack_of(&service.spec)?;
     let point = stack.open_save_point().filter(|point| service.spec_version >= point.holds_from)?;
+    if !state.has_unsaved_image(stack, &service.spec) {
+        return None;
+    }
     let is_rollback = |state| matches!(state, UpdateState::RollbackStarted | UpdateState::RollbackCompleted);
     if service.update.as_ref().is_some_and(|update| is_rollback(update.state)) && state.has_run_image(&service.spec) {
         return None;

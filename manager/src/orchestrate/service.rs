@@ -160,11 +160,12 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
                 continue;
             }
             let tie = Tie::of(p.state, view.task);
+            let by_volume = || tie.as_ref().and_then(|tie| tie.reason(view.task));
+            if let Some(reason) = by_volume().or_else(|| super::gate::stops_for_rollback(state, view.task)) {
+                p.stop(view, DesiredState::Shutdown, &reason);
+                continue;
+            }
             if let Some(tie) = &tie {
-                if let Some(reason) = tie.reason(view.task) {
-                    p.stop(view, DesiredState::Shutdown, &reason);
-                    continue;
-                }
                 view.is_drained &= !node.and_then(|(_, node)| node).is_some_and(|node| tie.stays_on(node));
             }
             let reason = match node {

@@ -131,7 +131,8 @@ impl Turns<'_> {
         p.waits_for = awaited(state, service);
         p.is_halted = heal::is_halted(p, service);
         if p.waits_for.is_some() {
-            let others = service.spec.depends_on.iter().map(|on| state.find_service(&on.service));
+            let others =
+                super::depend::dependencies(state, service).into_iter().map(|on| state.find_service(&on.service));
             memory.awaited.extend(others.map(|other| (other.map_or(ServiceId::NONE, |other| other.id), id)));
         }
         // Old tasks may have another leader than the current spec.

@@ -80,6 +80,9 @@ impl<'a> Tie<'a> {
             (Phase::Restoring(restore), _) if restore.is_filled && restore.converts().is_some() => {
                 "is being converted".to_owned()
             }
+            (Phase::Restoring(restore), _) if restore.is_filled && restore.keeps_data() => {
+                "returns to its folder".to_owned()
+            }
             (Phase::Restoring(restore), _) if restore.is_filled => "is being restored".to_owned(),
             // The record may be wrong, so it is no reason to stop a task.
             (Phase::Unconfirmed { .. }, _) | (_, None) => return None,
@@ -130,7 +133,7 @@ fn waits_for(state: &State, name: &str, group: &VolumeGroup) -> Option<String> {
         Phase::Stopping(moving) => format!("has moved to node {}", state.node_name(moving.to)),
         Phase::Fencing { to } => format!("has failed over to node {}", state.node_name(*to)),
         Phase::Unconfirmed { reason, .. } => format!("has a confirmed owner: {reason}"),
-        Phase::Restoring(restore) if restore.is_filled && restore.converts().is_some() => "is converted".to_owned(),
+        Phase::Restoring(restore) if restore.is_filled && restore.keeps_data() => "is converted".to_owned(),
         Phase::Restoring(_) if !group.may_start() => "is restored".to_owned(),
         Phase::Releasing { removes_data: true } => "has been removed".to_owned(),
         _ => return None,

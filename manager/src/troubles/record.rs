@@ -6,6 +6,7 @@ use rswarm_types::message::{StopReason, TaskFailure};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, Risk};
 use rswarm_types::spec::MountKind;
+use rswarm_types::stack::{FolderState, ProjectFolder, StackRecord};
 use rswarm_types::volume::{Origin, Phase, VolumeGroup};
 use rswarm_types::{NodeId, shell};
 
@@ -32,6 +33,8 @@ pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
         );
         found.push(finding(Code::TaskHeld, false, service, &problem, advice));
     }
+    found.extend(failed_operation(state, stack, service));
+    found.extend(unused_folders(state, stack, service));
     found.extend(lost_home(state, service));
     found.extend(stranded(state, service));
     found.extend(unprotected_folders(state, service));
@@ -93,6 +96,25 @@ fn unprotected_folders(state: &State, service: &Service) -> Vec<Finding> {
         }
     }
     found
+}
+
+/// Reports a restore or move that has failed, because its user may have closed the terminal. One service stands for all.
+fn failed_operation(state: &State, stack: &StackRecord, service: &Service) -> Option<Finding> {
+    let operation = stack.operation.as_ref().filter(|own| !own.failure.is_empty())?;
+    state.members(&stack.name).first().filter(|first| first.id == service.id)?;
+    let problem = format!("the {} of its stack has failed: {}", operation.noun(), operation.failure);
+    let advice = format!("repeat the command; or dismiss this: rswarm stack restore --cancel {}", stack.name);
+    Some(finding(Code::OperationFailed, false, service, &problem, advice))
+}
+
+/// Reports the project's folders that a service does not see, because their data is in a volume.
+fn unused_folders(state: &State, stack: &StackRecord, service: &Service) -> Vec<Finding> {
+    let report = |folder: &ProjectFolder| {
+        let (problem, advice) = crate::volumes::folders::unused(state, stack, folder)?;
+        let is_mounted = service.spec.named_volumes().any(|mount| mount.source == stack.volume_of(folder));
+        is_mounted.then(|| finding(Code::FolderUnused, false, service, &problem, advice))
+    };
+    stack.folders.iter().filter(|folder| folder.state == FolderState::Away).filter_map(report).collect()
 }
 
 fn held_task(state: &State, service: &Service) -> Option<Finding> {

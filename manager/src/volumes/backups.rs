@@ -1,12 +1,14 @@
 //! Decides when and where backups run.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_store::State;
 use rswarm_types::command::Change;
+use rswarm_types::level::ROUND_LEVEL;
 use rswarm_types::limits::{BACKUP_RUN_MS, TRANSFERS_MAX};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
@@ -15,13 +17,13 @@ use rswarm_types::spec::{Mount, Schedule};
 use rswarm_types::stack::StackRecord;
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::TaskState;
-use rswarm_types::volume::{BackupResult, BackupSettings, BackupTarget};
+use rswarm_types::volume::{BackupResult, BackupSettings, BackupTarget, Round, RoundMember};
 use rswarm_types::volume::{
     BackupRun, BackupStatus, Consistency, EntryId, Phase, Purpose, Step, VolumeChange, VolumeGroup,
 };
-use rswarm_types::{NodeId, TimestampMs};
+use rswarm_types::{GroupId, NodeId, TimestampMs};
 
-use super::usage;
+use super::{rounds, usage};
 use crate::jobs::schedule;
 
 /// Time after which a failed backup is retried, if the schedule has no earlier run. Each attempt freezes the tasks.
@@ -74,48 +76,122 @@ impl Clock {
 }
 
 fn search(state: &State, clock: &Clock) -> Vec<Change> {
-    let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for run in state.volume_groups().filter_map(|group| group.backup.running.as_ref()) {
-        *busy.entry(run.node).or_default() += 1;
+    // A round counts once on each node. Otherwise, its groups would wait for each other.
+    let mut busy: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
+    for group in state.volume_groups() {
+        if let Some(run) = &group.backup.running {
+            busy.entry(run.node).or_default().insert(if run.round.is_empty() { &group.name } else { &run.round });
+        }
     }
     // The groups that have waited longest go first.
     let mut groups: Vec<_> = state.volume_groups().collect();
     groups.order_by_key(|group| group.backup.scheduled_from);
-    let saving: Vec<&StackRecord> = state.stacks().filter(|stack| stack.open_save_point().is_some()).collect();
-    let mut changes = Vec::new();
+    let is_asking = |stack: &&StackRecord| {
+        let lacks_round = || rounds::protected_groups(state, stack).iter().any(|group| rounds::is_asked(stack, group));
+        stack.open_save_point().is_some() || stack.round_asked.is_some() && lacks_round()
+    };
+    let mut search =
+        Search { state, clock, asking: state.stacks().filter(is_asking).collect(), busy, started: Vec::new() };
+    let mut changes: Vec<VolumeChange> = Vec::new();
     for group in groups {
-        let step = match &group.backup.running {
-            Some(run) => obstacle(state, group, run).map(|reason| Step::FailBackup { reason }),
-            None => start(state, group, clock, &saving, &mut busy),
-        };
-        let change = |step| Change::Volume(Box::new(VolumeChange::Step { group: group.id, after: group.entry, step }));
-        changes.extend(step.map(change));
+        changes.extend(match &group.backup.running {
+            Some(run) => obstacle(state, group, run).map(|reason| step(group, Step::FailBackup { reason })),
+            None => search.start(group),
+        });
     }
-    changes
+    let changed = state.stacks().filter(|stack| state.level() >= ROUND_LEVEL && has_other_data(state, stack, clock));
+    changes.extend(changed.map(|stack| VolumeChange::AskRound { stack: stack.name.clone() }));
+    changes.into_iter().map(|change| Change::Volume(Box::new(change))).collect()
 }
 
-fn start(
-    state: &State,
-    group: &VolumeGroup,
-    clock: &Clock,
-    saving: &[&StackRecord],
-    busy: &mut BTreeMap<NodeId, usize>,
-) -> Option<Step> {
-    let settings = state.volume_settings(group).backup?;
-    let is_idle = group.phase == Phase::Ready && group.is_marked && is_ready(state, group.owner?);
-    let is_due = next_run(&settings.schedule, &group.backup, group.owned_since).is_some_and(|at| clock.has_reached(at));
-    let is_outdated = || predates_its_image(state, group, clock) || predates_its_setup(state, group, clock);
-    if !is_idle || !is_due && !is_wanted_by_stack(state, group, clock, saving) && !is_outdated() {
-        return None;
+fn step(group: &VolumeGroup, step: Step) -> VolumeChange {
+    VolumeChange::Step { group: group.id, after: group.entry, step }
+}
+
+/// Returns whether a migration or a rollback has outdated a stack's latest backups.
+fn has_other_data(state: &State, stack: &StackRecord, clock: &Clock) -> bool {
+    // Hooks need the tasks, but a service that fails must not keep the restored data from its backup.
+    let has_started = || {
+        let restored_at = stack.operation.as_ref().map(|own| own.wall).unwrap_or_default();
+        rounds::has_settled(state, stack) || clock.has_reached(restored_at.after(RETRY_AFTER_MOVE))
+    };
+    rounds::has_migrated(state, stack) || rounds::has_rolled_back(stack) && has_started()
+}
+
+/// One search for the backups that can start.
+struct Search<'a> {
+    state: &'a State,
+    clock: &'a Clock,
+    /// The stacks with an open save point, or with an open request for a round.
+    asking: Vec<&'a StackRecord>,
+    /// The rounds and single groups that each node backs up.
+    busy: BTreeMap<NodeId, BTreeSet<&'a str>>,
+    started: Vec<GroupId>,
+}
+
+impl<'a> Search<'a> {
+    /// Returns the change that starts a group's backup, with those of its round.
+    fn start(&mut self, group: &'a VolumeGroup) -> Option<VolumeChange> {
+        let (state, clock) = (self.state, self.clock);
+        let (node, settings) = self.idle_runner(group).zip(state.volume_settings(group).backup)?;
+        let next = next_run(&settings.schedule, &group.backup, group.owned_since);
+        let is_scheduled = next.is_some_and(|at| clock.has_reached(at));
+        let is_outdated = || predates_its_image(state, group, clock) || predates_its_setup(state, group, clock);
+        let is_wanted = || group.backup.repeats || is_wanted_by_stack(state, group, clock, &self.asking);
+        if !is_scheduled && !is_wanted() && !is_outdated() {
+            return None;
+        }
+        let maintains = |group: &VolumeGroup| clock.wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
+        let round = (state.level() >= ROUND_LEVEL).then(|| rounds::round_of(state, group, &self.asking)).flatten();
+        let Some(round) = round else {
+            let start = Step::StartBackup { node, maintains: maintains(group) };
+            return self.take_turn(&[node], &group.name).then(|| step(group, start));
+        };
+        // Only the schedule goes on without a group that is busy, or that is about to get its first backup.
+        let is_late = |other: &&Arc<VolumeGroup>| {
+            let is_marking = other.phase == Phase::Ready && !other.is_marked && other.problem.is_empty();
+            other.backup.running.is_some()
+                || is_marking && other.owner.is_some_and(|owner| is_ready(state, owner))
+                || !round.is_awaited && other.backup.last.is_none() && awaits_container(state, other, clock)
+        };
+        if !is_scheduled && round.groups.iter().any(is_late) {
+            return None;
+        }
+        let member = |other: &&Arc<VolumeGroup>| {
+            Some(RoundMember {
+                group: other.id,
+                node: self.idle_runner(other)?,
+                maintains: !round.is_awaited && maintains(other),
+                is_whole: round.is_save_point && rounds::is_stopped(state, other),
+            })
+        };
+        let members: Vec<RoundMember> = round.groups.iter().filter_map(member).collect();
+        if !self.take_turn(&Vec::from_iter(members.iter().map(|member| member.node)), &round.stack.name) {
+            return None;
+        }
+        self.started.extend(members.iter().map(|member| member.group));
+        Some(VolumeChange::StartRound(Round {
+            stack: round.stack.name.clone(),
+            is_save_point: round.is_save_point,
+            members,
+        }))
     }
-    if open_restore(state, group).is_some() {
-        return None;
+
+    /// Returns the node that runs restic, if a group can start a backup now.
+    fn idle_runner(&self, group: &VolumeGroup) -> Option<NodeId> {
+        let is_idle = group.phase == Phase::Ready && group.is_marked && is_ready(self.state, group.owner?);
+        let is_free = group.backup.running.is_none() && !self.started.contains(&group.id);
+        (is_idle && is_free && open_restore(self.state, group).is_none()).then(|| runner(self.state, group))?
     }
-    let node = runner(state, group)?;
-    let running = busy.entry(node).or_default();
-    *running += 1;
-    let maintains = clock.wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
-    (*running <= TRANSFERS_MAX).then_some(Step::StartBackup { node, maintains })
+
+    /// Counts a backup or a round on these nodes, unless one of them is too busy.
+    fn take_turn(&mut self, nodes: &[NodeId], name: &'a str) -> bool {
+        let has_room = nodes.iter().all(|node| self.busy.get(node).is_none_or(|all| all.len() < TRANSFERS_MAX));
+        for node in nodes.iter().filter(|_| has_room) {
+            self.busy.entry(*node).or_default().insert(name);
+        }
+        has_room
+    }
 }
 
 /// Returns the reason against a backup, if a stack's open restore still lacks a volume of this group. A repeated restore
@@ -126,23 +202,27 @@ pub(super) fn open_restore(state: &State, group: &VolumeGroup) -> Option<String>
     Some(format!("the restore of stack {name} is not complete; finish it, or: rswarm stack restore --cancel {name}"))
 }
 
-/// Returns whether a stack needs a backup now: the first one of new data, or one for its save point. Failed attempts
-/// are retried as usual. `saving` has the stacks with an open save point.
-fn is_wanted_by_stack(state: &State, group: &VolumeGroup, clock: &Clock, saving: &[&StackRecord]) -> bool {
+/// Returns whether a stack needs a backup now: the first one of new data, one for its save point, or one that it has
+/// asked for. Failed attempts are retried as usual. `asking` has the stacks that may want one of the last two.
+fn is_wanted_by_stack(state: &State, group: &VolumeGroup, clock: &Clock, asking: &[&StackRecord]) -> bool {
     let tried = group.backup.last.as_ref().map(|last| last.entry).unwrap_or_default();
     let is_new = |settings: BackupSettings| {
         tried <= group.extended || !has_failed(&group.backup) && !group.backup.repositories.contains(&settings.target)
     };
-    let inherited =
-        state.stack_backup(&group.volumes).filter(|own| Some(own) == state.volume_settings(group).backup.as_ref());
+    let inherits = |name: &String| state.volume_policy(name).is_some_and(|policy| policy.settings.inherits_target());
+    let inherited = state
+        .stack_backup(&group.volumes)
+        .filter(|own| Some(own) == state.volume_settings(group).backup.as_ref() || group.volumes.iter().any(inherits));
     let is_awaited = |stack: &StackRecord| {
+        let is_in = |groups: Vec<&Arc<VolumeGroup>>| groups.iter().any(|other| other.id == group.id);
         stack.open_save_point().is_some_and(|point| tried.index <= point.asked || tried <= group.extended)
-            && state.unsaved_groups(stack).iter().any(|other| other.id == group.id)
+            && is_in(state.unsaved_groups(stack))
+            || rounds::is_asked(stack, group) && is_in(rounds::protected_groups(state, stack))
     };
     // After `down -v`, a backup of the remaining volumes would be from another instant than that of the removed ones.
     let is_remainder = || group.shares_last_backup() && usage::services(state, &group.volumes).is_empty();
     inherited.is_some_and(is_new) && !is_remainder() && !awaits_container(state, group, clock)
-        || saving.iter().copied().any(is_awaited)
+        || asking.iter().copied().any(is_awaited)
 }
 
 /// Returns whether a container of a group is still starting. Its data is on record by then, but may be missing or half
@@ -247,7 +327,7 @@ fn obstacle(state: &State, group: &VolumeGroup, run: &BackupRun) -> Option<Strin
 /// Returns whether a running backup needs a task of this service for its hooks.
 pub fn needs_task(state: &State, service: &Service) -> bool {
     let mounted = service.spec.volume_names(service.id, Slot::Number(1));
-    state.volume_groups().filter(|group| group.backup.running.is_some()).any(|group| {
+    state.volume_groups().filter(|group| group.backup.running.as_ref().is_some_and(|run| !run.is_whole)).any(|group| {
         let Some(settings) = state.volume_settings(group).backup else { return false };
         // Files that nothing writes need no hooks, unless these make a dump.
         let is_needed = settings.consistency == Consistency::None || !service.spec.is_asleep();

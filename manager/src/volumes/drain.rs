@@ -104,11 +104,41 @@ fn of_unmanaged(state: &State, cluster: &mut Cluster, volumes: &[String], node: 
     match why {
         Some(_) if usage::services(state, volumes).iter().any(|service| waits(service)) => What::Waits,
         Some(why) => What::Leaves { why },
-        None => match target::choose_in(state, cluster, volumes, Some(node.id)) {
+        None => match choose(state, cluster, volumes, node.id) {
             Ok(to) => What::Moves { to },
             Err(why) => What::Impossible { why },
         },
     }
+}
+
+/// Chooses the node to which a drain moves volumes. All data of a project that can move gets one node, if one fits.
+fn choose(state: &State, cluster: &mut Cluster, volumes: &[String], from: NodeId) -> Result<NodeId, String> {
+    let alone = target::choose_in(state, cluster, volumes, Some(from))?;
+    let mut users = usage::services(state, volumes).into_iter();
+    let Some(project) = users.find_map(|service| state.stack_of(&service.spec).filter(|stack| stack.stays_together))
+    else {
+        return Ok(alone);
+    };
+    let (mut leaving, mut elsewhere) = (volumes.to_vec(), Vec::new());
+    let paths = state.data_of_stack(&project.name).into_iter().flat_map(|data| &data.paths);
+    for name in paths.flat_map(|path| state.volumes_behind(path)) {
+        let group = state.group_of_volume(&name);
+        let place = group.map(|group| (group.volumes.clone(), target::destination(group).or(group.owner)));
+        match place.or_else(|| usage::unmanaged(state, &name).ok()) {
+            _ if leaving.contains(&name) => {}
+            Some((all, Some(node))) if node == from => {
+                let can_move = policy(state, &all) == DrainPolicy::Move
+                    && target::choose_in(state, cluster, &all, Some(from)).is_ok();
+                leaving.extend(all.into_iter().filter(|_| can_move));
+            }
+            Some((_, Some(node))) => elsewhere.push(node),
+            _ => {}
+        }
+    }
+    // The same order gives each group of the project the same answer.
+    leaving.order();
+    let beside = elsewhere.into_iter().find(|node| target::has_room(state, cluster, &leaving, *node));
+    Ok(beside.or_else(|| target::choose_in(state, cluster, &leaving, Some(from)).ok()).unwrap_or(alone))
 }
 
 /// Returns the outlook for the node's data that can never be managed.
@@ -235,7 +265,7 @@ fn judge(state: &State, cluster: &mut Cluster, group: &VolumeGroup, node: &Node,
     }
     let (what, step) = match policy {
         DrainPolicy::Leave => (What::Leaves { why: LEAVE.into() }, Step::Release { removes_data: false }),
-        _ => match target::choose_in(state, cluster, &group.volumes, Some(node.id)) {
+        _ => match choose(state, cluster, &group.volumes, node.id) {
             Ok(to) => (What::Moves { to }, Step::Begin { to, limit: Bytes(0), is_drain: true }),
             Err(why) => return impossible(why),
         },

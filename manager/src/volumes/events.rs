@@ -59,7 +59,7 @@ fn happened<const N: usize>(action: &str, attributes: [(&str, String); N]) -> Ha
 fn work(phase: &Phase) -> Option<&'static str> {
     match phase {
         Phase::Copying(_) | Phase::Stopping(_) => Some("move"),
-        Phase::Restoring(restore) if restore.converts().is_some() => Some("move"),
+        Phase::Restoring(restore) if restore.keeps_data() => Some("move"),
         Phase::Restoring(_) => Some("restore"),
         Phase::Fencing { .. } => Some("failover"),
         Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => None,

@@ -29,7 +29,7 @@ pub(crate) fn node_for(state: &State, stack: &StackRecord, removed: &RemovedGrou
 
 fn can_return(state: &State, stack: &StackRecord, group: &RemovedGroup) -> bool {
     // The tasks of a deploy during the restore wait for it, so they have written nothing.
-    let is_awaited = group.volumes.iter().any(|name| stack.restoring.contains(name));
+    let is_awaited = stack.volumes_to_restore().any(|name| group.volumes.contains(name));
     state.backup_target(&group.target).is_some()
         && (is_awaited || usage::services(state, &group.volumes).is_empty())
         && !group.volumes.iter().any(|name| state.belongs_elsewhere(name, &stack.name))

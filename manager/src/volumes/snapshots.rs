@@ -28,6 +28,37 @@ pub(super) fn has_data(group: &VolumeGroup) -> bool {
     group.owner.is_some() && !matches!(group.phase, Phase::Unconfirmed { .. })
 }
 
+/// Returns the volume whose backups stand for this one's. A group without data is restored by any of its names, but the
+/// backups lack those with `backup: none`.
+pub(crate) fn saved_mate<'a>(state: &'a State, name: &'a String, wanted: &Restore) -> &'a String {
+    let group = state.group_of_volume(name);
+    if !state.is_left_out(name) || !wanted.snapshot.is_empty() || group.is_some_and(|group| has_data(group)) {
+        return name;
+    }
+    let removed = super::removed::of_volume(state, name).map(|(_, removed)| &removed.volumes);
+    let mut mates = group.map(|group| &group.volumes).or(removed).into_iter().flatten();
+    mates.find(|mate| !state.is_left_out(mate)).unwrap_or(name)
+}
+
+/// Like [`choose`]. If the list has gaps, only an id counts, because the missing backup may be the one that is meant.
+pub(crate) fn choose_in<'a>(
+    list: &'a rswarm_api::pb::StoredBackupList,
+    group: Option<&VolumeGroup>,
+    wanted: &Restore,
+) -> Result<&'a StoredBackup, String> {
+    /// Number of readable backups that the refusal names.
+    const NAMED_MAX: usize = 3;
+    if list.unreadable.is_empty() || !wanted.snapshot.is_empty() {
+        return choose(&list.backups, group, wanted);
+    }
+    let described = |backup: &StoredBackup| {
+        let time = super::requests::time(rswarm_types::TimestampMs(backup.at));
+        format!("\n         --snapshot {}    from {time}", backup.id.get(..8).unwrap_or(&backup.id))
+    };
+    let readable: Vec<String> = list.backups.iter().rev().take(NAMED_MAX).map(described).collect();
+    Err(format!("{}\n       choose a readable one with rswarm volume restore:{}", list.unreadable, readable.concat()))
+}
+
 /// Returns the backup that a restore means, or why there is none. `all` comes from [`arrange`].
 pub(crate) fn choose<'a>(
     all: &'a [StoredBackup],

@@ -9,6 +9,7 @@ use rswarm_types::TimestampMs;
 use rswarm_types::command::Body;
 use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
 use rswarm_types::stack::{FolderState, ProjectFolder, StackEdit, StackRecord, StackVerb};
+use rswarm_types::volume::item_of;
 
 use super::usage::Survey;
 use super::{requests, target, usage};
@@ -131,6 +132,7 @@ impl List<'_> {
             _ if state.belongs_elsewhere(&volume, &self.stack.name) => {
                 "only services outside the stack use it now".to_owned()
             }
+            _ if state.is_left_out(&volume) && !self.stack.backup.is_empty() => "it has backup: none".to_owned(),
             (Some(group), _) if state.volume_settings(group).backup.is_some() => String::new(),
             _ if self.stack.backup.is_empty() => "the stack has no backup target".to_owned(),
             _ if state.protector_of(&volume).is_none() => "it has backup: none".to_owned(),
@@ -149,10 +151,14 @@ impl List<'_> {
             None if data.is_of_jobs() && !is_used && !path.mount.is_named_volume() => String::new(),
             None => self.node_of(data, if path.mount.is_named_volume() { &volume } else { &path.mount.source }),
         };
+        let last = group.and_then(|group| group.whole_backup()).filter(|_| !state.is_left_out(&volume));
+        let changed = last.iter().flat_map(|last| &last.changed).filter(|path| item_of(path) == volume);
         pb::StackDataRow {
+            changed: changed.cloned().collect(),
+            is_gone: group.and_then(|group| group.backup.last.as_ref()).is_some_and(|last| last.is_gone),
             name: self.name(data, path, &volume),
             group: group.map(|group| group.name.clone()).unwrap_or_default(),
-            backed_up: group.and_then(|group| group.whole_backup()).map_or(0, |last| last.wall.0),
+            backed_up: last.map_or(0, |last| last.wall.0),
             volume,
             node,
             no_backup,

@@ -101,6 +101,11 @@ pub(super) fn choose_in(
     Err(format!("no node is suitable: {}", reasons.join("; ")))
 }
 
+/// Returns whether a node can run all tasks that mount these volumes, in the caller's view of the cluster.
+pub(super) fn has_room(state: &State, cluster: &mut Cluster, volumes: &[String], node: NodeId) -> bool {
+    state.node(node).is_some_and(|node| takes(cluster, &demands(state, volumes), node).is_ok())
+}
+
 /// Returns the scheduler's view, with the reservations of all other volumes that are moving.
 pub(super) fn view(state: &State, except: &[String]) -> Cluster {
     let mut cluster = Cluster::from_scratch(state.nodes(), state.tasks());

@@ -24,6 +24,8 @@ pub(crate) struct Seen {
     pub silent: BTreeMap<NodeId, String>,
     /// The backup that a restore means. Below level 5, the restoring node chooses it instead.
     pub backup: Option<pb::StoredBackup>,
+    /// A newer backup than that, which another cluster has made.
+    pub newer_backup: Option<pb::StoredBackup>,
 }
 
 impl Seen {
@@ -39,6 +41,17 @@ impl Seen {
         Some(format!(
             "a standalone container uses volume {name}; remove it on its node: rswarm rm --force {containers}"
         ))
+    }
+
+    /// Like [`Self::standalone_use`], without the containers that have stopped.
+    pub fn running_use(&self, volumes: &[String], node: NodeId) -> Option<String> {
+        volumes.iter().filter_map(|name| self.folder(name, node)).find_map(|used| {
+            let running = used.containers.iter().filter(|name| !used.stopped.contains(name));
+            let (name, containers) = (&used.name, Vec::from_iter(running.map(String::as_str)).join(" "));
+            (!containers.is_empty()).then(|| {
+                format!("a standalone container uses volume {name}; stop it on its node: rswarm stop {containers}")
+            })
+        })
     }
 
     /// Returns a line for each node that has not answered.
@@ -145,6 +158,11 @@ fn view(state: &State, name: &str, node: Option<NodeId>, call: Call) -> pb::Volu
             .collect(),
         overdue: backups::overdue(state, group, call.wall).unwrap_or_default(),
         obstacle: steps::obstacle(state, group).unwrap_or_default(),
+        unused_folders: (state.folders_of(group).into_iter())
+            .filter_map(|(stack, folder)| super::folders::unused(state, stack, folder))
+            .map(|(problem, advice)| format!("{problem}; {advice}"))
+            .collect(),
+        is_returning: !super::folders::returning(state, group).is_empty(),
         ..view
     }
 }
@@ -218,7 +236,8 @@ pub(crate) mod tests {
         let mut seen = Seen::default();
         for (node, name, size, containers) in folders {
             let containers = containers.iter().map(|name| (*name).to_owned()).collect();
-            let folder = pb::NodeVolume { name: (*name).to_owned(), size: Some(*size), containers };
+            let folder =
+                pb::NodeVolume { name: (*name).to_owned(), size: Some(*size), containers, stopped: Vec::new() };
             seen.folders.entry((*name).to_owned()).or_default().insert(*node, folder);
         }
         seen

@@ -23,11 +23,12 @@ impl State {
         }
         let mut spec = ServiceSpec::clone(given);
         for mount in &mut spec.task.container.mounts {
-            settle_mount(stack, mount);
+            settle_mount(stack, given.name_in_files(), mount);
         }
         if let Some(stack) = stack.filter(|_| given.is_compose()) {
             follow_home(stack, &mut spec);
-            if given.task.container.mounts.iter().any(|mount| !mount.bind.project_path.is_empty()) {
+            let mut mounts = given.task.container.mounts.iter().chain(&spec.task.container.mounts);
+            if mounts.any(|mount| !mount.bind.project_path.is_empty()) {
                 self.tie_to_home(&mut spec);
             }
             if let Some(data) = self.data_of(given) {
@@ -75,7 +76,10 @@ fn follow_home(stack: &StackRecord, spec: &mut ServiceSpec) {
 }
 
 /// Points the mount of a project's folder to the present place of its data.
-pub(crate) fn settle_mount(stack: Option<&StackRecord>, mount: &mut Mount) {
+pub(crate) fn settle_mount(stack: Option<&StackRecord>, service: &str, mount: &mut Mount) {
+    if let Some(bind) = stack.and_then(|stack| returned_bind(stack, service, mount)) {
+        *mount = bind;
+    }
     mount.bind.volume.clear();
     let Some(stack) = stack.filter(|_| mount.kind == MountKind::Bind) else { return };
     if let Some(folder) = stack.folders.iter().find(|folder| folder.path == mount.bind.project_path) {
@@ -94,8 +98,30 @@ pub(crate) fn settle_mount(stack: Option<&StackRecord>, mount: &mut Mount) {
     mount.volume = VolumeOptions { no_copy: true, labels, subpath, ..VolumeOptions::default() };
 }
 
+/// Returns whether a mount of a volume has the form that the mount of a project's folder gets.
+pub(crate) fn stands_for_folder(stack: &StackRecord, mount: &Mount) -> bool {
+    mount.kind == MountKind::Volume && mount.volume.no_copy && mount.volume.labels.get(STACK_LABEL) == Some(&stack.name)
+}
+
+/// Returns the bind mount that replaces the mount of a volume, if its folder has returned to its path.
+fn returned_bind(stack: &StackRecord, service: &str, mount: &Mount) -> Option<Mount> {
+    let has_returned = |folder: &&ProjectFolder| folder.state == FolderState::InPlace && !folder.binds.is_empty();
+    let mut returned = stack.folders.iter().filter(has_returned).filter(|_| stands_for_folder(stack, mount));
+    let folder = returned.find(|folder| stack.volume_of(folder) == mount.source)?;
+    let inner = Path::new(if folder.is_file { "" } else { &mount.volume.subpath });
+    let join = |outer: &str| Path::new(outer).join(inner).components().as_path().display().to_string();
+    let own = folder.binds.iter().find(|bind| bind.service == service && bind.mount.target == mount.target);
+    // A mount that is newer than the folder's move gets its options from the next deploy.
+    let mut bind = own.unwrap_or(&folder.binds[0]).mount.bind.clone();
+    if !bind.project_path.is_empty() {
+        bind.project_path = join(&folder.path);
+    }
+    let (source, target, read_only) = (join(&folder.source), mount.target.clone(), mount.read_only);
+    Some(Mount { kind: MountKind::Bind, source, target, read_only, bind, ..Mount::default() })
+}
+
 /// Returns the rest of a mount's path, if it is the folder or lies inside it. Swarm's meaning knows only host paths.
-fn path_inside(folder: &ProjectFolder, mount: &Mount) -> Option<PathBuf> {
+pub(crate) fn path_inside(folder: &ProjectFolder, mount: &Mount) -> Option<PathBuf> {
     let (own, outer) = match mount.bind.project_path.as_str() {
         "" => (mount.source.as_str(), &folder.source),
         path => (path, &folder.path),

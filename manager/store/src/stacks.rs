@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rswarm_types::level::HOME_LEVEL;
+use rswarm_types::level::{HOME_LEVEL, ROUND_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceSpec;
-use rswarm_types::stack::{FolderState, StackRecord};
+use rswarm_types::stack::{FolderState, ProjectFolder, StackRecord};
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::DesiredState;
-use rswarm_types::volume::{BackupSettings, FolderInPlace, VolumeGroup};
+use rswarm_types::volume::{BackupResult, BackupSettings, EntryId, FolderInPlace, Phase, Restore, VolumeGroup};
 
 use crate::State;
+use crate::settle::stands_for_folder;
 use crate::volumes::{SLOT, is_instance_of};
 
 impl State {
@@ -145,6 +146,14 @@ impl State {
         stack.without_backup.iter().any(|name| is_instance_of(name, volume))
     }
 
+    /// Returns whether the backups of a volume's group lack it, because of `backup: none`.
+    pub fn is_left_out(&self, volume: &str) -> bool {
+        let is_listed = |stack: &StackRecord| stack.left_out.iter().any(|name| is_instance_of(name, volume));
+        self.stacks().any(is_listed)
+            && self.protector_of(volume).is_none()
+            && self.volume_policy(volume).is_none_or(|policy| policy.settings.backup.is_none())
+    }
+
     /// Returns whether a volume is the data of other stacks only. A group can span stacks, and a volume can pass from a
     /// removed service to another stack.
     pub fn belongs_elsewhere(&self, volume: &str, stack: &str) -> bool {
@@ -172,16 +181,43 @@ impl State {
 
     /// Returns the members of a group that are still folders of a project.
     pub fn folders_in_place(&self, group: &VolumeGroup) -> Vec<FolderInPlace> {
-        let mut found = Vec::new();
-        for stack in self.stacks_near(&group.volumes) {
-            for folder in stack.folders.iter().filter(|folder| folder.state == FolderState::InPlace) {
-                let volume = stack.volume_of(folder);
-                if group.volumes.contains(&volume) {
-                    found.push(FolderInPlace { volume, path: folder.source.clone(), is_file: folder.is_file });
-                }
-            }
+        let own = self.folders_of(group).into_iter().filter(|(_, folder)| folder.state == FolderState::InPlace);
+        own.map(|(stack, folder)| FolderInPlace {
+            volume: stack.volume_of(folder),
+            path: folder.source.clone(),
+            is_file: folder.is_file,
+        })
+        .collect()
+    }
+
+    /// Returns the folders of projects in a group that are at their paths, or can return there.
+    pub fn folders_of(&self, group: &VolumeGroup) -> Vec<(&StackRecord, &ProjectFolder)> {
+        let stacks = self.stacks_near(&group.volumes).into_iter();
+        let all = stacks.flat_map(|stack| stack.folders.iter().map(move |folder| (stack, folder)));
+        all.filter(|(_, folder)| matches!(folder.state, FolderState::InPlace | FolderState::Away))
+            .filter(|(stack, folder)| group.volumes.contains(&stack.volume_of(folder)))
+            .collect()
+    }
+
+    /// Returns why a folder's data must stay in a volume, also on its home.
+    pub fn why_stays_volume(&self, stack: &StackRecord, folder: &ProjectFolder) -> Option<String> {
+        let volume = stack.volume_of(folder);
+        let names_it = |service: &&Arc<Service>| {
+            let mut own = service.spec.named_volumes().filter(|mount| mount.source == volume);
+            own.any(|mount| service.spec.stack() != Some(&stack.name) || !stands_for_folder(stack, mount))
+        };
+        if let Some(service) = self.services_near(&[&volume]).into_iter().filter(|own| !own.removing).find(names_it) {
+            return Some(format!("service {} mounts volume {volume}", service.spec.name));
         }
-        found
+        let deployer = stack.is_changed_by_deployer.then(|| "a deployer has made the last change".to_owned());
+        deployer.or_else(|| self.why_unmanageable(stack, folder))
+    }
+
+    /// Returns a volume's group and its restore, while the restore that began with this entry is under way.
+    pub fn restore_of(&self, volume: &str, began: EntryId) -> Option<(&VolumeGroup, &Restore)> {
+        let group = self.group_of_volume(volume)?;
+        let Phase::Restoring(restore) = &group.phase else { return None };
+        (restore.began == began).then_some((group, restore))
     }
 
     /// Returns the backups of a group that belong to save points. Retention keeps them.
@@ -195,7 +231,7 @@ impl State {
     /// Returns the backups that a group's retention must keep. Its repository may also have the save points and the last
     /// backups of volumes that were removed from it.
     pub fn backups_to_keep(&self, group: &VolumeGroup) -> Vec<String> {
-        let mut kept = self.pinned_backups(group);
+        let mut kept = [self.pinned_backups(group), group.backup.pinned.clone()].concat();
         let Some(stack) = self.protector_of(&group.name) else { return kept };
         for saved in stack.save_points.iter().flat_map(|point| &point.backups).chain(&stack.last_backups) {
             if !kept.contains(&saved.snapshot) {
@@ -210,13 +246,28 @@ impl State {
         let Some(point) = stack.open_save_point() else { return Vec::new() };
         let mut groups = self.groups_to_save(&stack.name);
         groups.retain(|group| {
-            group
-                .backup
-                .last_success
-                .as_ref()
-                .is_none_or(|last| last.entry.index <= point.asked || last.entry < group.extended)
+            let status = &group.backup;
+            let counts = |last: &&BackupResult| last.entry.index > point.asked && last.entry >= group.extended;
+            let is_saved = status.last_success.as_ref().filter(counts).is_some()
+                || status.last.as_ref().filter(counts).is_some_and(|last| !last.missing.is_empty());
+            // A repeated round replaces the backups of all its groups.
+            let is_repeated =
+                self.level() >= ROUND_LEVEL && status.running.as_ref().is_some_and(|run| run.is_save_point);
+            !is_saved || is_repeated
         });
         groups
+    }
+
+    /// Returns whether a service's image waits for its stack's open save point: it differs from the one that the saved
+    /// deploy had, or from the one that has last run on the service's data.
+    pub fn has_unsaved_image(&self, stack: &StackRecord, spec: &ServiceSpec) -> bool {
+        let Some(point) = stack.open_save_point() else { return false };
+        let name = if spec.is_one_off() { spec.name_in_files() } else { &spec.name };
+        let saved = self.deploy(&stack.name, point.deploy).and_then(|deploy| deploy.spec(name));
+        let written = self.data_of_stack(&stack.name).into_iter().find(|data| data.service == name);
+        let mut images = saved.map(|old| &old.task.container.image).into_iter().chain(written.map(|data| &data.image));
+        let image = &spec.task.container.image;
+        images.next() != Some(image) || images.any(|other| other != image)
     }
 
     /// Returns the data with the stack's backup target that the leader has yet to manage. It never manages a volume that

@@ -7,7 +7,9 @@ use rswarm_types::Refusal;
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::task::Slot;
 use rswarm_types::volume::Writers;
-use rswarm_types::volume::{BackupTarget, Purpose, VolumeGroup, VolumePolicy, VolumeSettings};
+use rswarm_types::volume::{
+    BackupSettings, BackupTarget, Consistency, Purpose, VolumeGroup, VolumePolicy, VolumeSettings,
+};
 use rswarm_types::{GroupId, NodeId};
 
 pub(crate) use rswarm_types::spec::is_instance_of;
@@ -58,13 +60,30 @@ impl State {
             VolumeSettings {
                 drain: first.drain.or(next.drain),
                 max_pause: first.max_pause.or(next.max_pause),
-                backup: first.backup.or_else(|| if is_foreign(policy) { None } else { next.backup.clone() }),
+                backup: first.backup.or_else(|| if is_foreign(policy) { None } else { self.own_backup(policy, group) }),
                 standby: first.standby.or_else(|| next.standby.clone()),
                 failover: first.failover.or(next.failover),
                 writers: None,
             }
         });
         VolumeSettings { backup: own.backup.or_else(|| self.stack_backup(&group.volumes)), ..own }
+    }
+
+    /// Returns a policy's settings for the backups of a group. Without a target of their own, they take that of their
+    /// stack, and their `consistency` concerns only their own volume.
+    fn own_backup(&self, policy: &VolumePolicy, group: &VolumeGroup) -> Option<BackupSettings> {
+        let mut own = policy.settings.backup.clone()?;
+        if policy.settings.inherits_target() {
+            own.target = Some(self.stack(&policy.stack)?.backup.clone()).filter(|target| !target.is_empty())?;
+            let agrees = |name: &String| {
+                let other = self.volume_policy(name).and_then(|other| other.settings.backup.as_ref());
+                other.is_some_and(|other| other.consistency == own.consistency)
+            };
+            if !group.volumes.iter().all(agrees) {
+                own.consistency = Consistency::Pause;
+            }
+        }
+        Some(own)
     }
 
     /// Returns the setting `writers` of a volume.

@@ -82,15 +82,20 @@ pub struct Frozen {
 }
 
 impl Frozen {
-    /// Thaws the containers. Returns whether all of them were frozen for the whole time. Blocks the thread.
+    /// Returns whether all containers have been frozen for the whole time. Blocks the thread.
+    pub fn is_whole(&self) -> bool {
+        let inner = &self.inner;
+        let is_frozen = |id: &String| inner.hierarchies.is_frozen(&inner.cgroup(id));
+        self.held.iter().all(|id| is_frozen(id) && inner.dir(id).join(HELD).exists())
+            && self.others.iter().all(is_frozen)
+    }
+
+    /// Thaws the containers, and returns [`Self::is_whole`]. Blocks the thread.
     ///
     /// # Errors
     /// Returns an error if the kernel refuses.
     pub fn thaw(mut self) -> io::Result<bool> {
-        let inner = &self.inner;
-        let is_frozen = |id: &String| inner.hierarchies.is_frozen(&inner.cgroup(id));
-        let is_whole = self.held.iter().all(|id| is_frozen(id) && inner.dir(id).join(HELD).exists())
-            && self.others.iter().all(is_frozen);
+        let (is_whole, inner) = (self.is_whole(), &self.inner);
         let thawed = inner.end_pause(&std::mem::take(&mut self.held), self.since, self.watchdog.take());
         inner.unpause_starts(&std::mem::take(&mut self.volumes));
         thawed.map(|()| is_whole)

@@ -32,6 +32,7 @@ mod refill;
 mod scan;
 mod sender;
 mod space;
+mod stamps;
 mod state;
 mod supervise;
 mod sys;
@@ -49,7 +50,9 @@ pub use copy::{Copy, ReadGuard};
 pub use error::Error;
 /// `create_folder(&Path) -> Result<()>`, `remove_folder(&Path) -> Result<()>` and `usage(&Path) -> Result<u64>`.
 pub use folder::{create_folder, remove_folder, usage};
-pub use refill::{check_refill, clear, refill};
+pub use refill::{check_refill, clear, keep, refill};
+pub use space::room;
+pub use stamps::{Size, Stamps, has_reliable_stamps};
 
 /// The name under which a copy has a single file in its volume.
 pub const FILE_ENTRY: &str = "item";
@@ -114,6 +117,12 @@ pub trait Pause: Send {
 
     /// Thaws the writers. An error means that one of them ran since `freeze`, and fails the transfer.
     fn thaw(&mut self) -> impl Future<Output = Result<(), String>> + Send;
+
+    /// Runs after the drafts of [`Kind::Paused`], and may wait for other work. Returns whether the wait was so long that
+    /// the last pass needs further drafts.
+    fn after_drafts(&mut self) -> impl Future<Output = Result<bool, String>> + Send {
+        async { Ok(false) }
+    }
 
     /// Runs before the last pass. An error fails the transfer.
     fn before_last_pass(&mut self) -> impl Future<Output = Result<(), String>> + Send;

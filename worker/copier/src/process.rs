@@ -44,6 +44,8 @@ pub enum Report {
 pub enum Request {
     /// Freeze and thaw.
     Barrier,
+    /// The answer is empty unless further drafts are needed.
+    Drafted,
     Before,
     /// Freeze if the order says so, and name the instant.
     Instant,

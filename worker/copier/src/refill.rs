@@ -6,10 +6,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::apply::Applier;
+use crate::attributes::{self, Handle};
 use crate::blocks::Key;
 use crate::error::Context as _;
 use crate::folder::remove_folder;
 use crate::index::Cursor;
+use crate::record::Xattr;
 use crate::record::{Record, Sink, Type};
 use crate::scan::{Done, Pass};
 use crate::space::Space;
@@ -31,6 +33,25 @@ pub fn check_refill(target: &Path, more_bytes: u64) -> Result<()> {
 pub fn clear(folder: &Path) -> Result<()> {
     entries(folder)?.iter().try_for_each(|name| remove_folder(&folder.join(name)))?;
     sync_disk(folder)
+}
+
+/// Renames the entries of a folder into the folder `kept`, which gets its attributes too. Unlike [`refill`], this never
+/// copies, so it fails if the two are on different mounts. The entries in `except` stay.
+pub fn keep(folder: &Path, kept: &Path, except: &[PathBuf]) -> Result<()> {
+    for name in entries(folder)?.into_iter().filter(|name| !except.contains(name)) {
+        fs::rename(folder.join(&name), kept.join(&name)).cannot("set aside", folder.join(&name).display())?;
+    }
+    let copy_attributes = || {
+        let (from, to) = (File::open(folder)?, File::open(kept)?);
+        let about = from.metadata()?;
+        std::os::unix::fs::fchown(&to, Some(about.uid()), Some(about.gid()))?;
+        for Xattr { name, value } in attributes::xattrs(Handle::Open(&from))? {
+            rustix::fs::fsetxattr(&to, &*name, &value, rustix::fs::XattrFlags::empty())?;
+        }
+        to.set_permissions(about.permissions())
+    };
+    copy_attributes().cannot("write", kept.display())?;
+    sync_disk(kept)
 }
 
 /// Gives `target` the content and attributes of `source`, which may lose its entries. Both are files, or both are

@@ -142,8 +142,14 @@ impl Sender<'_> {
     fn paused(&mut self, max_pause: Duration) -> Result<()> {
         // A snapshot writes the volume's dirty pages first. This one keeps most of that work out of the pause.
         let trial = self.state.snapshots(0);
-        if !extents::snapshot(&self.order.volumes, &trial)? {
-            self.drafts(DRAFT_SHORT.min(max_pause / 2))?;
+        let has_snapshots = extents::snapshot(&self.order.volumes, &trial)?;
+        loop {
+            if !has_snapshots {
+                self.drafts(DRAFT_SHORT.min(max_pause / 2))?;
+            }
+            if self.daemon.ask(Request::Drafted)?.is_empty() {
+                break;
+            }
         }
         self.daemon.ask(Request::Before)?;
         let mut pass = self.begin(Stage::LastPass)?;

@@ -28,9 +28,7 @@ impl Space {
     /// Fails unless `bytes` more can be written.
     pub fn claim(&mut self, bytes: u64) -> Result<()> {
         if bytes > self.granted_bytes {
-            let disk = rustix::fs::statvfs(&self.folder).cannot("find the free space of", self.folder.display())?;
-            let reserve = disk.f_blocks * disk.f_frsize / 100 * COPY_RESERVE_PERCENT;
-            let free_bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(reserve);
+            let free_bytes = room(&self.folder)?;
             let needed_bytes = bytes.saturating_add(self.held_bytes);
             if needed_bytes > free_bytes {
                 return Err(Error::NoSpace { folder: self.folder.display().to_string(), needed_bytes, free_bytes });
@@ -47,6 +45,16 @@ impl Space {
         self.held_bytes += bytes;
         Ok(())
     }
+}
+
+/// Returns the bytes that copies may still take on the disk with this folder.
+///
+/// # Errors
+/// Returns an error if the folder does not exist.
+pub fn room(folder: &Path) -> Result<u64> {
+    let disk = rustix::fs::statvfs(folder).cannot("find the free space of", folder.display())?;
+    let reserve = disk.f_blocks * disk.f_frsize / 100 * COPY_RESERVE_PERCENT;
+    Ok((disk.f_bavail * disk.f_frsize).saturating_sub(reserve))
 }
 
 /// Returns the space that a record needs in a journal or a spool.

@@ -211,6 +211,10 @@ impl<P: Pause> Containers<'_, P> {
                 self.pause.freeze(self.max_pause.unwrap_or(BARRIER_TIMEOUT)).await.map_err(Error::Pause)?;
                 self.pause.thaw().await.map_err(Error::Pause)?;
             }
+            Request::Drafted => {
+                let needs_drafts = self.pause.after_drafts().await.map_err(Error::Pause)?;
+                return Ok(Vec::from_iter(needs_drafts.then_some(1)));
+            }
             Request::Before => {
                 self.is_in_last_pass = true;
                 self.pause.before_last_pass().await.map_err(Error::Pause)?;

@@ -59,8 +59,14 @@ impl Containers {
         Self { runtime, images }
     }
 
-    /// Starts a container in the host's network. It sees each folder at the host's path, read-only if `true`.
-    pub async fn start(&self, name: &str, folders: Vec<(PathBuf, bool)>) -> Result<Container, ResticError> {
+    /// Starts a container in the host's network. It sees each folder at the host's path, read-only if `true`. It
+    /// can read each of the first paths in `binds` at the second one.
+    pub async fn start(
+        &self,
+        name: &str,
+        folders: Vec<(PathBuf, bool)>,
+        binds: Vec<(PathBuf, PathBuf)>,
+    ) -> Result<Container, ResticError> {
         let failed = |why: String| {
             let fix = "install restic 0.17.1 or newer on the node, or give the backup target another --image";
             ResticError::Failed(format!("cannot run restic from the image {name}: {why}; {fix}"))
@@ -96,7 +102,15 @@ impl Containers {
             read_only,
             source: MountSource::of_host(path),
         };
-        plan.mounts = folders.into_iter().map(mount).collect();
+        let bind = |(source, target): (PathBuf, PathBuf)| {
+            let mut source = MountSource::of_host(source);
+            if let MountSource::Bind { options, .. } = &mut source {
+                // Containers write there meanwhile, and could replace a folder with a link to the repository's key.
+                options.extend(["nodev", "nosymfollow"].map(str::to_owned));
+            }
+            PlannedMount { target: target.display().to_string(), read_only: true, source }
+        };
+        plan.mounts = folders.into_iter().map(mount).chain(binds.into_iter().map(bind)).collect();
         plan.capabilities = CAPABILITIES.map(str::to_owned).into();
         plan.resources.cpu_shares = CPU_SHARES;
         plan.oom_score_adj = rswarm_types::pressure::BUILD_SCORE;

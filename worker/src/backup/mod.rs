@@ -5,6 +5,7 @@
 
 mod container;
 mod interrupt;
+pub(crate) mod live;
 mod output;
 mod program;
 mod repository;

@@ -14,6 +14,8 @@ pub const GROUP_TAG: &str = "group:";
 pub const ORDER_TAG: &str = "order:";
 /// Start of the tag with the bytes that the files occupied on disk. restic's own sizes include the holes of sparse files.
 pub const USAGE_TAG: &str = "usage:";
+/// Start of each tag that names a file which changed while restic read it, as `VOLUME/PATH`.
+pub const CHANGED_TAG: &str = "changed:";
 /// Maximum length of a line, in bytes. The list of snapshots is one line, with about 1 KB for each.
 const LINE_BYTES_MAX: usize = 32 << 20;
 /// Number of restic's messages that an error shows. The first ones have the cause, and the last ones the result.
@@ -59,6 +61,8 @@ pub struct Output {
     pub progress: Option<(u64, u64)>,
     /// Number of failed requests that restic repeats.
     pub retries: usize,
+    /// restic could not read a file that is still there.
+    pub has_unreadable_file: bool,
     messages: Vec<String>,
 }
 
@@ -86,6 +90,9 @@ impl Output {
             self.progress = Some((done.unwrap_or(0), json["total_bytes"].as_u64().unwrap_or(0)));
         } else if is_stderr {
             let mut text = json["message"].as_str().or(json["error"]["message"].as_str()).unwrap_or(line);
+            let has_vanished = ["no such file or directory", "not a directory", "changed type"];
+            self.has_unreadable_file |=
+                json["message_type"] == "error" && !has_vanished.iter().any(|why| text.contains(why));
             if let Some((_, rest)) = text.split_once("returned error, retrying after ") {
                 self.retries += 1;
                 text = rest.split_once(": ").map_or(rest, |(_, cause)| cause);
@@ -172,6 +179,7 @@ pub fn snapshots(line: &str) -> Option<Vec<pb::StoredBackup>> {
             group: tag(GROUP_TAG).unwrap_or_default().to_owned(),
             era: era.parse().ok()?,
             index: index.parse().ok()?,
+            changed: texts("tags").filter_map(|tag| Some(tag.strip_prefix(CHANGED_TAG)?.to_owned())).collect(),
             paths: texts("paths").filter_map(inside).collect(),
             ..pb::StoredBackup::default()
         })

@@ -56,6 +56,8 @@ pub enum Program {
 pub enum Files<'a> {
     None,
     Read(&'a Path),
+    /// Like `Read`. restic also sees each of the first paths at the second one, inside that folder.
+    ReadLive(&'a Path, &'a [(PathBuf, PathBuf)]),
     Write(&'a Path),
 }
 
@@ -71,7 +73,7 @@ pub(super) type Watch<'a> = &'a (dyn Fn(&Output) -> Result<(), ResticError> + Se
 
 /// A restic that is ready to run commands.
 pub(super) enum Runner {
-    Host { exe: PathBuf, restic: PathBuf },
+    Host { exe: PathBuf, restic: PathBuf, binds: Vec<(PathBuf, PathBuf)> },
     Container(Arc<Container>),
 }
 
@@ -139,11 +141,12 @@ impl Restic {
         mounts.extend(target.map(|path| (path, false)));
         let dir = match files {
             Files::None => self.folder.as_path(),
-            Files::Read(path) | Files::Write(path) => {
-                mounts.push((path.to_owned(), matches!(files, Files::Read(_))));
+            Files::Read(path) | Files::ReadLive(path, _) | Files::Write(path) => {
+                mounts.push((path.to_owned(), !matches!(files, Files::Write(_))));
                 path
             }
         };
+        let binds = if let Files::ReadLive(_, binds) = files { binds.to_vec() } else { Vec::new() };
         let mut env = vec![
             format!("RESTIC_REPOSITORY={}/{}", access.target_url, access.path),
             format!("RESTIC_PASSWORD={}", access.password),
@@ -156,9 +159,9 @@ impl Restic {
         let runner = match program {
             Program::Host(restic) => {
                 env.extend(CERTIFICATES.into_iter().filter_map(inherited));
-                Runner::Host { exe: self.exe.clone(), restic: restic.clone() }
+                Runner::Host { exe: self.exe.clone(), restic: restic.clone(), binds }
             }
-            Program::Image(image) => Runner::Container(Arc::new(self.containers.start(image, mounts).await?)),
+            Program::Image(image) => Runner::Container(Arc::new(self.containers.start(image, mounts, binds).await?)),
         };
         Ok(Repository::new(runner, env, dir.to_owned()))
     }
@@ -183,13 +186,17 @@ impl Runner {
     /// # Cancel safety
     /// If the future is dropped, restic is stopped.
     pub async fn run(&self, call: Call<'_>, output: &mut Output, watch: Watch<'_>) -> Result<i32, ResticError> {
-        let (exe, restic) = match self {
-            Self::Host { exe, restic } => (exe, restic),
+        let (exe, restic, binds) = match self {
+            Self::Host { exe, restic, binds } => (exe, restic, binds),
             Self::Container(container) => return container.run(call, output, watch).await,
         };
         let failed = |error: io::Error| ResticError::Failed(format!("cannot run {}: {error}", restic.display()));
         let mut command = Command::new(exe);
-        command.arg("tied").arg(std::process::id().to_string()).arg(restic).args(&call.arguments);
+        command.arg("tied").arg(std::process::id().to_string());
+        for (source, target) in binds {
+            command.arg("--bind").args([source, target]);
+        }
+        command.arg(restic).args(&call.arguments);
         command.env_clear().envs(call.env.iter().filter_map(|variable| variable.split_once('=')));
         command.current_dir(call.dir).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut guard = Guard::new(&call.arguments, interrupt::child);

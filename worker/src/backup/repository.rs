@@ -8,7 +8,7 @@ use rswarm_types::limits::BACKUP_RUN_MS;
 use rswarm_types::volume::{EntryId, Retention};
 use rswarm_types::{Bytes, GroupId, TimestampMs};
 
-use super::output::{self, CLUSTER_TAG, GROUP_TAG, ORDER_TAG, Output, ResticError, USAGE_TAG, VOLUME_TAG};
+use super::output::{self, CHANGED_TAG, CLUSTER_TAG, GROUP_TAG, ORDER_TAG, Output, ResticError, USAGE_TAG, VOLUME_TAG};
 use super::program::{Call, Runner, Watch};
 
 /// Host name in all snapshots. restic groups them by this name alone, so that a move does not split the history.
@@ -20,6 +20,8 @@ const RETRY_LOCK: &str = "--retry-lock=5m";
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of failed requests that end the first contact. restic itself retries for 15 minutes, even after a refusal.
 const CONTACT_RETRIES: usize = 3;
+/// Time after which the lock of a killed restic has expired.
+const LOCK_EXPIRES_WITHIN: Duration = Duration::from_secs(35 * 60);
 /// Number of parts of the data, of which each maintenance reads one.
 const CHECK_PARTS: u64 = 10;
 const WEEK_MS: u64 = 7 * 24 * 3_600_000;
@@ -35,6 +37,8 @@ pub struct Repository {
     /// Further arguments of `restic backup` and of `restic forget`.
     tags: Vec<String>,
     scope: Vec<String>,
+    /// restic reads folders that are in use, so a file that has vanished is no error.
+    reads_live: bool,
 }
 
 /// A complete snapshot.
@@ -46,7 +50,7 @@ pub struct Stored {
 
 impl Repository {
     pub(super) fn new(runner: Runner, env: Vec<String>, dir: PathBuf) -> Self {
-        Self { runner, env, dir, tags: Vec::new(), scope: Vec::new() }
+        Self { runner, env, dir, tags: Vec::new(), scope: Vec::new(), reads_live: false }
     }
 
     /// Names the origin of the next snapshot. The retention then removes only snapshots of this cluster and group, and
@@ -57,6 +61,15 @@ impl Repository {
         self.tags = vec![cluster.clone(), format!("--tag={GROUP_TAG}{group}"), format!("--tag={order}")];
         // Tags in one argument must all match.
         self.scope = vec![format!("{cluster},{GROUP_TAG}{group}"), format!("--keep-tag={order}")];
+    }
+
+    /// Lets the retention remove only the snapshots of this volume, or of the cluster with this id.
+    pub fn forget_only(&mut self, name: &str) {
+        self.scope = vec![format!("--tag={VOLUME_TAG}{name}")];
+    }
+
+    pub(crate) fn set_reads_live(&mut self, reads_live: bool) {
+        self.reads_live = reads_live;
     }
 
     /// Records in the next snapshot how much space its files occupy. Call this after [`Self::set_origin`].
@@ -92,17 +105,64 @@ impl Repository {
         at: TimestampMs,
         progress: OnProgress<'_>,
     ) -> Result<Stored, ResticError> {
+        self.store_with(paths, self.tags_of(volumes), at, progress).await
+    }
+
+    /// Like [`Self::store`], but no release restores the snapshot, and no retention counts it, until [`Self::approve`].
+    pub(super) async fn store_unchecked(
+        &self,
+        paths: &[String],
+        cluster: &str,
+        at: TimestampMs,
+        progress: OnProgress<'_>,
+    ) -> Result<Stored, ResticError> {
+        self.store_with(paths, vec![format!("--tag={CLUSTER_TAG}{cluster}")], at, progress).await
+    }
+
+    /// Gives an unchecked snapshot its tags, and with them another id. `changed` are the files that make it inexact.
+    pub(super) async fn approve(&self, id: &str, volumes: &[String], changed: &[String]) -> Result<(), ResticError> {
+        let mut arguments = words(&["tag", "--retry-lock=1m", id]);
+        arguments.extend(self.tags_of(volumes).iter().map(|tag| tag.replacen("--tag=", "--set=", 1)));
+        // A comma would separate two tags.
+        arguments.extend(changed.iter().map(|path| format!("--set={CHANGED_TAG}{}", path.replace(',', " "))));
+        let began = tokio::time::Instant::now();
+        loop {
+            match self.quietly(arguments.clone()).await {
+                Err(ResticError::Locked) if began.elapsed() < LOCK_EXPIRES_WITHIN => self.remove_stale_locks().await?,
+                tagged => return tagged.map(drop),
+            }
+        }
+    }
+
+    /// Removes the snapshots with these ids.
+    pub(super) async fn remove(&self, ids: Vec<String>) -> Result<(), ResticError> {
+        self.quietly([words(&["forget", "--retry-lock=30s"]), ids].concat()).await.map(drop)
+    }
+
+    fn tags_of(&self, volumes: &[String]) -> Vec<String> {
+        volumes.iter().map(|name| format!("--tag={VOLUME_TAG}{name}")).chain(self.tags.iter().cloned()).collect()
+    }
+
+    async fn store_with(
+        &self,
+        paths: &[String],
+        tags: Vec<String>,
+        at: TimestampMs,
+        progress: OnProgress<'_>,
+    ) -> Result<Stored, ResticError> {
         self.remove_stale_locks().await?;
         let at = jiff::Timestamp::from_millisecond(i64::try_from(at.0).unwrap_or(i64::MAX));
         let at = at.map_err(|error| ResticError::Failed(error.to_string()))?;
         let mut arguments = words(&["backup", "--json", "--cleanup-cache", HOST, GROUP_BY, RETRY_LOCK]);
         arguments.push(format!("--time={}", at.strftime("%Y-%m-%d %H:%M:%S")));
-        arguments.extend(volumes.iter().map(|name| format!("--tag={VOLUME_TAG}{name}")));
-        arguments.extend_from_slice(&self.tags);
+        arguments.extend(tags);
         arguments.push("--".to_owned());
         arguments.extend_from_slice(paths);
         let mut output = Output::default();
-        let ended = self.run(arguments, &mut output, progress).await;
+        let ended = match self.run(arguments, &mut output, progress).await {
+            Err(ResticError::Incomplete(_)) if self.reads_live && !output.has_unreadable_file => Ok(()),
+            ended => ended,
+        };
         match (ended, output::summary(&output.answer)) {
             (Ok(()), Some((id, size))) => Ok(Stored { id, size: Bytes(size) }),
             (Ok(()), None) => Err(ResticError::Failed("restic did not report a snapshot".to_owned())),
@@ -115,7 +175,8 @@ impl Repository {
     }
 
     /// Removes the snapshots that the retention does not keep, except those with the ids in `pinned`, and those from
-    /// the `recent_hours` before the newest one. Without any rule, all are kept.
+    /// the `recent_hours` before the newest one. Without any rule, all are kept. If another restic has locked the
+    /// repository, or has died with its lock, this leaves the work to the next backup.
     ///
     /// # Errors
     /// Returns restic's error.
@@ -134,7 +195,10 @@ impl Repository {
             }
             arguments.extend(pin_arguments(&self.list().await?, pinned));
         }
-        self.quietly(arguments).await.map(drop)
+        match self.quietly(arguments).await {
+            Err(ResticError::Locked) => Ok(()),
+            forgotten => forgotten.map(drop),
+        }
     }
 
     /// Checks the repository and a part of its data that changes each week, and then deletes unused data.
@@ -190,13 +254,22 @@ impl Repository {
     /// # Errors
     /// Returns restic's error.
     pub async fn list(&self) -> Result<Vec<pb::StoredBackup>, ResticError> {
+        let list = self.list_readable().await?;
+        if list.unreadable.is_empty() { Ok(list.backups) } else { Err(ResticError::Failed(list.unreadable)) }
+    }
+
+    /// Like [`Self::list`], but a snapshot that restic cannot read is only reported.
+    ///
+    /// # Errors
+    /// Returns restic's error.
+    pub async fn list_readable(&self) -> Result<pb::StoredBackupList, ResticError> {
         let output = self.quietly(words(&["snapshots", "--json", "--no-lock", HOST])).await?;
+        let backups = output::snapshots(&output.answer);
+        let backups = backups.ok_or_else(|| ResticError::Failed("restic's list of snapshots is invalid".into()))?;
         // restic skips a snapshot that it cannot read, and succeeds. A restore would then take an older one.
-        if output.messages().contains("Ignoring") {
-            return Err(ResticError::Failed(format!("restic cannot read all snapshots: {}", output.messages())));
-        }
-        output::snapshots(&output.answer)
-            .ok_or_else(|| ResticError::Failed("restic's list of snapshots is invalid".into()))
+        let messages = Some(output.messages()).filter(|messages| messages.contains("Ignoring"));
+        let unreadable = messages.map(|messages| format!("restic cannot read all snapshots: {messages}"));
+        Ok(pb::StoredBackupList { backups, unreadable: unreadable.unwrap_or_default(), ..Default::default() })
     }
 
     /// Restores paths of a snapshot into the folder of [`super::Files`]; none = all. Writes nothing to the repository.
@@ -346,7 +419,7 @@ mod tests {
                 "printf '%s ' $3 >> calls; case $3 in backup) echo {cause} >&2; exit 1;; check) exit {check_code};; esac"
             );
             std::fs::write(dir.path().join("tied"), script).unwrap();
-            let runner = Runner::Host { exe: "/bin/sh".into(), restic: "restic".into() };
+            let runner = Runner::Host { exe: "/bin/sh".into(), restic: "restic".into(), binds: Vec::new() };
             let repository = Repository::new(runner, Vec::new(), dir.path().to_owned());
             let error = repository.store(&[], &[], TimestampMs(0), &|_, _| {}).await.unwrap_err();
             let error = repository.reclaim_after(error).await.to_string();

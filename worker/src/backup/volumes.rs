@@ -1,13 +1,19 @@
 //! Backs up and restores a group of volumes. A snapshot has the files in `volumes/NAME/`, and the labels and options of
 //! the volume in `metadata/NAME`.
 
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
+use super::live::{Live, Verdict};
 use rswarm_api::pb;
 use rswarm_runtime::blocking;
 use rswarm_types::TimestampMs;
-use rswarm_types::volume::{BackupResult, BackupRun, BackupSettings, CHECK_REPOSITORY, RestoreSource, VolumeGroup};
+use rswarm_types::volume::{
+    BackupResult, BackupRun, BackupSettings, CHECK_REPOSITORY, FolderInPlace, Reading, RestoreSource, VolumeGroup,
+};
 
 use super::{OnProgress, Repository, ResticError};
 
@@ -21,6 +27,10 @@ pub struct Job<'a> {
     pub folder: &'a Path,
     /// Ids of the snapshots that the retention must not remove.
     pub pinned: &'a [String],
+    /// The items that restic reads where they are.
+    pub live: Option<&'a Live>,
+    /// The volumes that are folders in place.
+    pub in_place: &'a [FolderInPlace],
 }
 
 /// Stores a snapshot for the instant `result.wall`, and then applies the retention. `result` shows how far it got.
@@ -30,22 +40,48 @@ pub async fn back_up(
     result: &mut BackupResult,
     progress: OnProgress<'_>,
 ) -> Result<(), String> {
-    let (folder, volumes, wanted) = (job.folder.to_owned(), job.group.volumes.clone(), job.settings.paths.clone());
-    let paths = on_disk(move || selected(&folder, &volumes, &wanted)).await?;
+    let mut volumes = job.group.volumes.clone();
+    volumes.retain(|name| job.run.reading(name) != Reading::LeftOut);
+    let may_lack = |name: &String| job.run.is_save_point && job.in_place.iter().any(|folder| folder.volume == *name);
+    let lacks = |name: &mut String| may_lack(name) && !job.folder.join("volumes").join(name).exists();
+    let missing: Vec<String> = volumes.extract_if(.., lacks).collect();
+    let (folder, names, wanted) = (job.folder.to_owned(), volumes.clone(), job.settings.paths.clone());
+    let paths = on_disk(move || selected(&folder, &names, &wanted)).await?;
     match repository.contact().await {
-        Err(ResticError::Missing) => create(repository, job).await?,
+        Err(ResticError::Missing) => create(repository, job, result).await?,
         contact => contact.map_err(|error| error.to_string())?,
     }
     result.has_repository = true;
-    let stored = repository.store(&paths, &job.group.volumes, result.wall, progress).await;
-    let stored = match stored {
+    let checked = job.live.filter(|live| live.needs_check());
+    let stored = match checked {
+        Some(_) => repository.store_unchecked(&paths, &job.access.cluster, result.wall, progress).await,
+        None => repository.store(&paths, &volumes, result.wall, progress).await,
+    };
+    let mut stored = match stored {
         Ok(stored) => stored,
         Err(error) if job.group.backup.damage_on(&job.run.target).is_some() => return Err(error.to_string()),
         Err(error) => return Err(repository.reclaim_after(error).await.to_string()),
     };
-    (result.snapshot, result.size) = (stored.id, stored.size);
-    let forgotten = repository.forget(job.settings.keep, job.settings.keep.recent_hours(), job.pinned).await;
-    forgotten.map_err(|error| format!("the backup is stored, but old ones were not removed: {error}"))?;
+    let (mut pinned, mut rejected) = (job.pinned.to_vec(), Vec::new());
+    if let Some(live) = checked {
+        check(repository, live, (&stored.id, &volumes), result).await?;
+    }
+    if checked.is_some() || !job.group.backup.restless.is_empty() {
+        let mut own = repository.list_readable().await.map_err(|error| error.to_string())?.backups;
+        own.retain(|backup| backup.cluster == job.access.cluster);
+        rejected.extend(own.extract_if(.., |backup| backup.volumes.is_empty()).map(|backup| backup.id));
+        own.retain(|backup| backup.group == job.group.id.to_string());
+        let this = own.iter().rfind(|backup| (backup.era, backup.index) == (job.run.entry.era, job.run.entry.index));
+        stored.id = this.ok_or("restic does not list the snapshot that it has stored")?.id.clone();
+        // An inexact snapshot never expires the last exact one.
+        pinned.extend(own.into_iter().rfind(|backup| backup.changed.is_empty()).map(|backup| backup.id));
+    }
+    (result.snapshot, result.size, result.missing) = (stored.id, stored.size, missing);
+    let forgotten = async {
+        repository.forget(job.settings.keep, job.settings.keep.recent_hours(), &pinned).await?;
+        if rejected.is_empty() { Ok(()) } else { repository.remove(rejected).await }
+    };
+    forgotten.await.map_err(|error| format!("the backup is stored, but old ones were not removed: {error}"))?;
     if job.run.maintains {
         let maintained = repository.maintain(result.wall).await;
         if let Err(ResticError::Damaged(damage)) = &maintained {
@@ -56,9 +92,31 @@ pub async fn back_up(
     Ok(())
 }
 
-async fn create(repository: &Repository, job: &Job<'_>) -> Result<(), String> {
+/// Approves an unchecked snapshot, unless an item that must be exact has changed. A rejected snapshot stays for now, so
+/// that the next attempt reads only what has changed.
+async fn check(
+    repository: &Repository,
+    live: &Live,
+    (id, volumes): (&str, &[String]),
+    result: &mut BackupResult,
+) -> Result<(), String> {
+    let live = live.clone();
+    let Verdict { changed, is_rejected } = on_disk(move || live.check().map_err(io::Error::other)).await?;
+    if is_rejected {
+        result.changed = changed;
+        return Err(format!("files changed while restic read them: {}", result.changed.join(", ")));
+    }
+    repository.approve(id, volumes, &changed).await.map_err(|error| error.to_string())?;
+    result.changed = changed;
+    Ok(())
+}
+
+async fn create(repository: &Repository, job: &Job<'_>, result: &mut BackupResult) -> Result<(), String> {
     let pb::RepositoryAccess { target_url, path, .. } = job.access;
     if job.group.backup.repositories.contains(&job.run.target) {
+        // A disk that is not mounted has lost nothing.
+        let check = Path::new(target_url).join(CHECK_REPOSITORY);
+        result.is_gone = !check.is_absolute() || on_disk(move || check.try_exists()).await?;
         return Err(format!(
             "the earlier backups in {target_url}/{path} are gone; put them back, or start again with another backup target"
         ));
@@ -80,12 +138,13 @@ pub async fn restore(
     source: &RestoreSource,
     progress: OnProgress<'_>,
 ) -> Result<(), String> {
+    let is_part = matches!(source, RestoreSource::Snapshot(own) if own.volume.is_none() && own.volumes != volumes);
     let (volume, volumes, only, id, at) = match source {
         RestoreSource::Snapshot(source) => {
             (&source.volume, &source.volumes[..], &source.paths[..], Some(&source.id), None)
         }
         RestoreSource::Backup { volume, at, .. } => (volume, volumes, &[][..], None, *at),
-        RestoreSource::Kept { .. } | RestoreSource::Folder { .. } => {
+        RestoreSource::Kept { .. } | RestoreSource::Folder { .. } | RestoreSource::Volumes { .. } => {
             return Err("the source of the restore is not a backup".to_owned());
         }
     };
@@ -114,7 +173,7 @@ pub async fn restore(
     }
     let expected: Vec<_> = only.iter().zip(&paths).map(|(name, path)| (name.clone(), into.join(path))).collect();
     paths.extend(sources.iter().map(|name| format!("metadata/{name}")));
-    check_space(repository, &id, &paths, into).await?;
+    let _room = take_room(repository, &id, (&paths, is_part), into).await?;
     repository.restore(&id, &paths, progress).await.map_err(|error| error.to_string())?;
     // restic also succeeds if a path matches nothing.
     for (name, path) in expected {
@@ -129,18 +188,48 @@ pub async fn restore(
 }
 
 /// Fails unless these paths of a snapshot fit into a folder. A full disk would harm the services that still run.
-async fn check_space(repository: &Repository, id: &str, paths: &[String], into: &Path) -> Result<(), String> {
-    let has_room = |bytes| {
+async fn take_room(
+    repository: &Repository,
+    id: &str,
+    (paths, is_part): (&[String], bool),
+    into: &Path,
+) -> Result<Room, String> {
+    let take = |bytes| {
         let into = into.to_owned();
-        on_disk(move || rswarm_copier::check_refill(&into, bytes).map_err(io::Error::other))
+        on_disk(move || Room::take(&into, bytes))
     };
     let whole = repository.usage(id).await.map_err(|error| error.to_string())?;
-    if has_room(whole).await.is_ok() {
-        return Ok(());
+    if !is_part && let Ok(room) = take(whole).await {
+        return Ok(room);
     }
     // The paths may be a small part of the snapshot. Finding that out takes longer.
     let part = repository.length(id, paths).await.map_err(|error| error.to_string())?;
-    has_room(part.min(whole)).await
+    take(part.min(whole)).await
+}
+
+/// The bytes that the running restores need, by device. The groups of a stack fill their folders at the same time.
+static TAKEN: Mutex<BTreeMap<u64, u64>> = Mutex::new(BTreeMap::new());
+
+/// Room on a disk that a running restore needs.
+struct Room {
+    device: u64,
+    bytes: u64,
+}
+
+impl Room {
+    fn take(folder: &Path, bytes: u64) -> io::Result<Self> {
+        let (device, mut all) = (fs::metadata(folder)?.dev(), TAKEN.lock().unwrap_or_else(PoisonError::into_inner));
+        let taken = all.entry(device).or_default();
+        rswarm_copier::check_refill(folder, bytes.saturating_add(*taken)).map_err(io::Error::other)?;
+        *taken += bytes;
+        Ok(Self { device, bytes })
+    }
+}
+
+impl Drop for Room {
+    fn drop(&mut self) {
+        *TAKEN.lock().unwrap_or_else(PoisonError::into_inner).entry(self.device).or_default() -= self.bytes;
+    }
 }
 
 /// Returns the bytes that the copy for a backup occupies on disk.

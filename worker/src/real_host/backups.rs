@@ -11,12 +11,13 @@ use rswarm_api::{Wire, pb};
 use rswarm_types::Bytes;
 use rswarm_types::id::GroupId;
 use rswarm_types::service::RegistryAuth;
-use rswarm_types::volume::{BackupResult, BackupSettings, CopyLabel, Progress, Restore, VolumeOrders};
+use rswarm_types::volume::{BackupResult, BackupSettings, CopyLabel, Progress, RestoreSource, VolumeOrders};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
 use super::RealHost;
+use crate::backup::live::Live;
 use crate::backup::volumes::{self, Job};
 use crate::backup::{Files, Program, Repository, ResticError};
 use crate::enter::Caller;
@@ -37,7 +38,7 @@ impl RealHost {
         orders: &VolumeOrders,
         settings: &BackupSettings,
         folder: &Path,
-        label: CopyLabel,
+        (label, live): (CopyLabel, Option<&Live>),
         progress: watch::Sender<Progress>,
     ) -> BackupResult {
         let group = &orders.group;
@@ -47,14 +48,18 @@ impl RealHost {
             let run = group.backup.running.as_ref().ok_or_else(|| "the backup was cancelled".to_owned())?;
             let access = self.repository_access(group.id, false).await.map_err(|error| error.to_string())?;
             let usage = if self.keeps_files { Some(volumes::usage(folder).await?) } else { None };
-            let mut repository = self.open_repository(&access, Files::Read(folder)).await?;
+            let binds = live.map(|live| live.binds(folder)).unwrap_or_default();
+            let mut repository = self.open_repository(&access, Files::ReadLive(folder, &binds)).await?;
+            repository.set_reads_live(live.is_some());
             if !access.cluster.is_empty() {
                 repository.set_origin(&access.cluster, group.id, run.entry);
             }
             if let Some(bytes) = usage {
-                repository.set_usage(bytes);
+                repository
+                    .set_usage(bytes + live.iter().flat_map(|live| &live.items).map(|item| item.bytes).sum::<u64>());
             }
-            let job = Job { group, run, settings, access: &access, folder, pinned: &orders.pinned };
+            let (pinned, in_place) = (&orders.pinned, &orders.in_place);
+            let job = Job { group, run, settings, access: &access, folder, pinned, live, in_place };
             let done = volumes::back_up(&repository, &job, &mut result, &reporter(&progress)).await;
             repository.close().await;
             done
@@ -73,14 +78,13 @@ impl RealHost {
     pub(crate) async fn run_restore(
         &self,
         orders: &VolumeOrders,
-        restore: &Restore,
+        source: &RestoreSource,
         into: &Path,
         progress: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
         let access = self.repository_access(orders.group.id, true).await?;
         let repository = self.open_repository(&access, Files::Write(into)).await.map_err(TransferError::Failed)?;
-        let done =
-            volumes::restore(&repository, into, &orders.group.volumes, &restore.source, &reporter(&progress)).await;
+        let done = volumes::restore(&repository, into, &orders.group.volumes, source, &reporter(&progress)).await;
         repository.close().await;
         done.map_err(TransferError::Failed)
     }
@@ -165,8 +169,13 @@ async fn carry_out(repository: &Repository, order: &pb::RepositoryOrder) -> Resu
         }
     }
     if matches!(action, Action::List | Action::Verify) {
-        match repository.list().await {
-            Ok(backups) => list.backups = backups,
+        let listed =
+            repository.list_readable().await.and_then(|found| match found.unreadable.is_empty() || order.allows_gaps {
+                true => Ok(found),
+                false => Err(ResticError::Failed(found.unreadable)),
+            });
+        match listed {
+            Ok(found) => (list.backups, list.unreadable) = (found.backups, found.unreadable),
             // The damage explains why the list cannot be read.
             Err(_) if !list.damage.is_empty() => {}
             Err(error) => return Err(error),

@@ -47,10 +47,27 @@ pub(super) fn problem(path: &Path) -> Option<String> {
     ))
 }
 
-/// Returns the volume that a mark names. The marks of 0.5.0 are empty.
-fn volume_in(mark: &Path) -> Option<String> {
+/// Returns the line of a mark that names the host whose data has left. Hosts can share a file system.
+pub(super) fn line_of_this_host() -> String {
+    format!("Host: {}", rustix::system::uname().nodename().to_string_lossy())
+}
+
+/// Returns whether a folder is what a volume's data has left on this host. Blocks the thread.
+pub(super) fn has_left_this_host(folder: &Path, volume: &str) -> bool {
+    let mark = folder.join(MOVED);
+    volume_in(&mark).is_some_and(|named| named == volume)
+        && text_of(&mark).is_some_and(|text| text.lines().any(|line| line == line_of_this_host()))
+}
+
+fn text_of(mark: &Path) -> Option<String> {
     let (opened, mut text) = (HostPath::of_regular_file(mark).ok()?, String::new());
     File::open(&opened.path).ok()?.take(MOVED_BYTES_MAX).read_to_string(&mut text).ok()?;
+    Some(text)
+}
+
+/// Returns the volume that a mark names. The marks of 0.5.0 are empty.
+fn volume_in(mark: &Path) -> Option<String> {
+    let text = text_of(mark)?;
     let name = text.split_once(NOW_USE)?.1.split_whitespace().next()?.strip_suffix('.')?;
     volume_name(name).is_none().then(|| name.to_owned())
 }

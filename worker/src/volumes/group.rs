@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rswarm_types::Bytes;
-use rswarm_types::volume::{BackupResult, BackupWork, EntryId, VolumeGroup, VolumeReport, Work};
+use rswarm_types::volume::{BackupResult, BackupWork, EntryId, SeenFolders, VolumeGroup, VolumeReport, Work};
 use tokio::time::Instant;
 
 use super::jobs::{Achieved, Run};
@@ -35,6 +35,8 @@ pub(super) struct Group {
     /// The setting in the last orders.
     pub max_pause: Option<Duration>,
     pub hook_error: Option<(EntryId, String)>,
+    /// The folders in place at the last copy for a backup.
+    pub folders: Option<SeenFolders>,
 }
 
 #[derive(Debug, Default)]
@@ -81,11 +83,17 @@ impl Group {
         self.runs.values().any(|run| run.attempt.is_some())
     }
 
+    /// Returns whether a job has failed for good, or has succeeded.
+    pub fn has_ended(&self, job: Job) -> bool {
+        self.runs.get(&job).is_some_and(|run| run.attempt.is_none() && run.due.is_none())
+    }
+
     /// Returns the report of a node that has carried out the changes that its orders ask for.
     pub fn report(&self, group: &VolumeGroup, holding: &Holding, plan: &Plan) -> VolumeReport {
         let mut report = VolumeReport { group: group.id, seen: group.entry, ..facts(holding) };
         report.doubt.clone_from(&plan.doubt);
         report.hook_error.clone_from(&self.hook_error);
+        report.folders.clone_from(&self.folders);
         report.size = self.size;
         report.pause = self.pause;
         // The watchdog outlives the daemon, so a restart changes nothing.
@@ -103,12 +111,13 @@ impl Group {
             }
             let work = match &run.ending {
                 Some(Ok(_)) => Work::Done(run.progress),
-                Some(Err(TransferError::Failed(why))) => Work::Failed(why.clone()),
+                Some(Err(TransferError::Failed(why) | TransferError::Missing { why, .. })) => Work::Failed(why.clone()),
                 _ => Work::Running(run.progress),
             };
             match (*job, work) {
                 (Job::Restore { began }, _) if holding.restored == Some(began) => {
                     report.work = Some((began, Work::Done(run.progress)));
+                    report.refused.clone_from(&holding.refused);
                 }
                 (Job::Restore { began }, Work::Done(_)) => {
                     report.work = Some((began, Work::Failed("the restored data is gone".into())));
@@ -125,7 +134,11 @@ impl Group {
                     report.work = group.began().map(|began| (began, work));
                 }
                 (Job::BackupCopy { run: entry, .. } | Job::BackUp { run: entry }, Work::Failed(error)) => {
-                    report.backup = Some((entry, BackupWork::Ended(BackupResult { error, ..BackupResult::default() })));
+                    let mut result = BackupResult { error, ..BackupResult::default() };
+                    if let Some(Err(TransferError::Missing { volumes, .. })) = &run.ending {
+                        result.missing.clone_from(volumes);
+                    }
+                    report.backup = Some((entry, BackupWork::Ended(result)));
                 }
                 (Job::BackUp { run: entry }, _) => match &run.ending {
                     Some(Ok(Achieved::BackedUp(result))) => {
@@ -147,6 +160,14 @@ impl Group {
             self.size = Some(size);
         }
     }
+}
+
+/// Removes what only some managers would store at this feature level.
+pub(super) fn at_level(mut report: VolumeReport, level: u32) -> VolumeReport {
+    if let Some((_, BackupWork::Ended(result))) = &mut report.backup {
+        result.is_gone &= level >= rswarm_types::level::ROUND_LEVEL;
+    }
+    report
 }
 
 /// Returns a report that only says what the disk has.

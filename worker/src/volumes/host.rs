@@ -9,7 +9,8 @@ use futures::future::BoxFuture;
 use rswarm_types::id::{GroupId, KeptId};
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::volume::{
-    BackupResult, BackupSettings, CopyId, CopyLabel, EntryId, Hook, KeptCopy, Mark, Progress, Restore, VolumeOrders,
+    BackupItem, BackupResult, BackupSettings, CopyId, CopyLabel, EntryId, FolderIdentity, Hook, KeptCopy, Mark, Place,
+    Progress, Restore, VolumeOrders,
 };
 use rswarm_types::{Bytes, NodeId, TaskId};
 use tokio::sync::watch;
@@ -25,6 +26,8 @@ pub struct Holding {
     pub copy: Option<CopyLabel>,
     /// The restore whose new folder is complete.
     pub restored: Option<EntryId>,
+    /// The places of that restore that the node has refused.
+    pub refused: Vec<Place>,
     /// Kept copies. Their field `node` is zero.
     pub kept: Vec<KeptCopy>,
     /// While a change is stuck, only the kept copies are known.
@@ -57,7 +60,7 @@ pub enum Leftover {
 }
 
 /// One transfer from the owner.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Transfer {
     pub group: GroupId,
     pub volumes: Vec<String>,
@@ -71,6 +74,30 @@ pub struct Transfer {
     /// Hooks around the last pass, with the containers in which they run.
     pub before: Option<(TaskId, Hook)>,
     pub after: Option<(TaskId, Hook)>,
+    /// Set for the copy of a backup, from feature level 7 on.
+    pub backup: Option<ForBackup>,
+    /// The group's seat in its round.
+    pub seat: Option<super::Seat>,
+}
+
+/// What a backup asks of its copy.
+#[derive(Clone, Debug, Default)]
+pub struct ForBackup {
+    /// The items that restic may read where they are.
+    pub items: Vec<BackupItem>,
+    /// The folders in place at the last backup.
+    pub folders: Vec<FolderIdentity>,
+    /// The copy goes on without the folders that are missing, as long as it has anything else.
+    pub skips_missing: bool,
+}
+
+/// The result of a transfer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Copied {
+    /// Error of the `after` hook.
+    pub hook_error: Option<String>,
+    /// The folders in place, if the copy is for a backup.
+    pub folders: Vec<FolderIdentity>,
 }
 
 /// How a transfer deals with running containers.
@@ -95,6 +122,9 @@ pub enum TransferError {
     /// For example a full disk, an unreadable file or a failed hook.
     #[error("{0}")]
     Failed(String),
+    /// A backup finds these folders missing, or newly empty.
+    #[error("{why}")]
+    Missing { volumes: Vec<String>, why: String },
 }
 
 /// A transfer that another node, or this one, wants to begin. Dropping it refuses the transfer.
@@ -179,12 +209,12 @@ pub trait VolumeHost: Send + Sync + 'static {
     /// Kills the containers that mount these volumes, without letting frozen ones run again.
     fn kill_users<'a>(&'a self, volumes: &'a [String]) -> BoxFuture<'a, Result<(), String>>;
 
-    /// Sends a copy, and returns when the receiver has synced it. Returns the error of the `after` hook, if any.
+    /// Sends a copy, and returns when the receiver has synced it.
     fn send(
         &self,
         transfer: Transfer,
         progress: watch::Sender<Progress>,
-    ) -> BoxFuture<'_, Result<Option<String>, TransferError>>;
+    ) -> BoxFuture<'_, Result<Copied, TransferError>>;
 
     /// Waits for the next transfer to this node. Cancel safe.
     fn next_offer(&self) -> BoxFuture<'_, Box<dyn Offer>>;

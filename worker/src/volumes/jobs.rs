@@ -7,11 +7,12 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rswarm_types::assignment::AssignedTask;
+use rswarm_types::level::ROUND_LEVEL;
 use rswarm_types::limits::{MAX_PAUSE_MS, STANDBY_EVERY_MS};
 use rswarm_types::message::Cause;
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::{
-    BackupResult, Consistency, CopyLabel, Hook, Phase, Progress, Purpose, VolumeGroup, VolumeOrders,
+    BackupResult, Consistency, CopyLabel, EntryId, Hook, Phase, Progress, Purpose, Reading, VolumeGroup, VolumeOrders,
 };
 use rswarm_types::{Bytes, NodeId, Table, TaskId, backoff};
 use tokio::sync::watch;
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::plan::Job;
+use super::{Copied, ForBackup, Seat};
 use super::{Holding, Transfer, TransferError, TransferKind, VolumeHost};
 use crate::limits::{
     FIRST_COPY_AFTER, MEASURE_PERIOD, TRANSFER_ATTEMPTS, TRANSFER_RETRY_MAX, TRANSFER_RETRY_MIN, VOLUME_RETRY,
@@ -36,8 +38,7 @@ const WAKING_PAUSE: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Achieved {
     Done,
-    /// The copy arrived, but the `after` hook failed.
-    HookFailed(String),
+    Copied(Copied),
     Measured(Bytes),
     BackedUp(BackupResult),
 }
@@ -164,6 +165,13 @@ pub(super) fn is_needed(job: Job, group: &VolumeGroup, holding: &Holding) -> boo
     }
 }
 
+/// Returns the key of the round whose pause the copy for a group's running backup shares, if any.
+pub(super) fn round_of(orders: &VolumeOrders) -> Option<(EntryId, String)> {
+    let run = orders.group.backup.running.as_ref().filter(|run| !run.round.is_empty())?;
+    let pauses = run.settings(orders.settings.backup.as_ref()?).consistency == Consistency::Pause;
+    pauses.then(|| (run.entry, run.round.clone()))
+}
+
 /// The circumstances in which a job starts.
 pub(super) struct Start<'a> {
     pub host: &'a Arc<dyn VolumeHost>,
@@ -171,13 +179,20 @@ pub(super) struct Start<'a> {
     pub tasks: &'a Table<AssignedTask>,
     /// The id and the times for a copy.
     pub label: CopyLabel,
+    /// The cluster's feature level.
+    pub level: u32,
 }
 
 impl Start<'_> {
     /// Returns one attempt of a job.
-    pub fn attempt(&self, job: Job, progress: watch::Sender<Progress>) -> BoxFuture<'static, Ending> {
+    pub fn attempt(
+        &self,
+        job: Job,
+        seat: Option<Seat>,
+        progress: watch::Sender<Progress>,
+    ) -> BoxFuture<'static, Ending> {
         let (host, orders) = (Arc::clone(self.host), Arc::new(self.orders.clone()));
-        let transfer = job.receiver().map(|to| self.transfer(job, to));
+        let transfer = job.receiver().map(|to| self.transfer(job, to).map(|own| Transfer { seat, ..own }));
         let id = orders.group.id;
         let done = |result: Result<(), String>| result.map(|()| Achieved::Done).map_err(TransferError::Failed);
         let is_waking = |task: &AssignedTask| {
@@ -190,8 +205,7 @@ impl Start<'_> {
             }
             if let Some(transfer) = transfer {
                 // The task for a hook may be about to start, for example because the backup has woken its service.
-                let hook_error = host.send(transfer.map_err(TransferError::Interrupted)?, progress).await?;
-                return Ok(hook_error.map_or(Achieved::Done, Achieved::HookFailed));
+                return host.send(transfer.map_err(TransferError::Interrupted)?, progress).await.map(Achieved::Copied);
             }
             match (job, &orders.group.phase, &orders.settings.backup) {
                 (Job::Pull { .. }, ..) => make_room(&*host, &orders).await,
@@ -205,7 +219,8 @@ impl Start<'_> {
                     host.save_folders(&orders, restore, progress).await.map(|()| Achieved::Done)
                 }
                 (Job::BackUp { .. }, _, Some(settings)) => {
-                    Ok(Achieved::BackedUp(host.back_up(Arc::clone(&orders), settings.clone(), progress).await))
+                    let settings = orders.group.backup.running.clone().unwrap_or_default().settings(settings);
+                    Ok(Achieved::BackedUp(host.back_up(Arc::clone(&orders), settings, progress).await))
                 }
                 (Job::Measure, ..) => {
                     let receivers = orders.group.replicas.iter().map(|replica| replica.node).collect();
@@ -234,6 +249,8 @@ impl Start<'_> {
             limit: Bytes(0),
             before: None,
             after: None,
+            backup: None,
+            seat: None,
         };
         match (job, &group.phase) {
             (Job::Draft { .. }, Phase::Copying(moving)) => {
@@ -243,11 +260,22 @@ impl Start<'_> {
             (Job::LastPass { seal, .. }, _) => (transfer.kind, transfer.label.seal) = (TransferKind::Still, Some(seal)),
             (Job::BackupCopy { run, .. }, _) => {
                 let backup = settings.backup.as_ref().ok_or("the volume's backups were turned off")?;
+                let running = group.backup.running.clone().unwrap_or_default();
+                let backup = running.settings(backup);
                 transfer.label.backup = Some(run);
+                // A standby's copy must stay fit for a failover.
+                let is_only_for_backup = group.replica(to).is_some_and(|replica| replica.purpose == Purpose::Backup);
                 let is_dump = backup.consistency == Consistency::None;
-                if is_dump && group.replica(to).is_some_and(|replica| replica.purpose == Purpose::Backup) {
+                if is_dump && is_only_for_backup {
                     (transfer.kind, transfer.label.is_unpaused) = (TransferKind::Unpaused, true);
                 }
+                transfer.volumes.retain(|name| !is_only_for_backup || running.reading(name) != Reading::LeftOut);
+                transfer.label.is_unpaused |= transfer.volumes != group.volumes;
+                transfer.backup = (self.level >= ROUND_LEVEL).then(|| ForBackup {
+                    skips_missing: running.is_save_point && is_only_for_backup,
+                    items: running.items,
+                    folders: group.backup.folders.clone(),
+                });
                 // Files that nothing writes need no hooks, but a dump would be outdated without them.
                 if is_dump || !self.host.users(&group.volumes).is_empty() {
                     transfer.before = backup.before.as_ref().map(|hook| self.place(hook)).transpose()?;

@@ -12,7 +12,9 @@ use futures::future::BoxFuture;
 use rswarm_types::level::MARK_CLUSTER_LEVEL;
 use rswarm_types::limits::{LEASE_MS, LEASE_RENEWAL_MS, TRANSFERS_MAX};
 use rswarm_types::sort::{CollectExt, SortExt};
-use rswarm_types::volume::{CopyId, CopyLabel, EntryId, Lease, Mark, Phase, Progress, VolumeGroup, VolumeReport, Work};
+use rswarm_types::volume::{
+    CopyId, CopyLabel, EntryId, Lease, Mark, Phase, Progress, SeenFolders, VolumeGroup, VolumeReport, Work,
+};
 use rswarm_types::{GroupId, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,9 +22,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::channels::{Orders, Reports, publish};
-use super::group::{Group, facts};
+use super::group::{Group, at_level, facts};
 use super::jobs::{self, Achieved, Attempt, Ending, Run, Start};
 use super::plan::{self, Change, Job, LeaseWish, Plan};
+use super::round::Round;
 use super::{Holding, Offer, TransferError, VolumeHost};
 use crate::host::Host;
 use crate::limits::{DISK_PERIOD, PROGRESS_PERIOD, STOP_TIMEOUT, USERS_PERIOD, VOLUME_RETRY};
@@ -62,6 +65,8 @@ pub(crate) struct Keeper {
     /// The orders or the disk have changed since the last round.
     has_news: bool,
     reports: Reports,
+    /// The rounds in which groups of this node still make their copies, by their entries and stacks.
+    rounds: BTreeMap<(EntryId, String), Round>,
     open: BTreeMap<GroupId, EntryId>,
     /// The last value for [`VolumeHost::set_claimed`].
     claimed: Option<BTreeMap<GroupId, Vec<String>>>,
@@ -92,6 +97,7 @@ impl Keeper {
             alarms: BTreeSet::new(),
             has_news: true,
             reports: Reports::new(),
+            rounds: BTreeMap::new(),
             open: BTreeMap::new(),
             claimed: None,
             calls: JoinSet::new(),
@@ -195,6 +201,9 @@ impl Keeper {
                     continue;
                 }
                 self.groups.insert(id, group);
+            }
+            if !self.rounds.is_empty() || due.iter().any(|(.., job)| matches!(job, Job::BackupCopy { .. })) {
+                self.gather_rounds(&orders);
             }
             self.start_jobs(&orders, due);
         }
@@ -350,7 +359,7 @@ impl Keeper {
                 }
                 None => VolumeReport { group: id, problem, ..facts(&holding) },
             };
-            self.reports.insert(id, plan::for_managers(orders.cluster, report));
+            self.reports.insert(id, plan::for_managers(orders.cluster, at_level(report, orders.level)));
         } else {
             self.reports.remove(&id);
         }
@@ -365,7 +374,8 @@ impl Keeper {
     /// would stop in vain.
     fn blocked_work(&self, orders: &Orders, record: &VolumeGroup) -> Option<(EntryId, Work)> {
         record.owner.filter(|owner| *owner == self.node)?;
-        let has_folders = !orders.volumes.get(record.id)?.in_place.is_empty();
+        let has_places = matches!(&record.phase, Phase::Restoring(restore) if !restore.places.is_empty());
+        let has_folders = has_places || !orders.volumes.get(record.id)?.in_place.is_empty();
         let began = match &record.phase {
             Phase::Copying(moving) => moving.began,
             // Managers have looked for standalone containers with real volumes.
@@ -454,6 +464,28 @@ impl Keeper {
         self.calls.spawn(async move { Ended::Changed(id, caught(call).await.and_then(|result| result)) }.boxed());
     }
 
+    /// Tells each round which groups may still make their copies. No group waits for one that is stuck.
+    fn gather_rounds(&mut self, orders: &Orders) {
+        let mut expected: BTreeMap<_, BTreeSet<GroupId>> = BTreeMap::new();
+        for volume in orders.volumes.iter().filter(|volume| volume.group.owner == Some(self.node)) {
+            let group = &volume.group;
+            let Some((key, run)) = jobs::round_of(volume).zip(group.backup.running.as_ref()) else { continue };
+            let job = Job::BackupCopy { to: run.node, run: run.entry };
+            let is_stuck =
+                self.reports.get(&group.id).is_some_and(|own| !own.problem.is_empty() || !own.doubt.is_empty());
+            let has_ended = self.groups.get(&group.id).is_some_and(|state| state.has_ended(job));
+            if group.may_start() && !is_stuck && !has_ended && jobs::is_needed(job, group, &Holding::default()) {
+                expected.entry(key).or_default().insert(group.id);
+            }
+        }
+        for (_, round) in self.rounds.extract_if(.., |key, _| !expected.contains_key(key)) {
+            round.expect(BTreeSet::new());
+        }
+        for (key, groups) in expected {
+            self.rounds.entry(key).or_default().expect(groups);
+        }
+    }
+
     /// Starts jobs, those that have waited longest first, as far as the limit of transfers allows.
     fn start_jobs(&mut self, orders: &Orders, mut due: Vec<(Instant, GroupId, Job)>) {
         due.order();
@@ -477,11 +509,17 @@ impl Keeper {
             return false;
         }
         let drafts = || sends().filter(|(_, job)| matches!(job, Job::Draft { .. })).count();
+        // The copies of a round wait for each other, so they count once.
+        let turn = |(id, job): (GroupId, Job)| match job {
+            Job::BackupCopy { run, .. } if !self.rounds.is_empty() => Ok(run),
+            other => Err((id, other)),
+        };
+        let turns: BTreeSet<_> = sends().map(turn).collect();
         match job {
             Job::LastPass { .. } => true,
             // Drafts may take hours, and must not hold up all standbys.
             Job::Draft { .. } if drafts() + 1 >= TRANSFERS_MAX => false,
-            _ => sends().count() < TRANSFERS_MAX,
+            _ => turns.len() < TRANSFERS_MAX || turns.contains(&turn((id, job))),
         }
     }
 
@@ -504,7 +542,10 @@ impl Keeper {
             label = CopyLabel { id: mark.sent, at: at.after(heard.elapsed()), wall: self.clock.wall(), ..label };
         }
         let (sender, progress) = watch::channel(Progress::default());
-        let attempt = Start { host: &self.host, orders: volume, tasks: &orders.tasks, label }.attempt(job, sender);
+        let round = jobs::round_of(volume).filter(|_| matches!(job, Job::BackupCopy { .. }));
+        let seat = round.and_then(|key| self.rounds.get(&key)?.seat(id));
+        let start = Start { host: &self.host, orders: volume, tasks: &orders.tasks, label, level: orders.level };
+        let attempt = start.attempt(job, seat, sender);
         self.run_job(id, state, job, attempt, progress);
     }
 
@@ -694,8 +735,10 @@ impl Keeper {
                 }
                 match (job, &ending) {
                     (_, Some(Ok(Achieved::Measured(size)))) => state.note_size(*size),
-                    (Job::BackupCopy { run, .. }, Some(Ok(Achieved::HookFailed(why)))) => {
-                        state.hook_error = Some((run, why.clone()));
+                    (Job::BackupCopy { run, .. }, Some(Ok(Achieved::Copied(copied)))) => {
+                        state.hook_error = copied.hook_error.clone().map(|why| (run, why));
+                        let folders = Some(copied.folders.clone()).filter(|folders| !folders.is_empty());
+                        state.folders = folders.map(|folders| SeenFolders { run, folders });
                     }
                     (_, Some(Err(error))) => tracing::debug!(group = %id, ?job, %error, "work on volumes failed"),
                     _ => {}

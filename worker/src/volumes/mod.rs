@@ -6,6 +6,7 @@ mod host;
 pub use host::*;
 
 mod plan;
+mod round;
 
 mod keeper;
 pub(crate) use keeper::Keeper;
@@ -15,3 +16,4 @@ pub(crate) use channels::{Channels, Outbox, Reports};
 
 mod group;
 mod jobs;
+pub use round::{RoundStep, Seat};

@@ -42,6 +42,11 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
         specs = volumes::last_specs(client, project, &all, &args.services).await?;
         has_own_files = project.has_files_of_stack(client).await?;
     }
+    let has_volumes =
+        services.iter().any(|service| !volumes::declared_in(&project.name, &[(*service.spec).clone()]).is_empty());
+    if args.volumes && has_volumes && !access::rights(client).await?.is_admin() {
+        return Err(Error::Denied("only admins can remove volumes; leave out --volumes, or ask an admin".into()));
+    }
     stop_in_order(client, project, &services, args).await?;
     if is_whole {
         stack::rm(client, crate::args::stack::Rm { detach: false, forget: false, stacks: vec![project.name.clone()] })

@@ -11,6 +11,7 @@ use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::stack::{FolderState, StackEdit, StackRecord, StackVerb};
 use tonic::Code;
 
+use super::operation::{self, ROUND_CONTINUES, Until};
 use crate::args::cluster_volume::Waiting;
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack_data::{Backup, Data, Move};
@@ -19,7 +20,7 @@ use crate::commands::volume::cluster_volume;
 use crate::commands::{access, check_nodes};
 use crate::errors::{Error, Result};
 use crate::listing::ListArgs;
-use crate::output::{note, out};
+use crate::output::{is_for_person, note, out};
 use crate::progress::volume::Goal;
 use crate::render;
 use crate::volume_wait::{patiently, until};
@@ -37,6 +38,11 @@ pub struct StackData {
     pub has_lost_home: bool,
     /// One volume of each deleted group that a restore brings back.
     pub removed: Vec<String>,
+    /// The managers back up, restore and move whole stacks. Otherwise, this client does that group by group.
+    pub has_operations: bool,
+    pub round: Vec<pb::RoundProgress>,
+    /// Why a move does not change the stack's home; empty = it does.
+    why_home_stays: String,
 }
 
 impl StackData {
@@ -51,7 +57,9 @@ impl StackData {
         let has_row = |name: &String| view.rows.iter().any(|row| row.volume == *name && row.no_backup.is_empty());
         let removed = view.removed.iter().filter(|group| !group.volumes.iter().any(has_row));
         let removed = removed.filter_map(|group| group.volumes.first().cloned()).collect();
-        Ok(Self { has_lost_home: record.home.is_some() && view.home.is_empty(), record, rows: view.rows, removed })
+        let has_lost_home = record.home.is_some() && view.home.is_empty();
+        let pb::StackDataView { rows, has_operations, round, why_home_stays, .. } = view;
+        Ok(Self { record, rows, has_lost_home, removed, has_operations, round, why_home_stays })
     }
 
     /// Returns one row of each group that has a backup target.
@@ -131,17 +139,25 @@ async fn managed(client: &Client, stack: &str) -> Result<StackData> {
 async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Result<()> {
     let (wait, mut failed) = (Waiting { detach: false, quiet: true, timeout: flags.timeout }, Vec::new());
     let (data, is_admin) = (managed(client, stack).await?, access::rights(client).await?.is_admin());
-    for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
+    let unsaved = Vec::from_iter(data.protected().into_iter().filter(|row| row.backed_up == 0));
+    for row in &unsaved {
         if !flags.quiet {
             note(&format!("Backing up {}\n", row.name));
         }
         // Only admins start backups. The leader makes the first ones in any case.
-        let result = if is_admin {
-            first_backup(client, &row.volume, &wait).await
-        } else {
-            await_first_backup(client, &row.volume, &wait).await
+        let result = match (is_admin, data.has_operations) {
+            (true, true) => await_running_backup(client, &row.volume, &wait).await,
+            (true, false) => first_backup(client, &row.volume, &wait).await,
+            (false, _) => await_first_backup(client, &row.volume, &wait).await,
         };
         failed.extend(result.err());
+    }
+    if is_admin && data.has_operations && failed.is_empty() && !unsaved.is_empty() {
+        let now = StackData::read(client, stack).await?;
+        if now.protected().iter().any(|row| row.backed_up == 0) {
+            let round = operation::back_up(client, &now, u64::MAX, (&wait, Until::Stored));
+            failed.extend(patiently(round, wait.timeout, ROUND_CONTINUES).await.err());
+        }
     }
     if is_admin {
         save_cluster(client, &data.record.backup, flags.quiet).await;
@@ -158,18 +174,33 @@ pub async fn after_deploy(
     names_target: bool,
     flags: &WaitFlags,
 ) -> Result<()> {
-    let data = protected_data(client, stack, specs).await?;
+    let wait = Waiting { detach: false, quiet: true, timeout: flags.timeout };
+    let Some(data) = readable_data(client, stack, specs).await? else { return Ok(()) };
+    operation::await_folders(client, &data, &wait).await?;
+    if data.record.backup.is_empty() || data.protected().is_empty() {
+        return Ok(());
+    }
+    for row in data.rows.iter().filter(|_| data.predates_its_images()) {
+        if let Some(text) = rswarm_client::volume::inexact(&row.changed) {
+            note(&format!("warning: {} was saved before this upgrade, but {text}\n", row.name));
+        }
+    }
     // A restore would not run the jobs again that may have migrated the data.
     if specs.iter().any(|spec| spec.mode.is_job())
-        && data.as_ref().is_some_and(StackData::predates_its_images)
+        && data.predates_its_images()
         && access::rights(client).await?.is_admin()
     {
         if !flags.quiet {
             note("Backing up the data of the new version\n");
         }
-        return back_up_all(client, stack, &Waiting { detach: false, quiet: true, timeout: flags.timeout }).await;
+        if data.has_operations && is_for_person() {
+            let saved = data.record.save_points.last().map_or(0, |point| point.asked);
+            let round = operation::back_up(client, &data, saved, (&wait, Until::Paused));
+            return patiently(round, wait.timeout, ROUND_CONTINUES).await;
+        }
+        return back_up_all(client, stack, data.record.save_points.last().map_or(0, |point| point.asked), &wait).await;
     }
-    let has_new_data = data.is_some_and(|data| data.protected().iter().any(|row| row.backed_up == 0));
+    let has_new_data = data.protected().iter().any(|row| row.backed_up == 0);
     let has_database = specs.iter().flat_map(|spec| &spec.task.container.mounts).any(Mount::is_at_database_folder);
     if has_new_data && has_database && access::rights(client).await?.is_admin() {
         let continues = "the cluster makes the first backups; watch them: rswarm volume ls --cluster";
@@ -193,8 +224,8 @@ async fn await_initialised(client: &Client, stack: &str) -> Result<()> {
     watch::until(Some(INITIALISED_WITHIN), look).await.map(drop)
 }
 
-/// Returns the data of a stack with a backup target, if the caller may read it.
-async fn protected_data(client: &Client, stack: &str, specs: &[ServiceSpec]) -> Result<Option<StackData>> {
+/// Returns the data of a stack, if the caller may read it.
+async fn readable_data(client: &Client, stack: &str, specs: &[ServiceSpec]) -> Result<Option<StackData>> {
     let may_have_data = specs.iter().any(|spec| spec.is_compose() || !spec.task.container.mounts.is_empty());
     if !may_have_data {
         return Ok(None);
@@ -209,13 +240,17 @@ async fn protected_data(client: &Client, stack: &str, specs: &[ServiceSpec]) -> 
         }
         answer => StackData::of(answer.map_err(|status| client.explain(status))?)?,
     };
-    Ok(Some(data).filter(|data| !data.record.backup.is_empty() && !data.protected().is_empty()))
+    Ok(Some(data))
+}
+
+async fn await_running_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<()> {
+    let before = cluster_volume::record(client, volume).await?;
+    let idle = until(client, volume, &Goal::NoBackup, &before, wait.quiet);
+    patiently(idle, wait.timeout, "the backup continues; watch it: rswarm volume ls --cluster").await.map(drop)
 }
 
 async fn first_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<()> {
-    let before = cluster_volume::record(client, volume).await?;
-    let idle = until(client, volume, &Goal::NoBackup, &before, wait.quiet);
-    patiently(idle, wait.timeout, "the backup continues; watch it: rswarm volume ls --cluster").await?;
+    await_running_backup(client, volume, wait).await?;
     let group = cluster_volume::record(client, volume).await?;
     if group.backup.last_success.is_some_and(|last| last.entry >= group.extended) {
         return Ok(());
@@ -236,7 +271,7 @@ pub async fn backup(client: &Client, args: &Backup) -> Result<()> {
     if args.skip {
         return edit(client, &args.stack, StackVerb::SkipSavePoint, Vec::new()).await;
     }
-    back_up_all(client, &args.stack, &args.wait).await
+    back_up_all(client, &args.stack, u64::MAX, &args.wait).await
 }
 
 /// After a total loss, only the backup of the cluster tells which data and which images belong to a stack.
@@ -253,15 +288,24 @@ async fn save_cluster(client: &Client, target: &str, is_quiet: bool) {
     }
 }
 
-pub async fn back_up_all(client: &Client, stack: &str, wait: &Waiting) -> Result<()> {
+/// Backs up a stack and the cluster. A round for which somebody has asked after the log index `after` is enough.
+pub async fn back_up_all(client: &Client, stack: &str, after: u64, wait: &Waiting) -> Result<()> {
     let (data, mut failed) = (managed(client, stack).await?, Vec::new());
     data.check_protected()?;
-    for row in data.protected() {
-        failed.extend(cluster_volume::back_up(client, &row.volume, wait).await.err());
-    }
-    if !wait.detach {
-        save_cluster(client, &data.record.backup, wait.quiet).await;
-    }
+    let saving = async {
+        if data.has_operations {
+            failed.extend(operation::back_up(client, &data, after, (wait, Until::Stored)).await.err());
+        }
+        for row in data.protected().into_iter().filter(|_| !data.has_operations) {
+            failed.extend(cluster_volume::back_up(client, &row.volume, wait).await.err());
+        }
+        if !wait.detach {
+            save_cluster(client, &data.record.backup, wait.quiet).await;
+        }
+        Ok(())
+    };
+    // Below level 7, each backup has the whole limit.
+    patiently(saving, wait.timeout.filter(|_| data.has_operations), ROUND_CONTINUES).await?;
     show(client, stack, &ListArgs::default()).await?;
     Error::gather(failed)
 }
@@ -283,6 +327,17 @@ pub async fn move_to(client: &Client, args: &Move) -> Result<()> {
     let volumes: Vec<&String> = away.iter().map(|row| &row.volume).filter(|volume| !volume.is_empty()).collect();
     if !volumes.is_empty() {
         edit(client, stack, StackVerb::ManageFolders, Vec::new()).await?;
+    }
+    if data.has_operations {
+        let moving =
+            pb::stack_data_request::Move { node: node.id.to_string(), volumes: volumes.into_iter().cloned().collect() };
+        let answer = operation::request(client, stack, pb::stack_data_request::Action::MoveTo(moving)).await?;
+        operation::finish(client, stack, answer.version, &args.wait).await?;
+        let now = StackData::read(client, stack).await?;
+        if !args.wait.detach && now.record.home != Some(node.id) && !now.why_home_stays.is_empty() {
+            note(&format!("note: {}\n", now.why_home_stays));
+        }
+        return show(client, stack, &ListArgs::default()).await;
     }
     // Nothing moves unless everything can.
     let action = Action::BeginMove(request::Move { node: node.id.to_string(), limit: 0 });
@@ -335,7 +390,7 @@ pub async fn convert(client: &Client, stack: &str, path: &Path, wait: &WaitFlags
         return Ok(());
     }
     edit(client, stack, StackVerb::ManageFolders, vec![path]).await?;
-    let Some(folder) = folder else { return Ok(()) };
+    let Some(folder) = folder.filter(|folder| folder.state != FolderState::Away) else { return Ok(()) };
     let volume = record.volume_of(folder);
     let before = cluster_volume::record(client, &volume).await?;
     note(&format!("Copying {} to volume {volume}\n", folder.source));

@@ -37,8 +37,11 @@ pub async fn history(client: &Client, args: History) -> Result<()> {
 }
 
 pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
-    let mut restores =
-        if args.with_data { Some(Restores::of_deploy(client, &args.stack, args.to).await?) } else { None };
+    let mut skipped_volumes = args.skip_volume.clone();
+    let mut restores = match args.with_data {
+        true => Some(Restores::of_deploy(client, &args.stack, args.to, &mut skipped_volumes).await?),
+        false => None,
+    };
     let to = restores.as_ref().map_or(args.to.unwrap_or(0), |restores| restores.point.deploy);
     let request = StackRollback {
         name: args.stack.clone(),
@@ -46,7 +49,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         basis: String::new(),
         accept_data: args.consent.accept_data.clone(),
         with_data: args.with_data,
-        skipped_volumes: args.skip_volume.clone(),
+        skipped_volumes,
     };
     if let Some(restores) = &mut restores {
         // A refusal must come before any task is held.
@@ -57,6 +60,9 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         let plan = client.daemon().plan_stack_rollback(&request).await.map_err(|status| client.explain(status))?;
         note(&format!("Stack {} would return to deploy {}\n", args.stack, plan.restores));
         return diff::print(client, plan).await.map(drop);
+    }
+    if let Some(restores) = restores.as_ref().filter(|own| own.data.has_operations) {
+        return roll_back_with_data(client, restores, &request, &args.wait).await;
     }
     let mut summary = None;
     if !args.with_data && (can_ask() || summary::is_wanted(&args.wait)) {
@@ -107,7 +113,37 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     errors.extend(running.err());
     // The latest backups may have the rejected data, also if a service has failed.
     if restores.is_some_and(|restores| restores.has_target()) {
-        errors.extend(super::data::back_up_all(client, &args.stack, &wait).await.err());
+        errors.extend(super::data::back_up_all(client, &args.stack, u64::MAX, &wait).await.err());
+    }
+    Error::gather(errors)
+}
+
+/// Has the managers roll a stack back together with its data, and watches them.
+async fn roll_back_with_data(
+    client: &Client,
+    restores: &Restores,
+    request: &StackRollback,
+    flags: &WaitFlags,
+) -> Result<()> {
+    let (stack, answer) = (&request.name, restores.begin(client, Some(request)).await?);
+    line(&format!("Rolling back stack {stack} to deploy {}", request.to))?;
+    tell(&answer)?;
+    let WaitFlags { detach, quiet, timeout, .. } = *flags;
+    let wait = crate::args::cluster_volume::Waiting { detach, quiet, timeout };
+    super::operation::finish(client, stack, answer.version, &wait).await?;
+    if detach {
+        return Ok(());
+    }
+    let (mut awaited, mut specs) = present(client, stack).await?;
+    specs.retain(|spec| !spec.is_one_off());
+    awaited.retain(|own| specs.iter().any(|spec| spec.name == own.name));
+    let mut errors = match edge::converge(client, &awaited, &specs, flags).await {
+        Ok(false) => return Ok(()),
+        running => Vec::from_iter(running.err()),
+    };
+    // The latest backups may have the rejected data, also if a service has failed.
+    if restores.has_target() {
+        errors.extend(super::data::back_up_all(client, stack, answer.version, &wait).await.err());
     }
     Error::gather(errors)
 }

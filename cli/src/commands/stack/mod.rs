@@ -12,6 +12,7 @@ pub(super) mod history;
 pub(super) mod home;
 pub(super) mod list;
 mod networks;
+mod operation;
 pub(super) mod prepare;
 pub(super) mod remove;
 pub(super) mod restore;

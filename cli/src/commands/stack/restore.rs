@@ -1,6 +1,7 @@
 //! The command `stack restore`, and the data of `stack rollback --with-data`.
 //!
-//! No task of the stack starts until all its restores have ended, so no program sees old and new data together.
+//! This client chooses the backups. From feature level 7 on, the managers do the rest. Below it, the client holds the
+//! stack's tasks until all its restores have ended, so that no program sees old and new data together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use futures::future::try_join_all;
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
-use rswarm_types::history::Deploy;
+use rswarm_types::history::{Deploy, StackRollback};
 use rswarm_types::limits::{COPY_RESERVE_PERCENT, NEW_VOLUME_MS};
 use rswarm_types::parse::ImageName;
 use rswarm_types::spec::ServiceSpec;
@@ -16,8 +17,8 @@ use rswarm_types::stack::{SavePoint, SavedGroup, StackRecord, StackVerb};
 use rswarm_types::volume::{Origin, Phase};
 use rswarm_types::{NodeId, TimestampMs};
 
-use super::data;
 use super::data::StackData;
+use super::{data, operation};
 use crate::args::cluster_volume::Waiting;
 use crate::args::stack_data::Restore;
 use crate::client::Client;
@@ -37,6 +38,8 @@ pub struct Restores {
     pub point: SavePoint,
     /// One volume of each group, with its backup.
     wanted: Vec<(String, request::Restore)>,
+    /// The node that replaces a lost home.
+    home: Option<NodeId>,
 }
 
 pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
@@ -45,12 +48,17 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
     }
     let at = args.at.as_deref().map(|text| logs::past_moment("--at", text, Timestamp::now())).transpose()?;
     let mut restores = match args.deploy {
-        Some(_) => Restores::of_deploy(client, &args.stack, args.deploy).await?,
+        Some(_) => Restores::of_deploy(client, &args.stack, args.deploy, &mut []).await?,
         None => Restores::at(client, &args.stack, at.map(|at| at / NS_PER_MS)).await?,
     };
     restores.check(client, args.dry_run).await.inspect_err(|_| name_removed(&restores.data))?;
     if args.dry_run {
         return Ok(());
+    }
+    if restores.data.has_operations {
+        let answer = restores.begin(client, None).await.inspect_err(|_| name_removed(&restores.data))?;
+        operation::finish(client, &args.stack, answer.version, &args.wait).await?;
+        return line(&args.stack);
     }
     restores.hold_tasks(client).await?;
     let result = restores.begin_and_wait(client, &args.wait).await;
@@ -71,6 +79,9 @@ fn name_removed(data: &StackData) {
 
 async fn cancel(client: &Client, stack: &str) -> Result<()> {
     let data = StackData::read(client, stack).await?;
+    if data.record.operation.is_some() {
+        operation::request(client, stack, pb::stack_data_request::Action::Cancel(pb::Plain {})).await?;
+    }
     for volume in &data.record.restoring {
         if matches!(cluster_volume::record(client, volume).await?.phase, Phase::Restoring(_)) {
             cluster_volume::begin(client, volume, Action::Cancel(Plain {})).await?;
@@ -97,7 +108,15 @@ async fn give_up(client: &Client, data: &StackData) -> Result<()> {
 impl Restores {
     /// Chooses the latest backups that are not newer than a wall time.
     async fn at(client: &Client, stack: &str, at: Option<u64>) -> Result<Self> {
-        let data = StackData::read(client, stack).await?;
+        let mut data = StackData::read(client, stack).await?;
+        // The latest backups are from before the migration, whose own round is about to end.
+        if at.is_none() && data.predates_its_images() && data.round.iter().any(|own| own.is_due) {
+            let wait = Waiting { quiet: true, ..Waiting::default() };
+            if let Err(error) = operation::back_up(client, &data, 0, (&wait, operation::Until::Stored)).await {
+                note(&format!("warning: {error}\n"));
+            }
+            data = StackData::read(client, stack).await?;
+        }
         check_not_returning(client, &data, at.is_some()).await.inspect_err(|_| name_removed(&data))?;
         if data.removed.is_empty() {
             if data.protected().is_empty() && !data.record.backup.is_empty() {
@@ -137,12 +156,16 @@ impl Restores {
         if wanted.is_empty() {
             return Err(Error::Conflict(format!("stack {stack} has no backup from that time or before")));
         }
-        Ok(Self { data, point: SavePoint::default(), wanted })
+        Ok(Self { data, point: SavePoint::default(), wanted, home: None })
     }
 
-    /// Chooses the save point of a deploy; `None` = the latest one.
-    pub async fn of_deploy(client: &Client, stack: &str, number: Option<u64>) -> Result<Self> {
+    /// Chooses the save point of a deploy; `None` = the latest one. The `skipped` items get the names of their volumes.
+    pub async fn of_deploy(client: &Client, stack: &str, number: Option<u64>, skipped: &mut [String]) -> Result<Self> {
         let data = StackData::read(client, stack).await?;
+        for name in skipped.iter_mut() {
+            let is_named = |row: &&pb::StackDataRow| !row.volume.is_empty() && row.name == name.trim_end_matches('/');
+            *name = data.rows.iter().find(is_named).map_or_else(|| name.clone(), |row| row.volume.clone());
+        }
         let complete = || data.record.save_points.iter().filter(|point| !point.backups.is_empty() && point.deploy > 0);
         // An older save point would silently undo more than the last change of an image.
         let latest = data.record.save_points.last().map(|point| point.deploy);
@@ -206,26 +229,29 @@ impl Restores {
                 "That was before the first step of the upgrade, such as a one-off job. For the data from after it: rswarm stack restore --at {time} {stack}\n"
             ));
         }
-        let wanted = restores_of(client, &point).await?;
-        Ok(Self { data, point, wanted })
+        let wanted = match data.has_operations {
+            true => rswarm_client::restore::of_save_point(&point, skipped),
+            false => restores_of(client, &point).await?,
+        };
+        Ok(Self { data, point, wanted, home: None })
     }
 
     /// Fails unless all restores can begin, and names the data that they leave out. Only a dry run prints the plan.
     pub async fn check(&mut self, client: &Client, prints_plan: bool) -> Result<()> {
-        self.secure_home(client, prints_plan).await?;
+        self.home = self.secure_home(client, prints_plan).await?;
         let client = &client.waiting_for("looking for the data to restore".into());
         let (mut arriving, mut refusals) = (BTreeMap::new(), Vec::new());
         for (volume, wanted) in &mut self.wanted {
             wanted.keeps_node = true;
-            let notes = match cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await {
-                Err(refusal @ Error::Conflict(_)) => {
-                    refusals.push(refusal);
-                    continue;
+            // The managers check an operation as a whole.
+            if !self.data.has_operations {
+                match cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await {
+                    Err(refusal @ Error::Conflict(_)) => {
+                        refusals.push(refusal);
+                        continue;
+                    }
+                    notes => notes?.iter().filter(|_| prints_plan).try_for_each(|text| line(text))?,
                 }
-                answer => answer?,
-            };
-            if prints_plan {
-                notes.iter().try_for_each(|text| line(text))?;
             }
             if is_backed_up_elsewhere(client, volume, &wanted.target).await?
                 && let Some(owner) = cluster_volume::record(client, volume).await?.owner
@@ -234,6 +260,12 @@ impl Restores {
             }
         }
         Error::gather(refusals)?;
+        if self.data.has_operations && prints_plan {
+            operation::try_out(client, &self.data.record.name, self.action(None))
+                .await?
+                .iter()
+                .try_for_each(|text| line(text))?;
+        }
         for (owner, bytes) in arriving {
             check_room(client, owner, bytes).await?;
         }
@@ -242,7 +274,7 @@ impl Restores {
             rows.iter().filter(|row| self.wanted.iter().any(|(volume, _)| *volume == row.volume)).collect();
         for row in rows
             .iter()
-            .filter(|row| !row.is_travelling_file)
+            .filter(|row| !row.is_travelling_file && !self.data.record.left_out.contains(&row.volume))
             .filter(|row| restored.iter().all(|own| own != row && (own.group.is_empty() || own.group != row.group)))
         {
             note(&format!("warning: {} is not a part of this restore, and stays as it is\n", row.name));
@@ -250,21 +282,33 @@ impl Restores {
         Ok(())
     }
 
-    /// Replaces a home that was removed. Fails if the home is down, and the restored data is of no use without it.
-    async fn secure_home(&self, client: &Client, is_dry_run: bool) -> Result<()> {
+    /// Hands the restores to the managers.
+    pub async fn begin(&self, client: &Client, rollback: Option<&StackRollback>) -> Result<pb::StackAnswer> {
+        let client = client.waiting_for("looking for the data to restore".into());
+        operation::request(&client, &self.data.record.name, self.action(rollback)).await
+    }
+
+    fn action(&self, rollback: Option<&StackRollback>) -> pb::stack_data_request::Action {
+        rswarm_client::restore::action(&self.wanted, rollback, self.home)
+    }
+
+    /// Returns the node that replaces a home that was removed. Fails if the home is down, and the restored data is of no
+    /// use without it.
+    async fn secure_home(&self, client: &Client, is_dry_run: bool) -> Result<Option<NodeId>> {
         let StackData { record, rows, has_lost_home, .. } = &self.data;
-        let Some(home) = record.home.filter(|_| record.uses_home || *has_lost_home) else { return Ok(()) };
+        let Some(home) = record.home.filter(|_| record.uses_home || *has_lost_home) else { return Ok(None) };
         let (stack, services) = (&record.name, crate::commands::services_of_stack(client, &record.name).await?);
         let tied = services.iter().find_map(|view| tied_to_home(&view.service.spec, rows));
         if *has_lost_home {
             // A restore leaves data on the node that has it, so its service needs the home there.
             let place = tied.map(|row| row.node.as_str()).filter(|node| !node.is_empty()).unwrap_or("self");
             let node = crate::commands::node::node_named(client, place).await?.node;
-            if !is_dry_run {
+            if !is_dry_run && !self.data.has_operations {
                 data::set_home(client, stack, node.id).await?;
             }
             let verb = if is_dry_run { "would be" } else { "is" };
             note(&format!("{} {verb} the new home of stack {stack}\n", node.display_name()));
+            return Ok(Some(node.id));
         } else if let Some(row) = tied {
             let node = crate::commands::node::node_named(client, &home.to_string()).await?.node;
             if node.is_lost() {
@@ -276,7 +320,7 @@ impl Restores {
                 )));
             }
         }
-        Ok(())
+        Ok(None)
     }
 
     pub fn has_target(&self) -> bool {

@@ -199,6 +199,9 @@ pub async fn backups(client: &Client, args: Backups) -> Result<()> {
     if !found.damage.is_empty() {
         return Err(Error::Failed(format!("the backups did not pass the verification: {}", found.damage)));
     }
+    if !found.unreadable.is_empty() {
+        return Err(Error::Failed(found.unreadable));
+    }
     if verify {
         note("restic has read all data and found no errors\n");
     }

@@ -152,7 +152,14 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
         Goal::Released
     } else if let Some(node) = args.confirm.clone() {
         begin(client, name, Action::Confirm(request::Confirm { node })).await?;
-        Goal::Running
+        finish(client, name, Goal::Running, &before, &Waiting::default()).await?;
+        // A node that is told to take a folder as it is may find nothing there.
+        return match record(client, name).await?.outcome.filter(|new| Some(new) != before.outcome.as_ref()) {
+            Some(outcome) if !outcome.is_success => {
+                Err(Error::Failed(format!("cannot confirm volume {name}: {}", outcome.message)))
+            }
+            _ => line(name),
+        };
     } else {
         retry_stale(async || {
             let volume = volume_named(client, name).await?;
@@ -247,6 +254,7 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
         // The cluster may find a volume's data while the other restores begin.
         only_if_missing: args.volume.is_none(),
         keeps_node: false,
+        skipped: Vec::new(),
     };
     let name = match args.volume {
         Some(name) => name,

@@ -147,7 +147,7 @@ impl Simulated {
         api.update_payload(request(update, is_deployer)).await.map(|_| Vec::new())
     }
 
-    async fn set_availability(&self, name: &str, availability: Availability) -> Said {
+    pub(super) async fn set_availability(&self, name: &str, availability: Availability) -> Said {
         let Node { mut spec, meta, .. } = self.node(name).await?;
         spec.availability = availability;
         let update =
@@ -155,7 +155,7 @@ impl Simulated {
         self.api()?.update_node(request(update, false)).await.map(|_| Vec::new())
     }
 
-    async fn change_volume(&self, name: &str, action: volume::Action) -> Said {
+    pub(super) async fn change_volume(&self, name: &str, action: volume::Action) -> Said {
         let change = pb::ChangeVolumeRequest { name: name.into(), is_dry_run: false, action: Some(action) };
         Ok(self.api()?.change_volume(request(change, false)).await?.into_inner().notes)
     }

@@ -18,10 +18,10 @@ use crate::sequences::{Deploy, File, TARGET, Typed, Way};
 const FILE_NAME: &str = "compose.yml";
 
 /// The command line on the host with the projects.
-struct CommandLine<'a> {
-    stage: &'a Simulated,
+pub(super) struct CommandLine<'a> {
+    pub stage: &'a Simulated,
     /// An admin deploys a folder, so the stack's home may mount that very folder.
-    is_local: bool,
+    pub is_local: bool,
 }
 
 impl Caller for CommandLine<'_> {
@@ -35,7 +35,7 @@ impl Caller for CommandLine<'_> {
     /// Each project has a parent folder of its own, in which it stays when it is renamed.
     fn origin(&self, folder: &Path) -> rswarm_types::stack::ProjectOrigin {
         let [folder, identity] = [folder, folder.parent().unwrap_or(folder)].map(|path| path.display().to_string());
-        rswarm_types::stack::ProjectOrigin { host: format!("{:?}", self.stage.desk().id), folder, identity }
+        rswarm_types::stack::ProjectOrigin { host: self.stage.desk().description().hostname, folder, identity }
     }
 
     fn pack(&self, _: &Path, _: &[PathBuf]) -> io::Result<Vec<u8>> {

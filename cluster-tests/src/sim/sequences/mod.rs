@@ -1,5 +1,6 @@
 //! Plays an administrator's script in the simulator. The clients' `prepare` and the managers' control API are real.
 
+pub mod backups;
 mod calls;
 mod deploy;
 mod hosts;
@@ -55,19 +56,7 @@ struct Simulated {
 }
 
 pub async fn run(cluster: &Arc<Cluster>, script: &Script) -> Played {
-    let (witness, trace) = (cluster.witness.clone(), cluster.network.trace().clone());
-    let storage = Storage::new(cluster.hosts.iter().map(|host| host.id), cluster.dice.fork(), witness, trace);
-    let registry = Registry::default();
-    for host in &cluster.hosts {
-        host.kernel.attach(storage.clone());
-        host.kernel.use_registry(registry.clone());
-        host.kernel.linger(STOP_TAKES);
-    }
-    cluster.form_of(cluster.hosts.len() - 1).await;
-    let credentials = credentials(cluster).expect("a certificate");
-    let stage = Simulated { cluster: Arc::clone(cluster), storage, registry, credentials, rows: Arc::default() };
-    stage.admit_deployer().await.expect("a new cluster accepts a token");
-    stage.create_target().await.expect("a new cluster accepts a backup target");
+    let stage = Simulated::form(cluster, cluster.hosts.len() - 1).await;
     let writing = async {
         loop {
             sleep(ROW_EVERY).await;
@@ -118,6 +107,24 @@ fn read<T: Wire>(message: Option<T::Pb>) -> T {
 }
 
 impl Simulated {
+    /// Forms a cluster of the first hosts, with a deployer and a backup target.
+    async fn form(cluster: &Arc<Cluster>, hosts: usize) -> Self {
+        let (witness, trace) = (cluster.witness.clone(), cluster.network.trace().clone());
+        let storage = Storage::new(cluster.hosts.iter().map(|host| host.id), cluster.dice.fork(), witness, trace);
+        let registry = Registry::default();
+        for host in &cluster.hosts {
+            host.kernel.attach(storage.clone());
+            host.kernel.use_registry(registry.clone());
+            host.kernel.linger(STOP_TAKES);
+        }
+        cluster.form_of(hosts).await;
+        let credentials = credentials(cluster).expect("a certificate");
+        let stage = Self { cluster: Arc::clone(cluster), storage, registry, credentials, rows: Arc::default() };
+        stage.admit_deployer().await.expect("a new cluster accepts a token");
+        stage.create_target().await.expect("a new cluster accepts a backup target");
+        stage
+    }
+
     fn host(&self, name: &str) -> &Arc<Host> {
         self.cluster.hosts.iter().find(|host| host.name == name).expect("a host of the script")
     }
@@ -250,7 +257,7 @@ impl NodeCalls for Simulated {
             }
             (Some(_), What::Repository(order)) => {
                 let backups = self.storage.backups(&order.access.unwrap_or_default().path);
-                Ok(pb::StoredBackupList { backups, damage: String::new() }.encode_to_vec())
+                Ok(pb::StoredBackupList { backups, ..Default::default() }.encode_to_vec())
             }
             (Some(_), What::ResolveImage(order)) => {
                 let reference = format!("{}@{}", order.image, self.registry.look_up()?);

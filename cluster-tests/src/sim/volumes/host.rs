@@ -1,6 +1,7 @@
 //! A daemon's access to the simulated disk of its host.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,10 +11,13 @@ use rswarm_api::pb::StoredBackup;
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::volume::MarkRole;
 use rswarm_types::volume::{
-    BackupResult, BackupSettings, CopyId, EntryId, KeptCopy, Mark, Progress, Restore, RestoreSource, VolumeOrders,
+    BackupResult, BackupSettings, CopyId, EntryId, KeptCopy, Mark, Place, Progress, Restore, RestoreSource,
+    VolumeOrders,
 };
 use rswarm_types::{Bytes, GroupId, KeptId, NodeId, TaskId};
-use rswarm_worker::volumes::{Holding, Leftover, Offer, Source, Transfer, TransferError, TransferKind, VolumeHost};
+use rswarm_worker::volumes::{
+    Copied, Holding, Leftover, Offer, RoundStep, Seat, Source, Transfer, TransferError, TransferKind, VolumeHost,
+};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -54,6 +58,7 @@ impl Storage {
         let mut disks = self.disks();
         let machine = disks.of(process.host);
         (machine.daemon, machine.open) = (Some((node, sender)), Default::default());
+        machine.paused.clear();
         let disk = Disk { storage: self.clone(), process };
         Arc::new(Access { disk, node, kernel, network, offers: Mutex::new(offers) })
     }
@@ -98,6 +103,18 @@ impl Access {
         }
     }
 
+    /// Takes the steps of a round up to its pause, in which the caller reads the volumes.
+    async fn pause<'a>(&'a self, seat: &Seat, volumes: &'a [String]) -> Paused<'a> {
+        for step in [RoundStep::Drafted, RoundStep::Listed, RoundStep::CaughtUp, RoundStep::Hooked] {
+            seat.reach(step).await;
+            self.disk.take_time(1, 20).await;
+        }
+        self.disk.storage.disks().of(self.disk.process.host).paused.extend_from_slice(volumes);
+        let paused = Paused(&self.disk, volumes);
+        seat.reach(RoundStep::Frozen).await;
+        paused
+    }
+
     /// Returns the content of a kept copy or a backup.
     fn stored(&self, source: &RestoreSource) -> Option<Contents> {
         match source {
@@ -112,7 +129,7 @@ impl Access {
                 Some(contents)
             }
             // `save_folders` adds the content when the tasks have stopped.
-            RestoreSource::Folder { .. } => Some(Contents::new()),
+            RestoreSource::Folder { .. } | RestoreSource::Volumes { .. } => Some(Contents::new()),
             // Only clusters below feature level 5 ask for this.
             RestoreSource::Backup { .. } => None,
         }
@@ -133,7 +150,31 @@ fn put_mark(folders: &mut Folders, mark: &Mark) {
     let is_placed = |name: &&String| mark.role != MarkRole::Standby && folders.volumes.contains_key(*name);
     let existing = mark.volumes.iter().filter(is_placed).cloned().collect();
     let group = folders.of(mark.group);
-    (group.mark, group.existing) = (Some(mark.clone()), existing);
+    let former = group.mark.replace(mark.clone()).map(|former| former.in_place).unwrap_or_default();
+    group.existing = existing;
+    folders.outdated.extend(former.into_iter().map(|folder| folder.path));
+    folders.outdated.retain(|path| mark.in_place.iter().all(|folder| folder.path != *path));
+}
+
+/// Returns the place with the reason, if a restore must leave its path untouched.
+fn refused(folders: &Folders, place: &Place) -> Option<Place> {
+    let path = &place.folder.path;
+    let why = match folders.volumes.get(path) {
+        _ if !place.is_arriving || folders.outdated.contains(path) => return None,
+        Some(rows) if !rows.is_empty() => "it has other content",
+        _ if folders.volumes.keys().any(|known| Path::new(known).starts_with(&place.project)) => return None,
+        _ => "the project's folder does not exist",
+    };
+    Some(Place { refusal: why.to_owned(), ..place.clone() })
+}
+
+/// Holds the writers of some volumes, until it is dropped.
+struct Paused<'a>(&'a Disk, &'a [String]);
+
+impl Drop for Paused<'_> {
+    fn drop(&mut self) {
+        self.0.storage.disks().of(self.0.process.host).paused.retain(|name| !self.1.contains(name));
+    }
 }
 
 impl VolumeHost for Access {
@@ -155,6 +196,7 @@ impl VolumeHost for Access {
                         kept: group.kept.iter().map(|kept| kept.0.clone()).collect(),
                         invalid_mark: group.mark.as_ref().filter(|_| is_gone).map(|mark| mark.entry),
                         stuck: None,
+                        refused: group.restored.iter().flat_map(|_| group.refused.clone()).collect(),
                     };
                     holdings.extend((holding != Holding::default()).then_some((*id, holding)));
                 }
@@ -200,6 +242,11 @@ impl VolumeHost for Access {
                 let old =
                     replaced.filter_map(|name| Some((name.clone(), folders.volumes.remove(&place(name))?))).collect();
                 self.set_aside(folders, mark.group, old, "replaced");
+                // A volume that has stood for a folder ends when the data is at that path.
+                let arriving = mark.in_place.iter().filter(|folder| new.contains_key(&folder.volume));
+                let mut former = folders.take(&Vec::from_iter(arriving.map(|folder| folder.volume.clone())));
+                former.retain(|name, rows| new.get(name) != Some(rows));
+                self.set_aside(folders, mark.group, former, "replaced");
                 let own = new.into_iter().filter(|(name, _)| mark.volumes.contains(name));
                 folders.volumes.extend(own.map(|(name, writes)| (place(&name), writes)));
                 put_mark(folders, mark);
@@ -321,16 +368,22 @@ impl VolumeHost for Access {
         &self,
         transfer: Transfer,
         progress: watch::Sender<Progress>,
-    ) -> BoxFuture<'_, Result<Option<String>, TransferError>> {
+    ) -> BoxFuture<'_, Result<Copied, TransferError>> {
         Box::pin(async move {
             let (storage, here) = (&self.disk.storage, self.disk.process.host);
             let broken = |why: &str| TransferError::Interrupted(why.to_owned());
             let is_draft = transfer.kind == TransferKind::Draft;
             progress.send_modify(|progress| progress.pass = 1);
             self.disk.take_time(20, if is_draft { 1_200 } else { 150 }).await;
+            let (mut label, mut paused) = (transfer.label, None);
+            if let Some(seat) = &transfer.seat {
+                paused = Some(self.pause(seat, &transfer.volumes).await);
+                label.wall = seat.instant(wall(&storage.trace));
+            }
             let contents = self.disk.read(|folders| folders.copy(&transfer.volumes)).map_err(TransferError::Failed)?;
+            drop(paused);
             let writes = (!is_draft).then_some(contents);
-            let parcel = Parcel { group: transfer.group, from: self.node, label: transfer.label, writes };
+            let parcel = Parcel { group: transfer.group, from: self.node, label, writes };
             let there = storage.disks().host_of(transfer.to).ok_or_else(|| broken("the receiver is unknown"))?;
             if !self.network.travel(here, there).await {
                 return Err(broken("the receiver is unreachable"));
@@ -348,7 +401,7 @@ impl VolumeHost for Access {
             let arrives = self.network.travel(there, here).await;
             self.disk.take_time(1, 5).await;
             let answer = answer.filter(|_| arrives).ok_or_else(|| broken("the connection broke"))?;
-            answer.map(|()| None).map_err(TransferError::Interrupted)
+            answer.map(|()| Copied::default()).map_err(TransferError::Interrupted)
         })
     }
 
@@ -382,8 +435,11 @@ impl VolumeHost for Access {
             self.disk.take_time(100, 1_200).await;
             let (entry, wall) =
                 (group.backup.running.as_ref().map(|run| run.entry).unwrap_or_default(), wall(&storage.trace));
-            let Some((_, contents)) = copy else {
-                return BackupResult { entry, wall, error: "this node has no copy".into(), ..BackupResult::default() };
+            let failed = |error: &str| BackupResult { entry, wall, error: error.into(), ..BackupResult::default() };
+            let (wall, contents) = match copy {
+                _ if storage.disks().is_target_failing => return failed("the target does not answer"),
+                Some((label, contents)) => (label.wall, contents),
+                None => return failed("this node has no copy"),
             };
             let backup = StoredBackup {
                 id: format!("{:032x}{:032x}", storage.dice.wide(), storage.dice.wide()),
@@ -411,7 +467,12 @@ impl VolumeHost for Access {
     ) -> BoxFuture<'a, Result<(), TransferError>> {
         Box::pin(async move {
             let change = |folders: &mut Folders| {
-                let converted = folders.copy(restore.converts().cloned().as_slice())?;
+                let mut names = Vec::from_iter(restore.converts().cloned());
+                if let RestoreSource::Volumes { takes_folders: false, .. } = restore.source {
+                    let taken = restore.places.iter().filter(|place| place.refusal.is_empty());
+                    names.extend(taken.map(|place| place.folder.volume.clone()));
+                }
+                let converted = folders.copy(&names)?;
                 let (_, restored) = folders.of(orders.group.id).restored.as_mut().ok_or("the restore is gone")?;
                 restored.extend(converted);
                 Ok(())
@@ -441,9 +502,15 @@ impl VolumeHost for Access {
             self.disk.take_time(100, 1_200).await;
             let writes =
                 self.stored(&restore.source).ok_or_else(|| TransferError::Failed("the source is gone".into()))?;
+            if self.disk.storage.disks().is_target_failing && writes.keys().any(|name| name.contains("_folder.")) {
+                self.disk.take_time(5_000, 6_000).await;
+                return Err(TransferError::Failed("the target does not answer".into()));
+            }
             writes.values().for_each(|volume| self.disk.storage.disks().history.note_restore(volume.clone()));
             let change = |folders: &mut Folders| {
-                folders.of(orders.group.id).restored = Some((restore.began, writes));
+                let refused = restore.places.iter().filter_map(|place| refused(folders, place)).collect();
+                let own = folders.of(orders.group.id);
+                (own.restored, own.refused) = (Some((restore.began, writes)), refused);
                 Ok(())
             };
             self.disk.change(change).await.map_err(TransferError::Failed)

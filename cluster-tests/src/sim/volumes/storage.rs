@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use rswarm_types::volume::{CopyLabel, EntryId, FolderInPlace, KeptCopy, Mark, MarkRole};
+use rswarm_types::volume::{CopyLabel, EntryId, FolderInPlace, KeptCopy, Mark, MarkRole, Place};
 use rswarm_types::{GroupId, NodeId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -34,6 +34,8 @@ pub(super) struct Disks {
     pub stacks: BTreeMap<String, String>,
     /// The content of the backup target, which outlives all hosts.
     pub backups: Vec<(rswarm_api::pb::StoredBackup, Contents)>,
+    /// The target takes no backups, and cannot deliver those of a project's folders.
+    pub is_target_failing: bool,
 }
 
 /// What one host has.
@@ -45,6 +47,8 @@ pub(super) struct Machine {
     /// Uptime at which the watchdog freezes the containers.
     pub leases: BTreeMap<String, Duration>,
     pub open: BTreeSet<GroupId>,
+    /// The volumes whose writers wait for the last pass of a copy.
+    pub paused: Vec<String>,
     /// The node of the last daemon, and its queue of offers.
     pub daemon: Option<(NodeId, mpsc::Sender<Delivery>)>,
 }
@@ -54,6 +58,8 @@ pub(super) struct Machine {
 pub(super) struct Folders {
     pub volumes: Contents,
     pub groups: BTreeMap<GroupId, GroupFolder>,
+    /// The paths whose data has left for a volume.
+    pub outdated: BTreeSet<String>,
 }
 
 /// Volumes by their names.
@@ -67,6 +73,8 @@ pub(super) struct GroupFolder {
     pub existing: BTreeSet<String>,
     pub copy: Option<(CopyLabel, Contents)>,
     pub restored: Option<(EntryId, Contents)>,
+    /// The paths that the restore leaves untouched.
+    pub refused: Vec<Place>,
     pub kept: Vec<(KeptCopy, Contents)>,
 }
 
@@ -186,8 +194,9 @@ impl Storage {
     pub fn is_frozen(&self, host: HostId, source: &str) -> bool {
         let uptime = self.uptime(host);
         let mut disks = self.disks();
-        let Machine { folders, leases, .. } = disks.of(host);
-        leases.get(folders.volume_at(source)).is_some_and(|until| *until <= uptime)
+        let Machine { folders, leases, paused, .. } = disks.of(host);
+        let volume = folders.volume_at(source);
+        leases.get(volume).is_some_and(|until| *until <= uptime) || paused.iter().any(|name| name == volume)
     }
 
     pub fn is_closed(&self, host: HostId, source: &str) -> bool {

@@ -7,7 +7,7 @@ use rswarm_types::assignment::AssignedTask;
 use rswarm_types::spec::{Mount, MountKind};
 use rswarm_types::volume::HeldVolume;
 
-use super::storage::{Folders, Storage};
+use super::storage::{Contents, Folders, Storage};
 use crate::sequences::{FOLDER, LOCALTIME};
 use crate::sim::mounts::renamed;
 use crate::sim::network::HostId;
@@ -68,6 +68,29 @@ impl Storage {
     pub fn wipe(&self, host: HostId) {
         self.replace(host, Folders::default());
         self.disks().of(host).leases.clear();
+    }
+
+    /// Returns the rows in a volume or folder of a host.
+    pub fn rows(&self, host: HostId, source: &str) -> Vec<u64> {
+        self.disks().of(host).folders.volumes.get(source).into_iter().flatten().map(|row| row.0).collect()
+    }
+
+    /// Returns the rows that a host has of a volume, in place or in kept copies.
+    pub fn kept_rows(&self, host: HostId, volume: &String) -> Vec<u64> {
+        let mut disks = self.disks();
+        let folders = &disks.of(host).folders;
+        let kept = folders.groups.values().flat_map(|group| &group.kept).filter_map(|kept| kept.1.get(volume));
+        kept.chain(folders.volumes.get(folders.source_of(volume))).flatten().map(|row| row.0).collect()
+    }
+
+    /// Returns the rows of a volume in each of its backups, the oldest first.
+    pub fn saved_rows(&self, volume: &str) -> Vec<Vec<u64>> {
+        let rows = |contents: &Contents| Some(contents.get(volume)?.iter().map(|row| row.0).collect());
+        self.disks().backups.iter().filter_map(|(_, contents)| rows(contents)).collect()
+    }
+
+    pub fn set_target_failing(&self, is_failing: bool) {
+        self.disks().is_target_failing = is_failing;
     }
 
     /// Returns the backups in a repository, such as `volumes/shop_orders`.

@@ -10,19 +10,21 @@ use crate::wire::{wire_enum, wire_struct};
 use crate::{Wire, WireError, pb};
 
 wire_enum!(Meaning { Swarm = 0, Compose = 1 });
-wire_enum!(FolderState { Plain = 0, InPlace = 1, Volume = 2 });
+wire_enum!(FolderState { Plain = 0, InPlace = 1, Volume = 2, Away = 3 });
 wire_enum!(StackVerb {
     ManageFolders = 0, SetHome = 1, AwaitRestores = 2, SkipSavePoint = 3, Forget = 4, Stop = 5, Start = 6, Restart = 7
 });
 wire_enum!(Starting { Keep = 0, All = 1, None = 2 });
 wire_struct!(StackRecord => pb::StackRecord {
     name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,
-    port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files
+    port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files, left_out, round_asked,
+    operation, is_changed_by_deployer
 });
 wire_struct!(RemovedGroup => pb::RemovedGroup { volumes, target, repositories, node, writers });
 wire_struct!(ProjectOrigin => pb::ProjectOrigin { host, folder, identity });
 wire_struct!(ListedService => pb::ListedService { name, image_name });
-wire_struct!(ProjectFolder => pb::ProjectFolder { path, source, is_file, is_written, state });
+wire_struct!(ProjectFolder => pb::ProjectFolder { path, source, is_file, is_written, state, binds, is_returning, why_away });
+wire_struct!(rswarm_types::stack::FolderBind => pb::FolderBind { service; mount });
 wire_struct!(SavePoint => pb::SavePoint { deploy, holds_from, asked, backups });
 wire_struct!(SavedGroup => pb::SavedGroup { volumes, target, snapshot, wall, restored });
 wire_struct!(ProjectFacts => pb::ProjectFacts { is_named, vanished, relocates, files, port_sites, source_files; origin });

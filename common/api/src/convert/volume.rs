@@ -27,29 +27,46 @@ wire_struct!(VolumeGroup => pb::VolumeGroup {
 wire_struct!(FormerGroups => pb::FormerGroups { names });
 wire_struct!(MarkAnswer => pb::MarkAnswer { node, mark });
 wire_struct!(Move => pb::Move { to, limit, is_drain, is_drafted, has_images; began });
-wire_struct!(Restore => pb::Restore { to, is_delivered, is_filled, is_sealed, problem; began, source });
-wire_struct!(SnapshotSource => pb::SnapshotSource { target, repository, id, volumes, volume, paths, reader });
+wire_struct!(Restore => pb::Restore { to, is_delivered, is_filled, is_sealed, problem, stack, is_full, places; began, source });
+wire_struct!(Place => pb::FolderPlace { project, is_arriving, refusal; folder });
+wire_struct!(SnapshotSource => pb::SnapshotSource { target, repository, id, volumes, volume, paths, reader, older });
+wire_struct!(SnapshotPart => pb::SnapshotPart { id, volumes });
 wire_struct!(Replica => pb::Replica { node, copy, problem; purpose });
 wire_struct!(CopyId => pb::CopyId { number; owned_since });
-wire_struct!(CopyLabel => pb::CopyLabel { at, wall, seal, backup, is_unpaused; id });
+wire_struct!(CopyLabel => pb::CopyLabel { at, wall, seal, backup, is_unpaused, has_placeholders; id });
 wire_struct!(KeptCopy => pb::KeptCopy { id, node, volumes, wall, size, reason, is_removing });
 wire_struct!(Progress => pb::Progress { pass, done, total, last_pass });
 wire_struct!(Outcome => pb::Outcome { at, is_success, message; began });
 
-wire_struct!(BackupTarget => pb::BackupTarget { name, url, node, credentials, image, is_paused, is_default; recovery_key, cluster });
+wire_struct!(BackupTarget => pb::BackupTarget { name, url, node, credentials, image, is_paused, is_default, is_claimed; recovery_key, cluster });
 wire_struct!(BackupStatus => pb::BackupStatus {
-    running, last, last_success, scheduled_from, maintained, repositories, damage, shared_on
+    running, last, last_success, scheduled_from, maintained, repositories, damage, shared_on, repeats, restless, folders,
+    pinned
 });
 wire_struct!(Damage => pb::Damage { target, message });
-wire_struct!(BackupRun => pb::BackupRun { since, target, node, maintains; entry, progress });
-wire_struct!(BackupResult => pb::BackupResult { wall, snapshot, size, error, has_repository, damage; entry });
+wire_struct!(BackupRun => pb::BackupRun { since, target, node, maintains, round, is_save_point, is_whole, items; entry, progress });
+wire_struct!(BackupResult => pb::BackupResult { wall, snapshot, size, error, has_repository, damage, changed, missing, is_gone; entry });
+wire_struct!(Round => pb::BackupRound { stack, is_save_point, members });
+wire_struct!(RoundMember => pb::RoundMember { group, node, maintains, is_whole });
+wire_struct!(BackupItem => pb::BackupItem { volume, reading });
+wire_enum!(Reading { Copied = 0, Checked = 1, Rechecked = 2, CopiedIfItFits = 3, Tolerated = 4, Unchecked = 5, LeftOut = 6 });
+wire_struct!(FolderIdentity => pb::FolderIdentity { volume, identity, has_files });
+wire_struct!(SeenFolders => pb::SeenFolders { folders; run });
+wire_struct!(Operation => pb::StackOperation {
+    phase, wall, is_move, volumes, created, home, rollback, replaced, author, failure; began
+});
+wire_enum!(OperationPhase { Filling = 0, Stopping = 1, Placing = 2, Moving = 3, Done = 4, Failed = 5 });
+wire_struct!(NewOperation => pb::NewOperation { stack, adoptions, restores; operation });
+wire_struct!(Adoption => pb::volume_change::Adopt { id, volumes, owner });
+wire_struct!(GroupRestore => pb::GroupRestore { group, from, to; source });
 
 wire_enum!(MarkRole { Standby = 0, Owner = 1, Sealed = 2 });
 wire_struct!(VolumeOrders => pb::VolumeOrders { images, exclusive, in_place, pinned; group, settings });
 wire_struct!(FolderInPlace => pb::FolderInPlace { volume, path, is_file });
 wire_struct!(Mark => pb::Mark { group, name, volumes, role, needs_lease, in_place, cluster; entry, sent });
 wire_struct!(VolumeReport => pb::VolumeReport {
-    group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem, hook_error, doubt, pause; seen
+    group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem, hook_error, doubt, pause,
+    folders, refused; seen
 });
 
 impl Wire for Origin {
@@ -122,6 +139,9 @@ impl Wire for RestoreSource {
                 volume: volume.clone(),
             }),
             Self::Folder { volume } => Kind::Folder(volume.clone()),
+            Self::Volumes { volumes, takes_folders } => {
+                Kind::Volumes(m::Volumes { volumes: volumes.clone(), takes_folders: *takes_folders })
+            }
             Self::Snapshot(source) => Kind::Snapshot(source.to_pb()),
             Self::Kept { id, volume } => Kind::Kept(m::Kept { id: id.to_pb(), volume: volume.clone() }),
         };
@@ -134,6 +154,7 @@ impl Wire for RestoreSource {
                 Self::Backup { target: m.target, repository: m.repository, at: Wire::from_pb(m.at)?, volume: m.volume }
             }
             Kind::Folder(volume) => Self::Folder { volume },
+            Kind::Volumes(m) => Self::Volumes { volumes: m.volumes, takes_folders: m.takes_folders },
             Kind::Snapshot(m) => Self::Snapshot(Wire::from_pb(m)?),
             Kind::Kept(m) => Self::Kept { id: Wire::from_pb(m.id)?, volume: m.volume },
         })
@@ -189,6 +210,12 @@ impl Wire for VolumeChange {
                 node: node.to_pb(),
                 result: result.to_pb(),
             }),
+            Self::AskRound { stack } => Kind::AskRound(stack.clone()),
+            Self::StartRound(round) => Kind::StartRound(round.to_pb()),
+            Self::BeginOperation(new) => Kind::BeginOperation(new.to_pb()),
+            Self::Operate { stack, began, step } => {
+                Kind::Operate(m::Operate { stack: stack.clone(), began: Some(began.to_pb()), step: Some(step.to_pb()) })
+            }
         };
         pb::VolumeChange { kind: Some(kind) }
     }
@@ -211,6 +238,14 @@ impl Wire for VolumeChange {
             Kind::SetTarget(target) => Self::SetTarget(Wire::from_pb(target)?),
             Kind::RemoveTarget(name) => Self::RemoveTarget { name },
             Kind::Verified(m) => Self::Verified { group: Wire::from_pb(m.group)?, target: m.target, damage: m.damage },
+            Kind::AskRound(stack) => Self::AskRound { stack },
+            Kind::StartRound(round) => Self::StartRound(Wire::from_pb(round)?),
+            Kind::BeginOperation(new) => Self::BeginOperation(Wire::from_pb(new)?),
+            Kind::Operate(m) => Self::Operate {
+                stack: m.stack,
+                began: required(m.began, "Operate.began")?,
+                step: required(m.step, "Operate.step")?,
+            },
             Kind::ClusterBackup(m) => {
                 Self::ClusterBackup { target: m.target, node: Wire::from_pb(m.node)?, result: Wire::from_pb(m.result)? }
             }
@@ -273,6 +308,31 @@ impl Wire for Step {
             Kind::StartBackup(m) => Self::StartBackup { node: Wire::from_pb(m.node)?, maintains: m.maintains },
             Kind::FailBackup(m) => Self::FailBackup { reason: m.reason },
             Kind::Release(m) => Self::Release { removes_data: m.removes_data },
+        })
+    }
+}
+
+impl Wire for OperationStep {
+    type Pb = pb::OperationStep;
+
+    fn to_pb(&self) -> pb::OperationStep {
+        use pb::operation_step::Kind;
+        let kind = match self {
+            Self::Stop => Kind::Stop(pb::Plain {}),
+            Self::Switch => Kind::Switch(pb::Plain {}),
+            Self::Finish { moves_home } => Kind::FinishAndMoveHome(*moves_home),
+            Self::Cancel { reason } => Kind::Cancel(reason.clone()),
+        };
+        pb::OperationStep { kind: Some(kind) }
+    }
+
+    fn from_pb(pb: pb::OperationStep) -> Result<Self, WireError> {
+        use pb::operation_step::Kind;
+        Ok(match pb.kind.ok_or(WireError::Missing("OperationStep.kind"))? {
+            Kind::Stop(_) => Self::Stop,
+            Kind::Switch(_) => Self::Switch,
+            Kind::FinishAndMoveHome(moves_home) => Self::Finish { moves_home },
+            Kind::Cancel(reason) => Self::Cancel { reason },
         })
     }
 }

@@ -13,7 +13,7 @@ pub fn of_stack(stack: &StackRecord, selects: Selection) -> Settings {
         backup, without_backup, port_sites,
         name: _, meaning: _, origin: _, services: _, home: _, uses_home: _, folders: _, save_points: _, restoring: _,
         stays_together: _, left_ports: _, last_backups: _, copied_volumes: _, removed: _, source_files: _,
-        compose_files: _,
+        compose_files: _, left_out: _, round_asked: _, operation: _, is_changed_by_deployer: _,
     } = stack;
     let mut all = Settings::new(selects);
     all.one("Backup target", backup);
@@ -60,8 +60,18 @@ pub fn of_network(spec: &NetworkSpec, selects: Selection) -> Settings {
 
 /// Lists the settings of a target, without its secret key.
 pub fn of_backup_target(target: &BackupTarget, selects: Selection) -> Settings {
-    let BackupTarget { url, node, credentials, image, is_paused, is_default, name: _, recovery_key: _, cluster: _ } =
-        target;
+    let BackupTarget {
+        url,
+        node,
+        credentials,
+        image,
+        is_paused,
+        is_default,
+        name: _,
+        recovery_key: _,
+        cluster: _,
+        is_claimed: _,
+    } = target;
     let mut all = Settings::new(selects);
     all.one("URL", url);
     all.list("Node", node);

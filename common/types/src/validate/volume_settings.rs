@@ -69,9 +69,6 @@ fn within(found: &mut Found, field: &str, value: Duration, (min_ms, max_ms): (u6
 }
 
 fn backup(found: &mut Found, backup: &BackupSettings) {
-    found.check(!backup.target.is_empty(), "backup", || {
-        "the name of a backup target is required; these exist: rswarm backup-target ls".into()
-    });
     found.0.extend(Cron::parse(&backup.schedule.cron).err().map(|error| Violation::of_parse("backup-schedule", error)));
     let most = backup.keep.counts().into_iter().max().unwrap_or(0);
     found.check((1..=BACKUPS_KEPT_MAX).contains(&most), "backup-keep", || {

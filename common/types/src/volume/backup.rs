@@ -1,6 +1,6 @@
 //! Backup targets, and the state of a group's backups.
 
-use super::EntryId;
+use super::{BackupItem, BackupSettings, Consistency, EntryId, FolderIdentity, Reading};
 use crate::id::NodeId;
 use crate::payload::Content;
 use crate::units::{Bytes, TimestampMs};
@@ -28,6 +28,9 @@ pub struct BackupTarget {
     pub is_paused: bool,
     /// New stacks get this target unless they name one. At most one target is the default.
     pub is_default: bool,
+    /// A user has resumed the target since the cluster's last backup, so the next one may follow that of another
+    /// cluster. Since level 7.
+    pub is_claimed: bool,
     /// Backups of the cluster's own state.
     pub cluster: BackupStatus,
 }
@@ -56,6 +59,14 @@ pub struct BackupStatus {
     pub damage: Vec<Damage>,
     /// The target that had a complete backup when the group last split. Another target or a new volume clears it.
     pub shared_on: Option<String>,
+    /// The last run has left no result, and the leader repeats it at once. Since level 7, like the fields below.
+    pub repeats: bool,
+    /// The large items that have changed while restic read them, with the way in which the next run reads them.
+    pub restless: Vec<BackupItem>,
+    /// The folders in place at the last run.
+    pub folders: Vec<FolderIdentity>,
+    /// The last snapshots from before a folder was replaced. The retention keeps them.
+    pub pinned: Vec<String>,
 }
 
 impl BackupStatus {
@@ -93,6 +104,30 @@ pub struct BackupRun {
     /// The run also prunes the repository and checks a part of it.
     pub maintains: bool,
     pub progress: super::Progress,
+    /// The stack whose round this is; empty = the group is backed up alone. Since level 7, like the fields below.
+    pub round: String,
+    /// A new image waits for the run, so a missing folder does not fail it.
+    pub is_save_point: bool,
+    /// The group's services are stopped. The run stores whole items, without hooks.
+    pub is_whole: bool,
+    /// The items that need not be copied.
+    pub items: Vec<BackupItem>,
+}
+
+impl BackupRun {
+    pub fn reading(&self, volume: &str) -> Reading {
+        self.items.iter().find(|item| item.volume == volume).map_or(Reading::Copied, |item| item.reading)
+    }
+
+    /// Returns the group's settings as they apply to this run.
+    pub fn settings(&self, of_group: &BackupSettings) -> BackupSettings {
+        let mut settings = of_group.clone();
+        if self.is_whole {
+            (settings.before, settings.after, settings.consistency) = (None, None, Consistency::Pause);
+            settings.paths.clear();
+        }
+        settings
+    }
 }
 
 /// How a backup ended.
@@ -111,4 +146,11 @@ pub struct BackupResult {
     pub has_repository: bool,
     /// The errors that the run's check has found in the repository; empty = none, or no check.
     pub damage: String,
+    /// Some of the files that changed while restic read them, as `VOLUME/PATH`. With a snapshot, that one is inexact;
+    /// without one, it was rejected. Since level 7, like the fields below.
+    pub changed: Vec<String>,
+    /// The folders that are missing or newly empty. The snapshot, if any, lacks them.
+    pub missing: Vec<String>,
+    /// The target no longer has the group's repository.
+    pub is_gone: bool,
 }

@@ -1,6 +1,9 @@
 //! Changes to the records of volumes. Each one is a log entry.
 
-use super::{BackupResult, BackupTarget, CopyId, EntryId, Purpose, RestoreSource, VolumePolicy, VolumeReport};
+use super::{
+    BackupResult, BackupTarget, CopyId, EntryId, NewOperation, OperationStep, Purpose, RestoreSource, Round,
+    VolumePolicy, VolumeReport,
+};
 use crate::id::{GroupId, KeptId, NodeId};
 use crate::units::Bytes;
 
@@ -46,6 +49,19 @@ pub enum VolumeChange {
         target: String,
         node: NodeId,
         result: Option<Box<BackupResult>>,
+    },
+    /// Asks for a round of a stack. The leader starts it when the stack's earlier backups have ended.
+    AskRound {
+        stack: String,
+    },
+    /// Starts the backups of a round. A group that cannot start one is left out.
+    StartRound(Round),
+    BeginOperation(Box<NewOperation>),
+    /// One step of the stack's operation that began with this entry.
+    Operate {
+        stack: String,
+        began: EntryId,
+        step: OperationStep,
     },
 }
 
@@ -118,6 +134,14 @@ impl VolumeChange {
     #[must_use]
     pub fn needs_level(&self) -> u32 {
         match self {
+            Self::AskRound { .. } | Self::StartRound(_) => crate::level::ROUND_LEVEL,
+            Self::SetPolicy(policy) if policy.settings.inherits_target() => crate::level::ROUND_LEVEL,
+            Self::SetTarget(target) if target.is_claimed => crate::level::ROUND_LEVEL,
+            Self::BeginOperation(_)
+            | Self::Operate { .. }
+            | Self::Step { step: Step::BeginRestore { source: RestoreSource::Volumes { .. }, .. }, .. } => {
+                crate::level::OPERATION_LEVEL
+            }
             Self::Step { step: Step::BeginRestore { source: RestoreSource::Snapshot(source), .. }, .. }
                 if source.reader.is_some() =>
             {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{BackupResult, BackupStatus, Invariant, Mark, MarkRole};
+use super::{BackupResult, BackupStatus, FolderInPlace, Invariant, Mark, MarkRole};
 use crate::id::{GroupId, KeptId, NodeId};
 use crate::limits::FORMER_COPY_MS;
 use crate::units::{Bytes, TimestampMs};
@@ -97,6 +97,7 @@ pub enum Origin {
 
 /// State of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a cluster has few groups")]
 pub enum Phase {
     /// Tasks run on the owner.
     #[default]
@@ -153,9 +154,32 @@ pub struct Restore {
     pub is_sealed: bool,
     /// The error that blocks [`Self::working_node`]; empty = no problem.
     pub problem: String,
+    /// The stack whose operation this is; empty = the group is restored alone. Since level 7, like the fields below.
+    pub stack: String,
+    /// The new folder is complete. In an operation, the tasks run until that holds for all groups.
+    pub is_full: bool,
+    /// The project's folders that get the data at their paths.
+    pub places: Vec<Place>,
+}
+
+/// A path that a restore may fill.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Place {
+    pub folder: FolderInPlace,
+    /// The project's folder. A restore neither creates it, nor puts its work folders there.
+    pub project: String,
+    /// The path is not in use yet, so the restoring node checks what it contains.
+    pub is_arriving: bool,
+    /// Why that node leaves the path untouched, and keeps the data in a volume; empty = it takes the path.
+    pub refusal: String,
 }
 
 impl Restore {
+    /// Returns whether the restore only changes the place of the present data.
+    pub fn keeps_data(&self) -> bool {
+        matches!(self.source, RestoreSource::Folder { .. } | RestoreSource::Volumes { takes_folders: false, .. })
+    }
+
     /// Returns the volume that this restore converts from a folder in place. A conversion replaces no data.
     pub fn converts(&self) -> Option<&String> {
         match &self.source {
@@ -201,6 +225,9 @@ pub enum RestoreSource {
     Kept { id: KeptId, volume: Option<String> },
     /// The present content of a folder in place, which becomes a real volume on the same node. Since level 6.
     Folder { volume: String },
+    /// The present content of these volumes, which returns to the paths of their folders on the same node. With
+    /// `takes_folders`, the folders count as they are, and the volumes become a kept copy. Since level 7.
+    Volumes { volumes: Vec<String>, takes_folders: bool },
 }
 
 /// The part of a snapshot that a restore takes.
@@ -218,6 +245,15 @@ pub struct SnapshotSource {
     /// The node with the target's folder, if the restoring node is another one. It reads the backup, and delivers the
     /// data. Since level 6.
     pub reader: Option<NodeId>,
+    /// Those of `volumes` that come from other snapshots in the same repository. Since level 7.
+    pub older: Vec<SnapshotPart>,
+}
+
+/// Some volumes of a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotPart {
+    pub id: String,
+    pub volumes: Vec<String>,
 }
 
 impl Default for RestoreSource {
@@ -281,6 +317,8 @@ pub struct CopyLabel {
     /// Tasks wrote while the copy was made, or it lacks the folders in place. It does not show the whole group at one
     /// instant, so no failover may use it.
     pub is_unpaused: bool,
+    /// The copy has empty folders in place of the items that restic reads where they are. Since level 7.
+    pub has_placeholders: bool,
 }
 
 /// Folders that may have writes which no other copy has. Only `volume rm --kept` deletes them.
@@ -455,7 +493,7 @@ impl VolumeGroup {
         if !Invariant::DoubtsNewEra.is_on() {
             return;
         }
-        self.backup.running = None;
+        (self.backup.running, self.backup.repeats) = (None, false);
         // A removal deletes no more data, because the volume may have been created again since.
         if matches!(self.phase, Phase::Releasing { .. }) {
             self.enter(Phase::Releasing { removes_data: false }, entry, at);

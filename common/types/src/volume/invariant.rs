@@ -21,6 +21,12 @@ pub enum Invariant {
     DoubtsNewEra,
     /// `prune`, `stack rm` and `node rm` do not discard a managed volume.
     SurvivesRemovals,
+    /// The groups of a round pause together.
+    RoundPausesTogether,
+    /// The tasks stop for a stack's restore only when all its groups are full.
+    RestoreFillsAll,
+    /// A stack's restore switches all its groups in one entry.
+    RestoreSwitchesAll,
 }
 
 thread_local! {
@@ -38,6 +44,9 @@ impl Invariant {
         Self::DoubtsNewEra,
         Self::SurvivesRemovals,
     ];
+
+    /// The barriers between the groups of a stack. [`Self::ALL`] has the invariants of one group.
+    pub const BARRIERS: [Self; 3] = [Self::RoundPausesTogether, Self::RestoreFillsAll, Self::RestoreSwitchesAll];
 
     /// Returns whether the code must enforce the invariant. Always true outside the simulator.
     pub fn is_on(self) -> bool {

@@ -13,6 +13,12 @@ pub use group::*;
 mod backup;
 pub use backup::*;
 
+mod round;
+pub use round::*;
+
+mod operation;
+pub use operation::*;
+
 mod change;
 pub use change::*;
 

@@ -1,6 +1,6 @@
 //! What managers tell a node about a group of volumes, and what the node stores and reports.
 
-use super::{BackupResult, CopyId, CopyLabel, EntryId, KeptCopy, Progress, VolumeGroup, VolumeSettings};
+use super::{BackupResult, CopyId, CopyLabel, EntryId, KeptCopy, Progress, SeenFolders, VolumeGroup, VolumeSettings};
 use crate::id::{ClusterId, GroupId, NodeId};
 use crate::table::Row;
 use crate::units::Bytes;
@@ -112,6 +112,10 @@ pub struct VolumeReport {
     pub backup: Option<(EntryId, BackupWork)>,
     /// Why the `after` hook of the backup that began with this entry failed.
     pub hook_error: Option<(EntryId, String)>,
+    /// The folders in place at the owner's last copy for a backup. Since level 7.
+    pub folders: Option<SeenFolders>,
+    /// The places of the filled restore that the node has refused, with the reasons. Since level 7.
+    pub refused: Vec<super::Place>,
     /// Why the owner's disk does not have the data that the record describes; empty = it has.
     pub doubt: String,
     /// Why the node cannot take on its role; empty = no problem.

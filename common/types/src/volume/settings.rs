@@ -60,7 +60,7 @@ pub enum DrainPolicy {
 /// When and where a volume is backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupSettings {
-    /// Name of a backup target.
+    /// Name of a backup target; empty = that of the policy's stack, since level 7.
     pub target: String,
     pub schedule: Schedule,
     pub keep: Retention,
@@ -121,6 +121,11 @@ impl VolumeSettings {
     /// Returns the maximum time for which a copy may freeze the tasks.
     pub fn pause_limit(&self) -> Duration {
         self.max_pause.unwrap_or(Duration::from_millis(MAX_PAUSE_MS))
+    }
+
+    /// Returns whether these settings describe backups, and leave their target to the stack.
+    pub fn inherits_target(&self) -> bool {
+        self.backup.as_ref().is_some_and(|backup| backup.target.is_empty())
     }
 
     /// Returns whether these settings make a volume managed. `drain: leave` and `writers: many` do not.

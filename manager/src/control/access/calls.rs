@@ -141,6 +141,7 @@ pub(in crate::control) const CALLS: &[Need] = &[
     read("ListClusterVolumes", "volume.list", Who::Viewer),
     read("GetClusterVolume", "volume.inspect", Who::Viewer),
     read("ChangeVolume", "volume.update", Who::Admin),
+    read("ChangeStackData", "stack.update", Who::Admin),
     // Clients ask before each deploy. The handler finds only the images that the caller may use.
     read("FindImage", "image.find", Who::Viewer),
     read("ListDomains", "domain.list", Who::Viewer),

@@ -109,6 +109,7 @@ impl Review {
         match subject {
             Subject::Deploy(change, token) => {
                 self.add(Code::NoEffect, no_effect::unchanged(before, after, change));
+                self.add(Code::NoEffect, no_effect::published_although_internal(before, after, &change.name));
                 self.add(Code::SharedPayload, stack::payloads::overwritten(before, change));
                 self.add(Code::Undone, replaced_by_commit(before, change, token));
                 self.add(Code::Roles, deployers::capability_warning(before, after, &change.name));

@@ -137,9 +137,7 @@ fn project_volumes(state: &State, name: &str, stack: &StackRecord) -> Vec<String
     for folder in stack.folders.iter().filter(|folder| folder.state == FolderState::InPlace) {
         all.remove(&stack.volume_of(folder));
     }
-    all.extend(
-        stack.folders.iter().filter(|folder| folder.state == FolderState::Volume).map(|folder| stack.volume_of(folder)),
-    );
+    all.extend(stack.folders.iter().filter(|folder| folder.state.is_volume()).map(|folder| stack.volume_of(folder)));
     all.into_iter().collect()
 }
 

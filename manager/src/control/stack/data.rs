@@ -19,7 +19,15 @@ impl ControlService {
         let stack = state.stack(&name).ok_or_else(|| refuse(Refusal::not_found("stack", &name)))?;
         let home = stack.home.and_then(|id| state.host_of(id)).map(|id| state.node_name(id)).unwrap_or_default();
         let removed = removed::of_stack(&state, stack).into_iter().map(Wire::to_pb).collect();
-        Ok(pb::StackDataView { record: Some(stack.to_pb()), rows: stack_list::rows(&state, stack), home, removed })
+        Ok(pb::StackDataView {
+            record: Some(stack.to_pb()),
+            rows: stack_list::rows(&state, stack),
+            home,
+            removed,
+            has_operations: state.level() >= rswarm_types::level::OPERATION_LEVEL,
+            round: crate::volumes::rounds::progress(&state, stack),
+            why_home_stays: crate::volumes::operations::why_home_stays(&state, stack).unwrap_or_default(),
+        })
     }
 
     pub(in crate::control) async fn change_record(

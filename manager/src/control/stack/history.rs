@@ -86,7 +86,7 @@ fn check_stack(permit: &Permit, state: &State, stack: &str) -> Result<(), Status
 }
 
 /// Checks what `apply` does not, and returns the number of the entry that the rollback restores.
-fn check_rollback(permit: &Permit, state: &State, rollback: &StackRollback) -> Result<u64, Status> {
+pub(super) fn check_rollback(permit: &Permit, state: &State, rollback: &StackRollback) -> Result<u64, Status> {
     let stack = rollback.name.as_str();
     check_stack(permit, state, stack)?;
     permit.require("stack.rollback", AccessRole::Deployer, Some(stack))?;
@@ -112,8 +112,9 @@ fn rollback_with_data<'a>(state: &'a State, stack: &str) -> Option<&'a Arc<Deplo
     let latest =
         state.deploys_of(stack).pop().filter(|latest| latest.origin == rswarm_types::history::Origin::Rollback)?;
     let is_saved = state.stack(stack)?.save_points.iter().any(|point| point.deploy == latest.restores);
-    let is_restored = |origin: &Origin| matches!(origin, Origin::Restored { entry } if entry.index > latest.index);
-    (is_saved && state.groups_of_stack(stack).iter().any(|group| is_restored(&group.origin))).then_some(latest)
+    let mut restored =
+        state.groups_of_stack(stack).into_iter().filter(|it| matches!(it.origin, Origin::Restored { .. }));
+    (is_saved && restored.any(|group| group.owned_since.index >= latest.index)).then_some(latest)
 }
 
 /// Returns a job of `target` whose work a rollback with data has undone.

@@ -5,6 +5,7 @@ pub(super) mod data;
 mod edited_files;
 pub(super) mod history;
 mod networks;
+mod operations;
 pub(super) mod payloads;
 pub(super) mod source;
 pub(super) mod volumes;

@@ -21,6 +21,11 @@ pub(in crate::control) fn check(state: &State, change: &StackChange) -> Result<(
     if !violations.is_empty() {
         return Err(Refusal::Invalid(violations));
     }
+    let inheriting = change.volumes.iter().find(|policy| policy.settings.inherits_target());
+    if let Some(policy) = inheriting.filter(|_| !has_target(state, change)) {
+        let why = "it names no target, and the stack has none; add target: NAME, or deploy with --backup NAME";
+        return Err(Refusal::invalid(format!("backup of volume {}", policy.name), why));
+    }
     let says_none = change.backup == NO_BACKUP || !change.without_backup.is_empty();
     if says_none && state.backup_target(NO_BACKUP).is_some() {
         return Err(Refusal::invalid(
@@ -48,6 +53,15 @@ pub(in crate::control) fn check(state: &State, change: &StackChange) -> Result<(
     })
 }
 
+/// Returns whether the stack has a backup target after the deploy, or the user has chosen to have none.
+fn has_target(state: &State, change: &StackChange) -> bool {
+    match state.stack(&change.name) {
+        _ if !change.backup.is_empty() => true,
+        Some(stack) => !stack.backup.is_empty(),
+        None => state.backup_targets().any(|target| target.is_default),
+    }
+}
+
 /// Refuses a deployer's service whose data is on a manager, now that its tasks must run on workers.
 pub(in crate::control) fn check_off_managers(state: &State, stack: &str, spec: &ServiceSpec) -> Result<(), Refusal> {
     let id = state.find_service(&spec.name).map(|service| service.id).unwrap_or_default();
@@ -73,12 +87,7 @@ pub(in crate::control) fn check_off_managers(state: &State, stack: &str, spec: &
 
 /// Returns the volumes and folders without a backup that the stack's services begin to write. Later deployments do not repeat them.
 pub(in crate::control) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
-    let has_target = match state.stack(&change.name) {
-        _ if !change.backup.is_empty() => true,
-        Some(stack) => !stack.backup.is_empty(),
-        None => state.backup_targets().any(|target| target.is_default),
-    };
-    if state.level() < VOLUMES_LEVEL || has_target {
+    if state.level() < VOLUMES_LEVEL || has_target(state, change) {
         return Vec::new();
     }
     let is_known = |name: &String| {

@@ -165,6 +165,9 @@ impl ControlService {
                     if all.damage.is_empty() {
                         all.damage = list.damage;
                     }
+                    if all.unreadable.is_empty() {
+                        all.unreadable = list.unreadable;
+                    }
                 }
             }
         }
@@ -173,13 +176,14 @@ impl ControlService {
         missing.filter(|_| is_empty && (group.is_none() || action == Action::Verify)).map_or(Ok(all), Err)
     }
 
-    /// Returns the backup that a request wants to restore. The plan explains a missing or unusable target.
+    /// Returns the backup that a request wants to restore, and a newer one of another cluster. The plan explains a
+    /// missing or unusable target.
     pub(in crate::control) async fn backup_to_restore(
         &self,
         state: &State,
         request: &pb::ChangeVolumeRequest,
         caller: NodeId,
-    ) -> Result<Option<pb::StoredBackup>, Status> {
+    ) -> Result<Option<(pb::StoredBackup, Option<pb::StoredBackup>)>, Status> {
         let Some(pb::change_volume_request::Action::Restore(wanted)) = &request.action else { return Ok(None) };
         if state.level() < level::DATA_LEVEL || !wanted.kept.is_empty() {
             return Ok(None);
@@ -199,18 +203,23 @@ impl ControlService {
             _ => group.and_then(|group| group.owner).filter(|_| own == target.name || !request.is_dry_run),
         };
         let failed = |why: &str| Status::unknown(format!("cannot restore volume {name}: {why}"));
-        let listed = tokio::time::timeout(LIST_TIMEOUT, self.backups_of(state, name, target, Action::List, node)).await;
+        let saved = if wanted.new_name.is_empty() { snapshots::saved_mate(state, name, wanted) } else { name };
+        let listed =
+            tokio::time::timeout(LIST_TIMEOUT, self.backups_of(state, saved, target, Action::List, node)).await;
         let list = listed
             .map_err(|_| failed("restic did not list the backups in time"))?
             .map_err(|status| failed(status.message()))?;
-        let chosen = snapshots::choose(&list.backups, group, wanted).map_err(|why| {
+        let chosen = snapshots::choose_in(&list, group, wanted).map_err(|why| {
             failed(&format!("{why}\n       see: rswarm volume backups --target {} {name}", target.name))
         })?;
         let means_latest = wanted.at.is_none() && wanted.snapshot.is_empty();
         if means_latest && wanted.new_name.is_empty() && !wanted.only_if_missing {
             replaced::check(state, name, &list.backups, chosen).map_err(refuse)?;
         }
-        Ok(Some(chosen.clone()))
+        let is_newer =
+            |other: &&pb::StoredBackup| means_latest && other.cluster != chosen.cluster && other.at > chosen.at;
+        let newer = list.backups.iter().filter(is_newer).max_by_key(|other| other.at);
+        Ok(Some((chosen.clone(), newer.cloned())))
     }
 
     /// Runs restic on the target's node, or else on `owner` or this manager's node.
@@ -230,7 +239,8 @@ impl ControlService {
             return Err(failed("the node is down".to_owned()));
         }
         let access = Some(access(state, target, repository).map_err(Status::unknown)?);
-        let order = pb::RepositoryOrder { access, action: action.into(), is_read_only: target.is_paused };
+        let (is_read_only, allows_gaps) = (target.is_paused, state.level() >= level::ROUND_LEVEL);
+        let order = pb::RepositoryOrder { access, action: action.into(), is_read_only, allows_gaps };
         let answer = order_node(&self.core, &self.peers, node, What::Repository(order)).await.map_err(failed)?;
         pb::StoredBackupList::decode(answer.as_slice()).map_err(|error| failed(error.to_string()))
     }
@@ -307,7 +317,10 @@ fn changed(state: &State, wanted: &pb::SetBackupTargetRequest, caller: NodeId) -
     if let Some(image) = &wanted.image {
         target.image.clone_from(image);
     }
-    target.is_paused = wanted.is_paused.unwrap_or(target.is_paused);
+    if let Some(is_paused) = wanted.is_paused {
+        target.is_paused = is_paused;
+        target.is_claimed = !is_paused && !wanted.is_new && state.level() >= level::ROUND_LEVEL;
+    }
     target.is_default = wanted.is_default.unwrap_or(target.is_default);
     let violations = validate::backup_target(&target);
     if !violations.is_empty() {

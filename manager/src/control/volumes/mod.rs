@@ -54,7 +54,7 @@ fn shown(permit: &Permit, state: &State, mut view: pb::VolumeView) -> pb::Volume
 }
 
 impl ControlService {
-    fn call(&self, permit: &Permit) -> Call {
+    pub(in crate::control) fn call(&self, permit: &Permit) -> Call {
         Call { now: self.core.consensus.now(), wall: self.core.consensus.wall(), node: permit.node }
     }
 
@@ -141,6 +141,22 @@ impl ControlService {
         }
     }
 
+    /// Asks the nodes and the repository what the plan for a request must know; `None` = the state has all of it.
+    pub(in crate::control) async fn survey(
+        &self,
+        state: &State,
+        request: &pb::ChangeVolumeRequest,
+        caller: NodeId,
+    ) -> Result<Option<Seen>, Status> {
+        let (backup, newer_backup) = self.backup_to_restore(state, request, caller).await?.unzip();
+        let seen = match requests::question(state, request) {
+            Some((names, node)) => self.ask_nodes(state, node, names, false).await,
+            None if backup.is_some() => Seen::default(),
+            None => return Ok(None),
+        };
+        Ok(Some(Seen { backup, newer_backup: newer_backup.flatten(), ..seen }))
+    }
+
     pub(super) async fn alter_volume(
         &self,
         request: Request<pb::ChangeVolumeRequest>,
@@ -155,15 +171,11 @@ impl ControlService {
         if let Some(refusal) = level::lacking(VOLUMES_LEVEL, state.nodes().map(AsRef::as_ref)) {
             return Err(refuse(refusal));
         }
-        let backup = self.backup_to_restore(&state, &request, permit.node).await?;
-        let mut seen = Seen::default();
-        if let Some((names, node)) = requests::question(&state, &request) {
-            seen = self.ask_nodes(&state, node, names, false).await;
-            state = self.read().await?.state;
-        } else if backup.is_some() {
+        let seen = self.survey(&state, &request, permit.node).await?;
+        if seen.is_some() {
             state = self.read().await?.state;
         }
-        seen.backup = backup;
+        let seen = seen.unwrap_or_default();
         let new_group = GroupId(self.core.consensus.environment().random());
         let wish = Wish { request: &request, seen: &seen, call: self.call(&permit), new_group };
         let plan = |state: &State| found(state, requests::plan(state, wish));

@@ -146,6 +146,25 @@ fn tasks_are_prepared_and_start_once_their_dependencies_are_ready() {
 }
 
 #[test]
+fn a_projects_service_waits_for_the_database_of_its_completed_job() {
+    let mut lab = Lab::new(2);
+    lab.fate = Box::new(|task| if task.spec.name == "migrate" { COMPLETES } else { Fate::Runs });
+    let database = lab.create(52, ServiceSpec { name: "db".into(), ..replicated("db", 1) });
+    let depends_on = waiting_for(&[("db", DependencyCondition::Healthy)]).depends_on;
+    lab.create(50, ServiceSpec { depends_on, ..job("migrate", 1, 0) });
+    lab.run_for(10 * SECOND);
+    lab.scale(database, 0);
+    let mut spec = waiting_for(&[("migrate", DependencyCondition::Completed)]);
+    spec.labels.insert(rswarm_types::spec::COMPOSE_LABEL.into(), "true".into());
+    let web = lab.create(51, spec);
+    lab.run_for(5 * SECOND);
+    assert_eq!(remark(&lab, web).as_deref(), Some("waits for db (service_healthy)"));
+    lab.scale(database, 1);
+    lab.run_for(5 * SECOND);
+    assert_eq!(lab.running(web).len(), 2);
+}
+
+#[test]
 fn an_update_waits_for_the_current_run_of_its_dependency() {
     let mut lab = Lab::new(2);
     lab.fate = Box::new(|task| if task.spec.name == "migrate" { COMPLETES } else { Fate::Runs });

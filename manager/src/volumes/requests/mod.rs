@@ -3,6 +3,7 @@
 mod moves;
 mod restores;
 mod settings;
+pub(crate) mod stacks;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,8 +50,13 @@ pub(crate) struct Plan {
 /// # Errors
 /// Returns the reason why the request cannot be carried out.
 pub(crate) fn plan(state: &State, wish: Wish<'_>) -> Result<Plan, Refusal> {
-    let mut planner =
-        Planner { state: state.clone().without_logs(), wish, name: &wish.request.name, plan: Plan::default() };
+    plan_for(state, wish, None)
+}
+
+/// Like [`plan`], for a request that may be a part of a stack's restore.
+fn plan_for(state: &State, wish: Wish<'_>, stack: Option<&str>) -> Result<Plan, Refusal> {
+    let name = &wish.request.name;
+    let mut planner = Planner { state: state.clone().without_logs(), wish, name, stack, plan: Plan::default() };
     let change = match wish.request.action.as_ref() {
         None => return Err(Refusal::Unsupported("this manager does not know the requested change".into())),
         Some(Action::BeginMove(wanted)) => planner.begin_move(wanted)?,
@@ -65,10 +71,7 @@ pub(crate) fn plan(state: &State, wish: Wish<'_>) -> Result<Plan, Refusal> {
         }
         Some(Action::Restore(wanted)) => Some(planner.restore(wanted)?),
         Some(Action::Failover(wanted)) => planner.failover(wanted)?,
-        Some(Action::Confirm(wanted)) => {
-            let group = planner.managed()?;
-            Some(step(&group, Step::Confirm { owner: planner.node(&wanted.node)? }))
-        }
+        Some(Action::Confirm(wanted)) => Some(planner.confirm(&wanted.node)?),
         Some(Action::Unmanage(_)) => Some(planner.unmanage()?),
         Some(Action::Remove(wanted)) => Some(planner.remove(&wanted.named)?),
         Some(Action::Separate(wanted)) => planner.separate(&wanted.named)?,
@@ -129,7 +132,8 @@ pub(crate) fn violations(state: &State, policy: &VolumePolicy) -> Vec<Violation>
         |field: String, message| found.push(Violation { field: format!("{field} of volume {}", policy.name), message });
     let settings = &policy.settings;
     if let Some(backup) = &settings.backup {
-        if state.backup_target(&backup.target).is_none() {
+        // `control::stack::volumes` checks the target that a stack's file leaves to its stack.
+        if state.backup_target(&backup.target).is_none() && (!settings.inherits_target() || policy.stack.is_empty()) {
             add(format!("backup \"{}\"", backup.target), no_target(state));
         }
         if let Err(message) = schedule::time_zone(&backup.schedule.time_zone) {
@@ -193,6 +197,8 @@ struct Planner<'a> {
     state: State,
     wish: Wish<'a>,
     name: &'a str,
+    /// The stack whose restore the request belongs to.
+    stack: Option<&'a str>,
     plan: Plan,
 }
 
@@ -279,6 +285,8 @@ impl Planner<'_> {
                 self.name
             )),
             Some(why) => Some(format!("cannot ask node {node} which containers use it: {why}")),
+            // A stopped container finds the restored data under the same name.
+            None if verb == "restore" => seen.running_use(&group.volumes, owner),
             None => seen.standalone_use(&group.volumes, owner),
         };
         why.map_or(Ok(()), |why| Err(self.cannot(verb, &why)))

@@ -4,12 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rswarm_api::pb::change_volume_request as asked;
-use rswarm_types::level::{self, IN_PLACE_LEVEL};
+use rswarm_types::level::{self, IN_PLACE_LEVEL, OPERATION_LEVEL};
+use rswarm_types::stack::{FolderState, ProjectFolder};
 use rswarm_types::volume::{Phase, Purpose, RestoreSource, Step, VolumeChange, VolumeGroup};
 use rswarm_types::{Bytes, NodeId, Refusal};
 
 use super::{Planner, age, step, time};
-use crate::volumes::{target, usage};
+use crate::volumes::{snapshots, target, usage};
 
 impl Planner<'_> {
     pub(super) fn begin_move(&mut self, wanted: &asked::Move) -> Result<Option<VolumeChange>, Refusal> {
@@ -36,6 +37,40 @@ impl Planner<'_> {
         let to = group.owner.ok_or_else(|| self.lacks_data("create"))?;
         self.check_owner("create", &group)?;
         Ok(Some(step(&group, Step::BeginRestore { to, source: RestoreSource::Folder { volume } })))
+    }
+
+    /// Continues with the data that a node has. For a folder that is away, that is the content of its path.
+    pub(super) fn confirm(&mut self, node: &str) -> Result<VolumeChange, Refusal> {
+        let (group, to, state) = (self.managed()?, self.node(node)?, self.state.clone());
+        let folders = state.folders_of(&group);
+        let named = folders.iter().find(|(stack, folder)| stack.volume_of(folder) == self.name);
+        let has_mark = group.answer(to).is_some_and(|answer| answer.mark.is_some());
+        let takes = |(_, folder): &&(_, &ProjectFolder)| match group.phase {
+            Phase::Unconfirmed { .. } => !has_mark && group.owner != Some(to),
+            _ => folder.state == FolderState::Away || group.owner.is_none(),
+        };
+        let Some((stack, folder)) = named.filter(takes).filter(|_| state.level() >= OPERATION_LEVEL) else {
+            return Ok(step(&group, Step::Confirm { owner: to }));
+        };
+        let (name, host) = (&stack.name, state.node_name(to));
+        if stack.home.and_then(|home| state.host_of(home)) != Some(to) {
+            let why = format!("{host} is not the home of stack {name}; first: rswarm stack move {name} {host}");
+            return Err(self.cannot("confirm", &why));
+        }
+        if let Some(why) = state.why_stays_volume(stack, folder) {
+            return Err(self.cannot("confirm", &why));
+        }
+        let volumes = match snapshots::has_data(&group) {
+            true if group.owner == Some(to) => {
+                self.note(format!("the present data of volume {} will stay as a kept copy", self.name));
+                vec![self.name.to_owned()]
+            }
+            true => return Err(self.cannot("confirm", &format!("first: rswarm stack move {name} {host}"))),
+            false if folders.len() == group.volumes.len() => group.volumes.clone(),
+            false => return Err(self.lacks_data("confirm")),
+        };
+        self.note(format!("the services will use {} as it is", folder.source));
+        Ok(step(&group, Step::BeginRestore { to, source: RestoreSource::Volumes { volumes, takes_folders: true } }))
     }
 
     /// Returns the volume's group. An unmanaged volume is adopted on the node that has its data.
@@ -98,7 +133,10 @@ impl Planner<'_> {
         let in_place = self.state.folders_in_place(group);
         for folder in &in_place {
             let (path, volume, node) = (&folder.path, &folder.volume, self.state.node_name(owner));
-            self.note(format!("{path} becomes volume {volume}; the original stays on {node}, and is no longer used"));
+            let until = if self.state.level() >= OPERATION_LEVEL { " until the data returns" } else { "" };
+            self.note(format!(
+                "{path} becomes volume {volume}; the original stays on {node}, and is no longer used{until}"
+            ));
         }
         let stays = |folder: &String| in_place.iter().all(|moving| !Path::new(folder).starts_with(&moving.path));
         for folder in folders.into_iter().filter(stays) {

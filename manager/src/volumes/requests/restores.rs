@@ -2,6 +2,7 @@
 
 use rswarm_api::pb::change_volume_request as asked;
 use rswarm_types::level::{self, DATA_LEVEL, DELIVERY_LEVEL};
+use rswarm_types::stack::StackRecord;
 use rswarm_types::validate;
 use rswarm_types::volume::{Phase, RestoreSource, SnapshotSource, Step, VolumeChange, VolumeGroup};
 use rswarm_types::{NodeId, Refusal, TimestampMs};
@@ -196,6 +197,17 @@ impl Planner<'_> {
             if backup.is_foreign {
                 self.note(format!("warning: that backup is from another cluster, {}", backup.cluster));
             }
+            if !backup.changed.is_empty() {
+                let files = backup.changed.join(", ");
+                self.note(format!("warning: that backup is inexact, because files changed while it was made: {files}"));
+            }
+        }
+        if let Some(newer) = &self.wish.seen.newer_backup {
+            let id = newer.id.get(..ID_DIGITS).unwrap_or(&newer.id);
+            self.note(format!(
+                "warning: another cluster has made a newer backup, of {}; for that one: rswarm volume restore --snapshot {id} {name}",
+                time(TimestampMs(newer.at))
+            ));
         }
         let contained = match backup {
             _ if !wanted.new_name.is_empty() => &group.volumes,
@@ -205,14 +217,17 @@ impl Planner<'_> {
             }
             None => &group.volumes,
         };
-        let (mut volumes, others): (Vec<_>, Vec<_>) =
-            group.volumes.iter().cloned().partition(|name| contained.contains(name));
+        let (mut volumes, mut others): (Vec<_>, Vec<_>) =
+            group.volumes.iter().cloned().partition(|name| contained.contains(name) && !wanted.skipped.contains(name));
+        // Nobody expects a volume with `backup: none`. A stack's plan names what it skips.
+        let must_move = snapshots::has_data(group) && group.owner != Some(to);
+        others.retain(|name| !self.state.is_left_out(name) && (must_move || !wanted.skipped.contains(name)));
         // A kept copy returns as a whole.
         if wanted.kept.is_empty() {
             self.spare_other_stacks(&mut volumes, group, to)?;
         }
         self.note_others(&VolumeGroup { volumes: volumes.clone(), ..VolumeGroup::default() }, "are restored");
-        if self.wish.request.is_dry_run && snapshots::has_data(group) {
+        if self.wish.request.is_dry_run && self.stack.is_none() && snapshots::has_data(group) {
             self.note_spared(&volumes, group);
         }
         if others.is_empty() {
@@ -255,7 +270,8 @@ impl Planner<'_> {
         to: NodeId,
     ) -> Result<(), Refusal> {
         let state = self.state.clone();
-        let awaiting = state.stacks().find(|stack| stack.restoring.iter().any(|name| name == self.name));
+        let is_awaiting = |stack: &&StackRecord| stack.restoring.iter().any(|name| name == self.name);
+        let awaiting = self.stack.and_then(|name| state.stack(name)).or_else(|| state.stacks().find(is_awaiting));
         let protector = || state.protector_of(self.name).filter(|own| !state.belongs_elsewhere(self.name, &own.name));
         let Some(stack) = awaiting.or_else(protector) else { return Ok(()) };
         let is_foreign = |name: &String| snapshots::has_data(group) && state.belongs_elsewhere(name, &stack.name);
@@ -324,7 +340,8 @@ impl Planner<'_> {
         if let Some(backup) = &self.wish.seen.backup {
             let paths = wanted.paths.iter().map(|path| inner_path(path)).collect::<Result<_, _>>()?;
             let (repository, id) = (backup.repository.clone(), backup.id.clone());
-            let source = SnapshotSource { target, repository, id, volumes: Vec::new(), volume, paths, reader: None };
+            let source =
+                SnapshotSource { target, repository, id, volumes: Vec::new(), volume, paths, ..Default::default() };
             return Ok((RestoreSource::Snapshot(source), record.node));
         }
         // The dashboard also sends the time of its snapshot, which older nodes understand.

@@ -140,7 +140,8 @@ impl Planner<'_> {
 
     /// Checks the copies that end with a group, although they also contain the `spared` volumes that leave it.
     fn check_copies(&mut self, group: &VolumeGroup, spared: &str) -> Result<(), Refusal> {
-        if let Some(kept) = group.kept.iter().find(|kept| !kept.is_removing) {
+        let is_older = self.state.level() < rswarm_types::level::OPERATION_LEVEL;
+        if let Some(kept) = group.kept.iter().find(|kept| !kept.is_removing && is_older) {
             let why = format!(
                 "a kept copy may contain data of {} that exists nowhere else\n       \
                  if you no longer need that copy: rswarm volume rm --kept {}",
@@ -174,6 +175,10 @@ impl Planner<'_> {
             return Err(self.cannot("remove", &why));
         }
         self.check_removal(&group)?;
+        for kept in group.kept.iter().filter(|kept| !kept.is_removing) {
+            let (id, volumes) = (kept.id.short(), kept.volumes.join(", "));
+            self.note(format!("kept copy {id} of {volumes} stays; to delete it: rswarm volume rm --kept {id}"));
+        }
         Ok(step(&group, Step::Release { removes_data: true }))
     }
 

@@ -13,11 +13,12 @@ use rswarm_types::parse::format_duration;
 use rswarm_types::spec::Availability;
 use rswarm_types::task_state::DesiredState;
 use rswarm_types::volume::{
-    EntryId, Invariant, Lease, MarkRole, Move, Phase, Progress, Purpose, Restore, Step, VolumeChange, VolumeGroup,
+    EntryId, Invariant, Lease, MarkRole, Move, Phase, Progress, Purpose, Restore, RestoreSource, Step, VolumeChange,
+    VolumeGroup,
 };
 use rswarm_types::{GroupId, NodeId, TimestampMs};
 
-use super::{standbys, target};
+use super::{folders, operations, standbys, target};
 
 /// Time after which a step is proposed again if it had no effect.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
@@ -33,10 +34,13 @@ pub struct Memory {
     /// after its own time, and leases are granted until then.
     seen: BTreeMap<GroupId, (EntryId, TimestampMs)>,
     wakes: BTreeMap<GroupId, TimestampMs>,
+    /// The next look at the open operations of stacks.
+    look_at: Option<TimestampMs>,
 }
 
 /// What to do for a group.
 #[derive(Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "no value is stored")]
 enum Next {
     Take(Step),
     /// Nothing, until this cluster time or a change of the state.
@@ -69,17 +73,25 @@ impl Memory {
             };
             self.wakes.extend(wake_at.map(|at| (id, at)));
         }
+        self.look_at = None;
+        for (stack, operation) in state.stacks().filter_map(|stack| Some((stack, stack.open_operation()?))) {
+            let change = operations::next(state, stack, operation);
+            let is_urgent = change.is_none() && operation.holds_tasks();
+            let at = now.after(if is_urgent { operations::LOOK_PERIOD } else { REPEAT_AFTER });
+            self.look_at = Some(self.look_at.map_or(at, |earlier| earlier.min(at)));
+            changes.extend(change.map(|change| Change::Volume(Box::new(change))));
+        }
         changes
     }
 
     /// Returns whether these changes give [`Self::decide`] a group to look at.
     pub fn is_concerned(changed: &Changed) -> bool {
-        changed.cluster || !changed.nodes.is_empty() || !changed.groups.is_empty()
+        changed.cluster || !changed.nodes.is_empty() || !changed.groups.is_empty() || !changed.stacks.is_empty()
     }
 
     /// Returns the cluster time at which a step may become possible without a change of the state.
     pub fn wake_at(&self) -> Option<TimestampMs> {
-        self.wakes.values().min().copied()
+        self.wakes.values().copied().chain(self.look_at).min()
     }
 }
 
@@ -198,6 +210,13 @@ impl Moment<'_> {
         if !(group.is_marked && group.owner.is_some_and(|owner| is_ready(state, owner))) {
             return Next::Wait(None);
         }
+        let volumes = folders::returning(state, group);
+        if let Some(to) = group.owner.filter(|_| !volumes.is_empty()) {
+            return Next::Take(Step::BeginRestore {
+                to,
+                source: RestoreSource::Volumes { volumes, takes_folders: false },
+            });
+        }
         let choice = standbys::choose(state, group, self.now);
         if group.replicas.iter().map(|replica| (replica.node, replica.purpose)).eq(choice.replicas.iter().copied()) {
             return Next::Wait(choice.wake_at);
@@ -207,6 +226,10 @@ impl Moment<'_> {
 
     fn copying(self, moving: &Move) -> Next {
         let Self { state, group, .. } = self;
+        let owner = group.owner.and_then(|owner| state.node(owner));
+        if moving.is_drain && owner.is_some_and(|owner| owner.spec.availability == Availability::Active) {
+            return Next::Take(cancel("its node is active again".into()));
+        }
         let away = group.owner.into_iter().chain([moving.to]).find(|node| !is_ready(state, *node));
         match away {
             Some(node) => self.wait_for(node),
@@ -263,8 +286,15 @@ impl Moment<'_> {
             return self.wait_for(sender);
         }
         let is_stopped = restore.is_sealed || self.group.owner.is_none();
+        let operation = self.state.stack(&restore.stack).and_then(|stack| stack.open_operation());
+        if !restore.stack.is_empty() && operation.is_none_or(|own| own.began != restore.began) {
+            return Next::Take(cancel(format!("stack {} no longer waits for it", restore.stack)));
+        }
+        let is_alone = restore.stack.is_empty() || !Invariant::RestoreSwitchesAll.is_on();
         match is_ready(self.state, restore.to) {
-            true if restore.is_filled && is_stopped => Next::Take(Step::Switch),
+            true if restore.is_filled && is_stopped && is_alone => Next::Take(Step::Switch),
+            // The group waits for the others of its stack, which have their own limits.
+            true if restore.is_filled && is_stopped || restore.is_full && !restore.is_filled => Next::Wait(None),
             _ if restore.is_filled => self.stopping(restore.to),
             true if self.group.progress == Progress::default() => {
                 let node = self.state.node_name(restore.working_node());

@@ -358,7 +358,16 @@ impl<'a> Compared<'a> {
             }
             VolumeChange::RemoveTarget { name } => changed("backup-target.remove", name, None, Vec::new()),
             VolumeChange::ClusterBackup { target, .. } => changed("cluster.backup", target, None, Vec::new()),
-            VolumeChange::Report { .. } => return None,
+            VolumeChange::AskRound { stack } => changed("stack.backup", stack, Some(stack), Vec::new()),
+            VolumeChange::BeginOperation(new) => {
+                let (stack, operation) = (&new.stack, &new.operation);
+                let home = operation.home.map(|node| field("Home", "", &self.after.node_name(node)));
+                let deploy = operation.rollback.as_ref().map(|own| field("Deploy", "", &own.to.to_string()));
+                let changes = [field("Data", "", &joined(&operation.volumes))].into_iter().chain(home).chain(deploy);
+                changed(&format!("stack.{}", operation.noun()), stack, Some(stack), changes.collect())
+            }
+            VolumeChange::Operate { stack, .. } => changed("stack.cancel", stack, Some(stack), Vec::new()),
+            VolumeChange::Report { .. } | VolumeChange::StartRound(_) => return None,
         })
     }
 

@@ -382,6 +382,9 @@ impl Draft {
     pub(super) fn report_image(&mut self, report: &ImageReport) -> Result<Answer, Refusal> {
         let old = self.service(report.service)?;
         check_version("service", &old.spec.name, old.meta.version, report.version)?;
+        // The next check of the image finds the update again.
+        let waits = self.state.stack_of(&old.spec).is_some_and(|stack| stack.open_operation().is_some());
+        let report = &ImageReport { updates: report.updates && !waits, ..report.clone() };
         if report.updates {
             self.update_image(&old, report)?;
         }

@@ -10,6 +10,7 @@ mod edge;
 mod edge_network;
 mod failover;
 pub(crate) mod first_records;
+mod folders;
 mod follow;
 mod guards;
 mod history;
@@ -172,7 +173,7 @@ impl State {
         if result.is_ok() {
             let rights = draft.token.and_then(|token| self.rights_of(self.token(token)?, command.wall));
             if rights.is_some_and(|rights| !rights.is_admin()) {
-                draft.forget_source_files(self);
+                draft.note_deployers_change(self);
             }
             draft.refresh_stacks();
             draft.open_save_points(self, &command.body);

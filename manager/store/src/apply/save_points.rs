@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use rswarm_types::command::Body;
 use rswarm_types::history::Deploy;
+use rswarm_types::level::ROUND_LEVEL;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{SAME_UPGRADE, SavePoint, SavedGroup, StackRecord};
-use rswarm_types::volume::VolumeGroup;
+use rswarm_types::volume::{BackupResult, VolumeGroup};
 
 use super::Draft;
 use crate::State;
@@ -30,6 +31,9 @@ impl Draft {
         let rolls_back = matches!(body, Body::RollBackStack(_) | Body::UpdateService { rollback: true, .. });
         if !(moves_on || rolls_back) || self.state.stacks.is_empty() {
             return;
+        }
+        if let Body::DeployStack(change) = body {
+            self.retry_save_point(&change.name);
         }
         for id in self.changed.services.clone() {
             let Some(spec) = self.state.service(id).map(|service| &service.spec) else { continue };
@@ -55,6 +59,24 @@ impl Draft {
             if image != Some(&spec.task.container.image) && has_data {
                 self.open_save_point(before, stack.clone());
             }
+        }
+    }
+
+    /// Has the leader repeat the failed backups of an open save point at once.
+    fn retry_save_point(&mut self, name: &str) {
+        let Some(mut stack) = self.state.stack(name).filter(|_| self.state.level() >= ROUND_LEVEL).cloned() else {
+            return;
+        };
+        let asked = stack.open_save_point().map_or(u64::MAX, |point| point.asked);
+        let has_failed = |group: &&Arc<VolumeGroup>| {
+            let last = group.backup.last.as_ref().filter(|_| group.backup.running.is_none());
+            last.is_some_and(|last| last.entry.index > asked && last.snapshot.is_empty())
+        };
+        if self.state.unsaved_groups(&stack).iter().any(has_failed)
+            && let Some(point) = stack.save_points.last_mut()
+        {
+            point.asked = self.index;
+            self.put_stack(stack);
         }
     }
 
@@ -115,6 +137,9 @@ impl Draft {
         }
         // The history already has the new image, so the next `up` would not open the save point again.
         let awaits_up = self.state.users_of_data(&stack.name).next().is_none() && self.state.keeps_history(&stack.name);
+        if !awaits_up && self.state.level() >= ROUND_LEVEL && !self.has_new_image(stack) {
+            stack.save_points.retain(|point| !point.backups.is_empty());
+        }
         if stack.open_save_point().is_some()
             && !awaits_up
             && self.state.unsaved_groups(stack).is_empty()
@@ -124,7 +149,7 @@ impl Draft {
                 .state
                 .groups_to_save(&stack.name)
                 .into_iter()
-                .filter_map(|group| self.saved(&stack.name, group))
+                .flat_map(|group| self.saved_for_point(&stack.name, group))
                 .collect();
             if let Some(point) = stack.save_points.pop().filter(|_| !backups.is_empty()) {
                 // A second attempt saves what the first one has damaged, so the first save point of a deploy stays too.
@@ -139,6 +164,15 @@ impl Draft {
             }
         }
         self.expire_save_points(stack);
+    }
+
+    /// Returns whether a service has an image that waits for the open save point, or returns with one at the next `up`.
+    fn has_new_image(&self, stack: &StackRecord) -> bool {
+        let returning = stack.services.iter().filter_map(|listed| {
+            entries_of_removed(&self.state, &stack.name, &listed.name).pop().and_then(|entry| entry.spec(&listed.name))
+        });
+        let present = self.state.users_of_data(&stack.name).map(|service| &service.spec);
+        present.chain(returning).any(|spec| self.state.has_unsaved_image(stack, spec))
     }
 
     /// Drops the save points whose deploys have left the history. A removed stack may lose its history, whose numbers then
@@ -176,10 +210,27 @@ impl Draft {
         }
     }
 
+    /// Returns a group's backups for a save point. The last complete backup stands for the folders that are missing.
+    fn saved_for_point(&self, stack: &str, group: &VolumeGroup) -> Vec<SavedGroup> {
+        let mut complete = self.saved(stack, group);
+        let last = group.backup.last.as_ref().filter(|last| !last.snapshot.is_empty() && !last.missing.is_empty());
+        let Some((last, mut partial)) = last.and_then(|last| Some((last, self.saved_as(stack, group, last)?))) else {
+            return complete.into_iter().collect();
+        };
+        partial.volumes.retain(|name| !last.missing.contains(name));
+        complete.iter_mut().for_each(|saved| saved.volumes.retain(|name| last.missing.contains(name)));
+        [partial].into_iter().chain(complete).collect()
+    }
+
     fn saved(&self, stack: &str, group: &VolumeGroup) -> Option<SavedGroup> {
-        let (last, target) = (group.backup.last_success.as_ref()?, self.state.volume_settings(group).backup?.target);
-        let volumes = group.volumes.iter().filter(|name| !self.state.belongs_elsewhere(name, stack)).cloned().collect();
-        Some(SavedGroup { volumes, target, snapshot: last.snapshot.clone(), wall: last.wall, restored: None })
+        self.saved_as(stack, group, group.backup.last_success.as_ref()?)
+    }
+
+    fn saved_as(&self, stack: &str, group: &VolumeGroup, last: &BackupResult) -> Option<SavedGroup> {
+        let is_saved = |name: &&String| !self.state.belongs_elsewhere(name, stack) && !self.state.is_left_out(name);
+        let (volumes, snapshot) = (group.volumes.iter().filter(is_saved).cloned().collect(), last.snapshot.clone());
+        let target = self.state.volume_settings(group).backup?.target;
+        Some(SavedGroup { volumes, target, snapshot, wall: last.wall, restored: None })
     }
 }
 

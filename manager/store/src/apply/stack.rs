@@ -39,11 +39,15 @@ impl Draft {
             self.leave_out_canaries(&mut before);
         }
         let unproven = self.unproven_services(&stack.name);
+        if !stack.is_run() {
+            self.overrule_operation(&stack.name, "a deploy");
+        }
         self.record_deploy(stack)?;
         let outcomes = self.change_stack(stack, None)?;
         for new in &stack.services {
             self.accept_data(&new.spec.name, &stack.accept_data, true);
         }
+        self.follow_checkout(stack);
         self.record_takeover(stack);
         self.record_look_ups(stack);
         self.reconnect_history(&stack.name);
@@ -174,6 +178,7 @@ impl Draft {
     }
 
     pub(super) fn remove_stack(&mut self, name: &str) -> Result<Answer, Refusal> {
+        self.overrule_operation(name, "the removal of its services");
         let services: Vec<Arc<Service>> =
             self.state.services_labelled_with_stack(name).filter(|own| !own.removing).cloned().collect();
         let is_ours = |network: &&Arc<Network>| !network.removing && is_of_stack(&network.spec.labels, name);

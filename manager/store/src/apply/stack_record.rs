@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, StackChange};
 use rswarm_types::history::Deploy;
-use rswarm_types::level::{HOME_LEVEL, PROJECT_LABELS_LEVEL, RECORD_LEVEL};
+use rswarm_types::level::{HOME_LEVEL, OPERATION_LEVEL, PROJECT_LABELS_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::ServiceData;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::port_access::LeftAccess;
-use rswarm_types::spec::{COMPOSE_LABEL, Mount, ServiceSpec};
+use rswarm_types::spec::{COMPOSE_LABEL, Mount, STACK_LABEL, ServiceSpec};
 use rswarm_types::stack::{
     FolderState, ListedService, Meaning, NO_BACKUP, ProjectFolder, SourceFile, StackEdit, StackRecord, StackVerb,
 };
@@ -64,6 +64,7 @@ impl Draft {
         }
         let keeps_backups = change.is_run() && self.state.stack(&stack.name).is_some();
         if !keeps_backups {
+            stack.left_out = self.left_out(&stack, change);
             stack.without_backup.clone_from(&change.without_backup);
             // The deploy creates the volumes that it still needs, and the others are no longer the stack's data.
             // An open restore must stay repeatable, and the services that a deploy leaves out may need their volumes.
@@ -71,8 +72,9 @@ impl Draft {
                 let mut mounts = specs.iter().flat_map(|spec| spec.volume_mounts());
                 mounts.any(|mount| crate::volumes::is_instance_of(mount.volume_source(), name))
             };
+            let awaited: Vec<String> = stack.volumes_to_restore().cloned().collect();
             stack.removed.retain_mut(|group| {
-                if group.volumes.iter().all(|name| !stack.restoring.contains(name)) {
+                if group.volumes.iter().all(|name| !awaited.contains(name)) {
                     group.volumes.retain(|name| !change.others.is_empty() && !is_mounted(name));
                 }
                 !group.volumes.is_empty()
@@ -95,12 +97,15 @@ impl Draft {
         Ok(())
     }
 
-    /// Forgets the files of the stacks whose containers a deployer has changed, so that later edits do not reach them.
-    pub(super) fn forget_source_files(&mut self, before: &State) {
+    /// Keeps the host's files from the stacks whose containers a deployer has changed: later edits do not reach them,
+    /// and their folders stay away.
+    pub(super) fn note_deployers_change(&mut self, before: &State) {
         let is_changed = |new: &&Arc<Service>| before.service(new.id).is_none_or(|old| old.spec.task != new.spec.task);
         let changed = self.changed.services.iter().filter_map(|id| self.state.service(*id)).filter(is_changed);
         let stacks = changed.filter_map(|service| self.state.stack_of(&service.spec));
-        for stack in stacks.filter(|stack| !stack.source_files.is_empty()).cloned().collect::<Vec<_>>() {
+        for mut stack in stacks.cloned().collect::<Vec<_>>() {
+            stack.is_changed_by_deployer = self.state.level() >= OPERATION_LEVEL && !stack.folders.is_empty();
+            stack.folders.iter_mut().for_each(|folder| folder.is_returning = false);
             self.put_stack(StackRecord { source_files: Vec::new(), ..stack });
         }
     }
@@ -145,7 +150,7 @@ impl Draft {
         if stack.home.replace(home).is_none_or(|old| old == home) {
             return Ok(());
         }
-        for folder in stack.folders.iter().filter(|folder| folder.state != FolderState::Volume) {
+        for folder in stack.folders.iter().filter(|folder| !folder.state.is_volume()) {
             if self.state.group_of_volume(&stack.volume_of(folder)).is_some() {
                 return Err(Refusal::Conflict(format!(
                     "the cluster manages {} of stack {1}, so no copy can replace it\n       \
@@ -211,6 +216,10 @@ impl Draft {
             ));
         }
         for at in 0..stack.folders.len() {
+            // Only `--to-volume` names its folders.
+            if stack.folders[at].state == FolderState::Away && paths.contains(&stack.folders[at].path) {
+                (stack.folders[at].state, stack.folders[at].is_returning) = (FolderState::Volume, false);
+            }
             let folder = &stack.folders[at];
             if folder.state != FolderState::Plain || !paths.is_empty() && !paths.contains(&folder.path) {
                 continue;
@@ -224,26 +233,6 @@ impl Draft {
         Ok(())
     }
 
-    /// Records that these volumes have replaced the folders for which they stood.
-    pub(super) fn convert_folders(&mut self, volumes: &[String]) {
-        self.set_converted(volumes, FolderState::InPlace);
-    }
-
-    fn set_converted(&mut self, volumes: &[String], from: FolderState) {
-        let state = self.state.clone();
-        for old in state.stacks().filter(|stack| !stack.folders.is_empty()) {
-            let mut stack = old.clone();
-            for folder in stack
-                .folders
-                .iter_mut()
-                .filter(|folder| folder.state == from && volumes.contains(&old.volume_of(folder)))
-            {
-                folder.state = FolderState::Volume;
-            }
-            self.put_stack(stack);
-        }
-    }
-
     /// Updates the stacks with data in a group that is about to be stored.
     pub(super) fn follow_group(&mut self, group: &VolumeGroup) {
         let old = self.state.volume_group(group.id).cloned().unwrap_or_default();
@@ -253,7 +242,11 @@ impl Draft {
         }
         // An older client copies a folder itself, and then has the cluster manage the copy.
         if group.owner.is_some() {
-            self.set_converted(&group.volumes, FolderState::Plain);
+            self.edit_folders(&group.volumes, |_, _, folder| {
+                if folder.state == FolderState::Plain {
+                    folder.state = FolderState::Volume;
+                }
+            });
         }
         let is_restored = matches!(group.origin, Origin::Restored { .. }) && old.origin != group.origin;
         let state = self.state.clone();
@@ -332,10 +325,12 @@ impl Draft {
         }
         let concerns_volumes = (&old.backup, &old.without_backup, &old.folders, &old.save_points, &old.restoring)
             != (&stack.backup, &stack.without_backup, &stack.folders, &stack.save_points, &stack.restoring)
-            || old.last_backups != stack.last_backups;
+            || (&old.last_backups, &old.left_out) != (&stack.last_backups, &stack.left_out)
+            || (old.round_asked, &old.operation) != (stack.round_asked, &stack.operation);
         // Waiting services may go on now. A plan lists the changed services, so a new wait marks none.
         let is_saved = old.open_save_point().is_some() && stack.open_save_point().is_none();
-        if is_saved || !old.restoring.is_empty() && stack.restoring.is_empty() {
+        let holds = |record: &StackRecord| record.operation.as_ref().is_some_and(|own| own.holds_tasks());
+        if is_saved || !old.restoring.is_empty() && stack.restoring.is_empty() || holds(&old) != holds(&stack) {
             self.changed.services.extend(self.state.users_of_data(&stack.name).map(|service| service.id));
         }
         // Nodes read these for a boot without managers.
@@ -372,7 +367,7 @@ impl Draft {
                     if members.iter().any(|own| own.spec.is_compose()) { Meaning::Compose } else { Meaning::Swarm };
                 stack.home = stack.home.or_else(|| home_in_label(&member.spec));
                 stack.uses_home = members.iter().any(|own| own.spec.is_at_home())
-                    || stack.folders.iter().any(|folder| folder.state != FolderState::Volume);
+                    || stack.folders.iter().any(|folder| !folder.state.is_volume());
             } else if !self.has_remains(&stack) {
                 self.state.drop_stack(&name);
                 continue;
@@ -396,6 +391,7 @@ impl Draft {
         // A project's backups go on after `down -v`. A new record would get only the default target.
         let has_own_target = self.state.backup_target(&stack.backup).is_some_and(|target| !target.is_default);
         stack.uses_home
+            || stack.open_operation().is_some()
             || stack.meaning == Meaning::Compose && has_own_target
             || !stack.folders.is_empty()
             || !stack.port_sites.is_empty()
@@ -434,7 +430,7 @@ impl Draft {
         let written = || spec.task.container.mounts.iter().filter(|mount| !mount.read_only);
         for folder in stack.folders.iter_mut().filter(|it| written().any(|mount| mount.bind.project_path == it.path)) {
             folder.is_written = true;
-            stack.uses_home |= folder.state != FolderState::Volume;
+            stack.uses_home |= !folder.state.is_volume();
         }
         self.put_stack(stack);
     }
@@ -445,7 +441,11 @@ impl Draft {
         for old in state.data_of_stack(name) {
             let mut data = old.clone();
             for path in data.paths.iter_mut().chain(&mut data.left) {
-                settle_mount(state.stack(name), &mut path.mount);
+                // Records have no labels, which tell a settled mount from one by name.
+                if path.mount.volume.no_copy {
+                    path.mount.volume.labels.insert(STACK_LABEL.to_owned(), name.to_owned());
+                }
+                settle_mount(state.stack(name), &old.service, &mut path.mount);
                 path.mount.volume.labels.clear();
             }
             self.put_service_data(data);

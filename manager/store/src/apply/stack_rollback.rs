@@ -23,6 +23,7 @@ impl Draft {
     pub(super) fn roll_back_stack(&mut self, rollback: &StackRollback) -> Result<Answer, Refusal> {
         let StackRollback { name, to, basis, accept_data, .. } = rollback;
         self.check_basis(name, basis)?;
+        self.overrule_operation(name, "another rollback");
         let (mut before, unproven) = (self.present_entry(name), self.unproven_services(name));
         if before.services.is_empty() {
             return Err(Refusal::not_found("stack", name));

@@ -2,29 +2,31 @@
 
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData};
 use rswarm_types::stack::{
-    CopiedVolume, FolderState, ListedService, Meaning, ProjectFolder, ProjectOrigin, RemovedGroup, SavePoint,
-    SavedGroup, SourceFile, StackRecord,
+    CopiedVolume, FolderBind, FolderState, ListedService, Meaning, ProjectFolder, ProjectOrigin, RemovedGroup,
+    SavePoint, SavedGroup, SourceFile, StackRecord,
 };
 
 use super::Canonical;
 
 unit_enums! {
     Meaning { Swarm = 0, Compose = 1 }
-    FolderState { Plain = 0, InPlace = 1, Volume = 2 }
+    FolderState { Plain = 0, InPlace = 1, Volume = 2, Away = 3 }
     DataKind { Named = 0, Unnamed = 1, Project = 2, Host = 3, Foreign = 4, Temporary = 5 }
     Risk { OtherData = 0, OtherNode = 1, OtherImage = 2, SecondWriter = 3, OldSecondWriter = 4, Temporary = 5 }
 }
 
 records! {
     StackRecord {
-        name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;;
-        stays_together; port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files
+        name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;
+        round_asked, operation; stays_together, is_changed_by_deployer;
+        port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files, left_out
     }
     SourceFile { kind, name, id, version, node, path }
     RemovedGroup { volumes, target, repositories, node, writers }
     ProjectOrigin { host, folder, identity }
     ListedService { name, image_name }
-    ProjectFolder { path, source, is_file, is_written, state }
+    ProjectFolder { path, source, is_file, is_written, state;; is_returning; binds, why_away }
+    FolderBind { service, mount }
     SavePoint { deploy, holds_from, asked, backups }
     SavedGroup { volumes, target, snapshot, wall; restored }
     CopiedVolume { docker_name, last_change_ns }

@@ -1,11 +1,13 @@
 //! The bytes of managed volumes, their settings and backup targets.
 
+use rswarm_types::history::StackRollback;
 use rswarm_types::volume::Writers;
 use rswarm_types::volume::{
-    BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel, Damage,
-    DrainPolicy, EntryId, FailoverSettings, FolderInPlace, FormerGroups, Hook, KeptCopy, Mark, MarkAnswer, MarkRole,
-    Move, Origin, Outcome, Phase, Progress, Purpose, Replica, Restore, RestoreSource, Retention, SnapshotSource,
-    StandbySettings, VolumeGroup, VolumePolicy, VolumeSettings,
+    BackupItem, BackupResult, BackupRun, BackupSettings, BackupStatus, BackupTarget, Consistency, CopyId, CopyLabel,
+    Damage, DrainPolicy, EntryId, FailoverSettings, FolderIdentity, FolderInPlace, FormerGroups, Hook, KeptCopy, Mark,
+    MarkAnswer, MarkRole, Move, Operation, OperationPhase, Origin, Outcome, Phase, Place, Progress, Purpose, Reading,
+    Replica, Restore, RestoreSource, Retention, SnapshotPart, SnapshotSource, StandbySettings, VolumeGroup,
+    VolumePolicy, VolumeSettings,
 };
 use rswarm_types::{GroupId, KeptId};
 
@@ -32,6 +34,8 @@ unit_enums! {
     Writers { One = 0, Many = 1 }
     DrainPolicy { Move = 0, Wait = 1, Leave = 2 }
     Consistency { Pause = 0, None = 1 }
+    Reading { Copied = 0, Checked = 1, Rechecked = 2, CopiedIfItFits = 3, Tolerated = 4, Unchecked = 5, LeftOut = 6 }
+    OperationPhase { Filling = 0, Stopping = 1, Placing = 2, Moving = 3, Done = 4, Failed = 5 }
 }
 
 variants! {
@@ -57,6 +61,7 @@ variants! {
         1: RestoreSource::Kept { id, volume } => [id, volume],
         2: RestoreSource::Snapshot(source) => [source],
         3: RestoreSource::Folder { volume } => [volume],
+        4: RestoreSource::Volumes { volumes, takes_folders } => [volumes, takes_folders],
     }
     Purpose {
         0: Purpose::Standby => [],
@@ -78,11 +83,13 @@ records! {
     Mark { group, name, volumes, role, entry, sent, needs_lease; cluster;; in_place }
     FolderInPlace { volume, path, is_file }
     Move { to, began, limit, is_drain, is_drafted, has_images }
-    Restore { to, began, source, is_filled, is_sealed, problem;; is_delivered }
-    SnapshotSource { target, repository, id, volumes, volume, paths; reader }
+    Restore { to, began, source, is_filled, is_sealed, problem;; is_delivered, is_full; stack, places }
+    Place { folder, project, is_arriving, refusal }
+    SnapshotSource { target, repository, id, volumes, volume, paths; reader;; older }
+    SnapshotPart { id, volumes }
     Replica { node, purpose, copy, problem }
     CopyId { owned_since, number }
-    CopyLabel { id, at, wall, seal, backup, is_unpaused }
+    CopyLabel { id, at, wall, seal, backup, is_unpaused;; has_placeholders }
     KeptCopy { id, node, volumes, wall, size, reason, is_removing }
     Progress { pass, done, total, last_pass }
     Outcome { began, at, is_success, message }
@@ -95,9 +102,13 @@ records! {
     StandbySettings { copies, every, constraints }
     FailoverSettings { max_loss }
 
-    BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster;; is_default }
-    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage; shared_on }
+    BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster;; is_default, is_claimed }
+    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage; shared_on; repeats; restless, folders, pinned }
     Damage { target, message }
-    BackupRun { entry, since, target, node, maintains, progress }
-    BackupResult { entry, wall, snapshot, size, error, has_repository, damage }
+    BackupRun { entry, since, target, node, maintains, progress;; is_save_point, is_whole; round, items }
+    BackupResult { entry, wall, snapshot, size, error, has_repository, damage;; is_gone; changed, missing }
+    BackupItem { volume, reading }
+    FolderIdentity { volume, identity, has_files }
+    Operation { began, phase, wall, is_move, volumes, created, home, rollback, replaced, author, failure }
+    StackRollback { name, to, basis, accept_data, with_data, skipped_volumes }
 }

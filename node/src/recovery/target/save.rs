@@ -14,6 +14,7 @@ use rswarm_manager::recover::write_state;
 use rswarm_runtime::blocking;
 use rswarm_types::NodeId;
 use rswarm_types::command::Body;
+use rswarm_types::level::ROUND_LEVEL;
 use rswarm_types::volume::{BackupResult, BackupTarget, CHECK_REPOSITORY, Retention, VolumeChange};
 use rswarm_worker::ImageUse;
 use rswarm_worker::backup::{Files, Repository, ResticError};
@@ -134,9 +135,10 @@ async fn save(
 ) -> Result<(), String> {
     let access = cluster_backup::access(&snapshot.state, target, cluster_backup::Repository::Cluster)?;
     let cluster = snapshot.state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-    let repository = open(daemon, &access, Files::Read(folder)).await?;
+    let mut repository = open(daemon, &access, Files::Read(folder)).await?;
+    repository.forget_only(&cluster);
     let storing = async {
-        claim(&repository, &access, target, &cluster).await?;
+        claim(&repository, &access, (target, &cluster), snapshot.state.level() >= ROUND_LEVEL).await?;
         result.has_repository = true;
         let problems = write_files(daemon, snapshot, target, folder).await?;
         let paths = [CONTENTS, STATE, IMAGES].map(str::to_owned);
@@ -171,19 +173,24 @@ async fn save(
     stored
 }
 
-/// Checks that the repository is this cluster's, or creates it for the first backup.
+/// Checks that the repository is this cluster's, or creates it for the first backup. Of two clusters, the one that was
+/// resumed last saves there. With `can_resume`, a user can take the repository back.
 async fn claim(
     repository: &Repository,
     access: &pb::RepositoryAccess,
-    target: &BackupTarget,
-    cluster: &str,
+    (target, cluster): (&BackupTarget, &str),
+    can_resume: bool,
 ) -> Result<(), String> {
-    let place = format!("{}/{}", access.target_url, access.path);
-    let is_known = target.cluster.repositories.contains(&target.name);
+    let (place, name) = (format!("{}/{}", access.target_url, access.path), &target.name);
+    let is_known = target.cluster.repositories.contains(name);
     match repository.contact().await {
-        Ok(()) if is_known => Ok(()),
-        // An empty cluster that only reads volumes from here must not push the saved one out of the retention.
-        Ok(()) => match repository.list().await.map_err(|error| error.to_string())?.last() {
+        Ok(()) if target.is_claimed || is_known && !can_resume => Ok(()),
+        // A restore takes the latest backup, so neither an old server nor an empty cluster may hide the present one.
+        Ok(()) => match repository.list_readable().await.map_err(|error| error.to_string())?.backups.last() {
+            Some(last) if last.volumes != [cluster] && is_known => Err(format!(
+                "{place} has the backups of another cluster, which saves there now; \
+                 to save this one instead: rswarm backup-target resume {name}"
+            )),
             Some(last) if last.volumes != [cluster] => Err(format!(
                 "{place} has the backups of another cluster; restore it with rswarm backup restore --from, or delete them"
             )),

@@ -10,7 +10,7 @@ use rswarm_types::GroupId;
 use rswarm_types::volume::{FolderInPlace, Progress, Restore, VolumeOrders};
 use tokio::sync::watch;
 
-use super::folders::Folders;
+use super::folders::{Chosen, Content, Folders};
 use super::{Managed, RealHost};
 use crate::volumes::TransferError;
 
@@ -99,26 +99,47 @@ impl RealHost {
         restore: &Restore,
         progress: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
-        let group = &orders.group;
-        if group.owner != Some(self.node) || group.volumes.iter().all(|name| self.managed.folder_of(name).is_none()) {
+        let (id, is_owner) = (orders.group.id, orders.group.owner == Some(self.node));
+        let has_folders = is_owner && orders.group.volumes.iter().any(|name| self.managed.folder_of(name).is_some());
+        let mut places = self.managed.work(move |all| all.places(id)).await.map_err(TransferError::Failed)?;
+        places.retain(|own| own.is_taken() && own.content != Content::Folder);
+        for own in places.iter().filter(|own| own.content == Content::Volume) {
+            let Some(copy) = own.copy_of_volume() else { continue };
+            let sources = self.managed.sources(std::slice::from_ref(&own.place.folder.volume)).await;
+            let sources = sources.map_err(TransferError::Failed)?;
+            self.save_copy(id, (sources.volumes.clone(), copy), restore.is_filled, progress.clone()).await?;
+        }
+        let is_copied = restore.places.is_empty() && has_folders || places.iter().any(|own| !own.renames);
+        let sources = self.folders_to_save(orders, restore).await.map_err(TransferError::Failed)?;
+        if !is_copied {
             return Ok(());
         }
-        let sources = self.folders_to_save(orders, restore).await.map_err(TransferError::Failed)?;
-        self.save_copy(group.id, sources.volumes.clone(), restore.is_filled, progress).await?;
+        // Nothing writes to the folders of another owner, and this node gets no last pass.
+        let (is_still, saved) = (restore.is_filled || !is_owner, self.managed.folders.saved(id));
+        self.save_copy(id, (sources.volumes.clone(), saved), is_still, progress).await?;
         if restore.is_filled {
             return Ok(());
         }
         // The drafts have taken their space by now, perhaps on the same disk.
-        let (id, in_place) = (group.id, orders.in_place.clone());
-        let checked = self.managed.work(move |all| all.check_write_back(id, &replaced(all, id, in_place)?));
+        let in_place = self.in_place(orders);
+        let checked = self.managed.work(move |all| all.check_write_back(id, &copied_back(all, id, in_place)?));
         checked.await.map_err(TransferError::Failed)
     }
 
+    /// Returns the group's folders that this node has in use.
+    fn in_place(&self, orders: &VolumeOrders) -> Vec<FolderInPlace> {
+        if orders.group.owner == Some(self.node) { orders.in_place.clone() } else { Vec::new() }
+    }
+
     async fn folders_to_save(&self, orders: &VolumeOrders, restore: &Restore) -> Result<Sources, String> {
-        let (id, in_place) = (orders.group.id, orders.in_place.clone());
+        let (id, in_place) = (orders.group.id, self.in_place(orders));
         // The next mark has only the folders in the orders. Without restored data, another one would become empty.
-        for FolderInPlace { volume, path, .. } in
-            orders.group.volumes.iter().filter_map(|name| self.managed.folder_of(name))
+        for FolderInPlace { volume, path, .. } in orders
+            .group
+            .volumes
+            .iter()
+            .filter(|_| orders.group.owner == Some(self.node))
+            .filter_map(|name| self.managed.folder_of(name))
         {
             let is_ordered = in_place.iter().any(|folder| folder.volume == volume);
             if !is_ordered && !self.managed.folders.restored_data(id, &volume).exists() {
@@ -130,9 +151,13 @@ impl RealHost {
         }
         let opening = self.managed.work(move |folders| {
             let mut sources = Sources::default();
-            for folder in replaced(folders, id, in_place)? {
+            for folder in copied_back(folders, id, in_place)? {
+                // What appears at a path that was empty is the user's, and stays.
+                let was_empty = |own: Chosen| own.place.is_arriving && own.present_bytes.is_none();
                 // A restore brings a deleted folder back.
-                if let Some(opened) = folders.find(&folder)? {
+                if !folders.place(id, &folder.volume)?.is_some_and(was_empty)
+                    && let Some(opened) = folders.find(&folder)?
+                {
                     sources.add(folders, &folder.volume, opened)?;
                 }
             }
@@ -142,13 +167,17 @@ impl RealHost {
     }
 }
 
-/// Returns the folders for which the group's restore has data.
-fn replaced(folders: &Folders, group: GroupId, in_place: Vec<FolderInPlace>) -> io::Result<Vec<FolderInPlace>> {
-    let mut replaced = Vec::new();
-    for folder in in_place {
+/// Returns the folders into which the group's restore copies its data, because it cannot rename it.
+fn copied_back(folders: &Folders, group: GroupId, in_place: Vec<FolderInPlace>) -> io::Result<Vec<FolderInPlace>> {
+    let places = folders.places(group)?;
+    let mut copied = Vec::new();
+    for folder in
+        in_place.into_iter().filter(|folder| places.iter().all(|own| own.place.folder.volume != folder.volume))
+    {
         if folders.restored_data(group, &folder.volume).try_exists()? {
-            replaced.push(folder);
+            copied.push(folder);
         }
     }
-    Ok(replaced)
+    let own = places.into_iter().filter(|own| own.is_taken() && !own.renames && own.content != Content::Folder);
+    Ok(copied.into_iter().chain(own.map(|own| own.place.folder)).collect())
 }

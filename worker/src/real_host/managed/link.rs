@@ -94,7 +94,7 @@ pub async fn close(caller: Caller, result: &Result<(), TransferError>) {
     let end = match result {
         Ok(()) => End::default(),
         Err(TransferError::Interrupted(why)) => end(EnterFailure::NotRunning, why),
-        Err(TransferError::Failed(why)) => end(EnterFailure::Other, why),
+        Err(TransferError::Failed(why) | TransferError::Missing { why, .. }) => end(EnterFailure::Other, why),
     };
     // The sender learns about a lost message from the closed connection.
     let _ = timeout(ANSWER_TIMEOUT, caller.end(end)).await;

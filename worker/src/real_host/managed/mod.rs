@@ -6,8 +6,11 @@ mod hooks;
 mod in_place;
 mod journals;
 mod link;
+mod restore;
 mod room;
+mod survey;
 mod transfer;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,15 +27,16 @@ use rswarm_types::image_fetch::NextImage;
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::volume::{
-    BackupResult, BackupSettings, EntryId, KeptCopy, Mark, MarkRole, Progress, Restore, RestoreSource, VolumeOrders,
+    BackupResult, BackupSettings, CopyId, CopyLabel, KeptCopy, Mark, MarkRole, Progress, Restore, VolumeOrders,
 };
 use rswarm_types::{Bytes, GroupId, KeptId, NodeId, TaskId};
 use tokio::sync::{mpsc, watch};
 
 use super::{RealHost, lock};
+use crate::backup::live::Live;
 use crate::host::Host;
-use crate::volumes::{Holding, Leftover, Offer, Source, Transfer, TransferError, VolumeHost};
-use folders::{Folders, Marked, label_of, make_folder};
+use crate::volumes::{Copied, Holding, Leftover, Offer, Source, Transfer, TransferError, VolumeHost};
+use folders::{Folders, Marked, label_of};
 use hooks::Hooks;
 use room::Spare;
 use transfer::Incoming;
@@ -50,6 +54,8 @@ pub struct Managed {
     exe: PathBuf,
     hooks: Hooks,
     marks: Arc<Marks>,
+    /// The items that restic reads where they are, for each group's last copy with placeholders.
+    live: Mutex<BTreeMap<GroupId, (CopyId, Live)>>,
     offers: (mpsc::Sender<Incoming>, tokio::sync::Mutex<mpsc::Receiver<Incoming>>),
 }
 
@@ -149,7 +155,20 @@ impl Managed {
         opening.await?;
         let (sender, receiver) = mpsc::channel(OFFERS_QUEUE);
         let hooks = Hooks::new(runtime.clone(), folders.clone());
-        Ok(Self { folders, spare, exe: runtime.program(), hooks, marks, offers: (sender, receiver.into()) })
+        let (exe, live, offers) = (runtime.program(), Mutex::default(), (sender, receiver.into()));
+        Ok(Self { folders, spare, exe, hooks, marks, live, offers })
+    }
+
+    fn set_live(&self, group: GroupId, copy: CopyId, live: Live) {
+        lock(&self.live).insert(group, (copy, live));
+    }
+
+    /// Returns the items for which a copy has placeholders. Without their stamps, the copy is of no use.
+    fn take_live(&self, group: GroupId, label: &CopyLabel) -> Result<Option<Live>, String> {
+        match lock(&self.live).remove(&group).filter(|(copy, _)| *copy == label.id) {
+            None if label.has_placeholders => Err("the daemon has restarted since the pause of this backup".to_owned()),
+            found => Ok(found.map(|(_, live)| live)),
+        }
     }
 
     /// Returns the task that runs the hooks of interrupted backups.
@@ -235,72 +254,6 @@ impl RealHost {
             Ok(())
         });
         changed.await
-    }
-
-    /// Empties the folder of a restore, and fills it from the restore's source.
-    async fn fill(
-        &self,
-        orders: &VolumeOrders,
-        restore: &Restore,
-        progress: watch::Sender<Progress>,
-    ) -> Result<(), TransferError> {
-        let (group, volumes) = (orders.group.id, volumes_of(orders, restore));
-        let is_backup = matches!(restore.source, RestoreSource::Backup { .. } | RestoreSource::Snapshot(_));
-        let emptied = self.managed.work(move |folders| {
-            folders.remove_restore(group)?;
-            let root = folders.restore(group);
-            make_folder(&root)?;
-            if is_backup {
-                make_folder(&root.join("volumes")).and_then(|()| make_folder(&root.join("metadata")))?;
-                let create = |name: &String| rswarm_copier::create_folder(&root.join("volumes").join(name));
-                volumes.iter().try_for_each(create).map_err(io::Error::other)?;
-            }
-            Ok(root)
-        });
-        let root = emptied.await.map_err(TransferError::Failed)?;
-        match &restore.source {
-            RestoreSource::Backup { .. } | RestoreSource::Snapshot(_) => {
-                self.run_restore(orders, restore, &root, progress).await
-            }
-            RestoreSource::Kept { id, volume } => self.copy_kept(orders, (*id, volume), progress).await,
-            RestoreSource::Folder { .. } => Ok(()),
-        }
-    }
-
-    async fn finish_restore(&self, group: GroupId, began: EntryId) -> Result<(), TransferError> {
-        self.managed.work(move |folders| folders.finish_restore(group, began)).await.map_err(TransferError::Failed)
-    }
-
-    /// Fills the folder of a restore from a kept copy.
-    async fn copy_kept(
-        &self,
-        orders: &VolumeOrders,
-        (id, only): (KeptId, &Option<String>),
-        progress: watch::Sender<Progress>,
-    ) -> Result<(), TransferError> {
-        let kept = self.managed.work(move |folders| folders.find_kept(id)).await.map_err(TransferError::Failed)?;
-        let kept = kept.ok_or_else(|| TransferError::Failed(format!("this node has no kept copy {}", id.short())))?;
-        let (group, names, only) = (orders.group.id, orders.group.volumes.clone(), only.clone());
-        let (runtime, into) = (self.runtime.clone(), self.managed.folders.restore(group));
-        let state = into.join(transfer::STATE_OF_RESTORE);
-        let opening = self.managed.work(move |folders| {
-            let (mut sources, mut journals) = (in_place::Sources::default(), Vec::new());
-            for name in names {
-                if let Some(file) = sources.add_kept(folders, &name, &kept, only.as_ref().unwrap_or(&name))? {
-                    let own = runtime.open_journals(&file)?;
-                    journals::replace_links(&rswarm_copier::companions(&state, &name), &own)?;
-                    journals.push(own);
-                }
-            }
-            Ok((sources, journals))
-        });
-        // The copier's paths work only while these files are open.
-        let (sources, _journals) = opening.await.map_err(TransferError::Failed)?;
-        self.managed.copy_here(sources.volumes.clone(), into, progress).await?;
-        let names = orders.group.volumes.clone();
-        let tidying =
-            self.managed.work(move |all| names.iter().try_for_each(|own| all.remove_restored_hint(group, own)));
-        tidying.await.map_err(TransferError::Failed)
     }
 }
 
@@ -391,7 +344,9 @@ impl VolumeHost for RealHost {
     }
 
     fn remove_restore(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.managed.work(move |folders| folders.remove_restore(group)).await })
+        Box::pin(async move {
+            self.managed.work(move |all| all.remove_restore(group).and_then(|()| all.remove_placed(group))).await
+        })
     }
 
     fn release(&self, group: GroupId, removes_data: bool) -> BoxFuture<'_, Result<(), String>> {
@@ -456,7 +411,7 @@ impl VolumeHost for RealHost {
         &self,
         transfer: Transfer,
         progress: watch::Sender<Progress>,
-    ) -> BoxFuture<'_, Result<Option<String>, TransferError>> {
+    ) -> BoxFuture<'_, Result<Copied, TransferError>> {
         Box::pin(self.send_copy(transfer, progress))
     }
 
@@ -494,14 +449,16 @@ impl VolumeHost for RealHost {
                 }
                 Ok((guard, label))
             });
-            let (guard, label) = match reading.await {
+            let group = orders.group.id;
+            let read =
+                reading.await.and_then(|(guard, label)| Ok((guard, label, self.managed.take_live(group, &label)?)));
+            let (guard, label, live) = match read {
                 Ok(read) => read,
                 Err(error) => return BackupResult { entry, wall: self.wall(), error, ..BackupResult::default() },
             };
             progress.send_modify(|progress| progress.pass = 1);
-            let result = self.run_backup(&orders, &settings, &root, label, progress).await;
+            let result = self.run_backup(&orders, &settings, &root, (label, live.as_ref()), progress).await;
             drop(guard);
-            let group = orders.group.id;
             if let Err(error) = self.managed.work(move |all| all.copy(group).recover().map_err(io::Error::other)).await
             {
                 tracing::warn!(%group, error, "cannot apply the copies that arrived during a backup");
@@ -525,15 +482,7 @@ impl VolumeHost for RealHost {
         restore: &'a Restore,
         progress: watch::Sender<Progress>,
     ) -> BoxFuture<'a, Result<(), TransferError>> {
-        Box::pin(async move {
-            let group = orders.group.id;
-            let restored = self.managed.work(move |folders| folders.restored(group)).await;
-            if restored.map_err(TransferError::Failed)? != Some(restore.began) {
-                self.fill(orders, restore, progress.clone()).await?;
-                self.finish_restore(group, restore.began).await?;
-            }
-            self.send_restore(group, restore, progress).await
-        })
+        Box::pin(self.read_and_deliver(orders, restore, progress))
     }
 
     fn restore(
@@ -542,29 +491,6 @@ impl VolumeHost for RealHost {
         restore: Restore,
         progress: watch::Sender<Progress>,
     ) -> BoxFuture<'_, Result<(), TransferError>> {
-        Box::pin(async move {
-            let (group, began) = (orders.group.id, restore.began);
-            if orders.group.owner == Some(self.node) {
-                let volumes = volumes_of(&orders, &restore);
-                self.check_journals(&volumes, journals::LOG).await.map_err(TransferError::Failed)?;
-            }
-            if restore.is_delivered {
-                let taken = self.managed.work(move |folders| folders.take_delivered(group, began)).await;
-                taken.map_err(TransferError::Failed)?;
-            } else {
-                self.fill(&orders, &restore, progress.clone()).await?;
-            }
-            self.save_in_place(&orders, &restore, progress).await?;
-            self.finish_restore(group, began).await
-        })
-    }
-}
-
-/// Returns the volumes that a restore concerns.
-fn volumes_of(orders: &VolumeOrders, restore: &Restore) -> Vec<String> {
-    match &restore.source {
-        RestoreSource::Snapshot(source) => source.volumes.clone(),
-        RestoreSource::Folder { volume } => vec![volume.clone()],
-        _ => orders.group.volumes.clone(),
+        Box::pin(async move { self.fill_restore(&orders, &restore, progress).await })
     }
 }

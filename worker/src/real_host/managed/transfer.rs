@@ -2,15 +2,13 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use async_trait::async_trait;
-use prost::Message as _;
 use rswarm_api::pb::enter_message::{Message, Started};
 use rswarm_api::{Wire, pb};
 use rswarm_copier::{Kind, Order, Pause, Sent, Stage, Volume};
+use rswarm_runtime::uptime;
 use rswarm_runtime::volume::{VolumeFolder, check_quotas, size_limit};
-use rswarm_runtime::{Frozen, Journal, Runtime, uptime};
 use rswarm_types::volume::{CopyId, CopyLabel, EntryId, Progress, Restore};
 use rswarm_types::{Bytes, GroupId, NodeId};
 use tokio::process::Command;
@@ -18,12 +16,11 @@ use tokio::sync::watch;
 
 use super::direct::{self, Sending};
 use super::folders::{decoded, make_folder};
-use super::hooks::Due;
-use super::journals::{LOG, LOG_AND_JOURNAL};
-use super::{Managed, RealHost, blocking, link};
+use super::journals::LOG;
+use super::writers::{Nobody, Writers};
+use super::{Managed, RealHost, blocking, link, survey};
 use crate::enter::{Caller, tell};
-use crate::host::Host;
-use crate::volumes::{Offer, Transfer, TransferError, TransferKind};
+use crate::volumes::{Copied, Offer, Transfer, TransferError, TransferKind};
 
 /// Size of the buffer between the two ends of a copy within this node.
 const LOCAL_BUFFER_BYTES: usize = 1 << 20;
@@ -54,12 +51,11 @@ fn show(shown: &watch::Sender<Progress>, progress: &rswarm_copier::Progress) {
 }
 
 impl RealHost {
-    /// Sends a copy. Returns the error of the `after` hook, if any.
     pub(super) async fn send_copy(
         &self,
         transfer: Transfer,
         progress: watch::Sender<Progress>,
-    ) -> Result<Option<String>, TransferError> {
+    ) -> Result<Copied, TransferError> {
         let (managed, group, to) = (&self.managed, transfer.group, transfer.to);
         let (spare, is_move) =
             (managed.spare.clone(), matches!(transfer.kind, TransferKind::Draft | TransferKind::Still));
@@ -87,15 +83,27 @@ impl RealHost {
     /// Sends a copy, with the copier's hashes in the folder `state`.
     async fn send_with(
         &self,
-        transfer: Transfer,
+        mut transfer: Transfer,
         state: PathBuf,
         progress: watch::Sender<Progress>,
-    ) -> Result<Option<String>, TransferError> {
+    ) -> Result<Copied, TransferError> {
         let (managed, began) = (&self.managed, uptime());
-        let sources = managed.sources(&transfer.volumes).await.map_err(TransferError::Failed)?;
         let (runtime, names) = (self.runtime.clone(), transfer.volumes.clone());
+        let folders = match &transfer.backup {
+            Some(backup) => self.find_folders(&mut transfer.volumes, backup).await?,
+            None => Vec::new(),
+        };
+        transfer.label.is_unpaused |= transfer.volumes != names;
+        let sources = managed.sources(&transfer.volumes).await.map_err(TransferError::Failed)?;
         blocking(move || runtime.check_mounted_folders(&names)).await.map_err(TransferError::Failed)?;
-        let volumes = sources.volumes.clone();
+        let (group, mut volumes, backup) = (transfer.group, sources.volumes.clone(), transfer.backup.clone());
+        let choosing = managed.work(move |all| {
+            let live = backup.map(|backup| survey::choose_live(all, group, &mut volumes, &backup)).transpose()?;
+            Ok((volumes, live.unwrap_or_default()))
+        });
+        let (volumes, live) = choosing.await.map_err(TransferError::Failed)?;
+        transfer.label.has_placeholders = !live.is_empty();
+        transfer.label.is_unpaused |= !live.is_empty();
         if transfer.kind == TransferKind::Draft {
             // The tasks must not stop for a move whose last pass may fail.
             self.check_journals(&transfer.volumes, LOG).await.map_err(TransferError::Failed)?;
@@ -121,15 +129,16 @@ impl RealHost {
             is_compressed: !is_local,
         };
         let mut writers = Writers::new(self, &transfer, &order, began).await?;
+        writers.live = live;
         let sent = managed.send_over(connection, &order, &mut writers, &progress).await;
         let sent = sent.map_err(|error| writers.refusal.take().map_or(error, TransferError::Failed))?;
-        let (group, to, bytes, pause) = (transfer.group, transfer.to, sent.sent_bytes, sent.pause);
+        let (to, bytes, pause) = (transfer.to, sent.sent_bytes, sent.pause);
         tracing::debug!(%group, node.id = %to, bytes, ?pause, last_pass = ?sent.last_pass, "volumes copied");
         let total = Bytes(sent.total_bytes);
         let is_move = matches!(transfer.kind, TransferKind::Draft | TransferKind::Still);
         let last_pass = Some(if is_move { sent.last_pass } else { pause });
         progress.send_modify(|shown| *shown = Progress { done: total, total, last_pass, ..*shown });
-        Ok(writers.after_error)
+        Ok(Copied { hook_error: writers.after_error, folders })
     }
 
     /// Sends the complete folder of a restore to the restoring node.
@@ -148,11 +157,11 @@ impl RealHost {
         self.managed.send_over(connection, &order, &mut Nobody, &progress).await.map(drop)
     }
 
-    /// Copies folders in place into the folder of a restore. Without `is_still`, it sends drafts beside the containers.
+    /// Copies volumes of a group into the copy in `folder`. Without `is_still`, it sends drafts beside the containers.
     pub(super) async fn save_copy(
         &self,
         group: GroupId,
-        volumes: Vec<Volume>,
+        (volumes, folder): (Vec<Volume>, PathBuf),
         is_still: bool,
         progress: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
@@ -165,8 +174,9 @@ impl RealHost {
             limit: Bytes(0),
             before: None,
             after: None,
+            backup: None,
+            seat: None,
         };
-        let folder = self.managed.folders.saved(group);
         let (state, kind) = (folder.with_extension("sent"), if is_still { Kind::Still } else { Kind::Draft });
         let order = Order { volumes, state, kind, limit_bytes_per_s: None, is_compressed: false };
         let mut writers = Writers::new(self, &transfer, &order, uptime()).await?;
@@ -210,134 +220,6 @@ impl RealHost {
     }
 }
 
-/// The containers that write to the volumes of a transfer.
-struct Writers<'a> {
-    host: &'a RealHost,
-    transfer: &'a Transfer,
-    order: &'a Order,
-    /// The journals that the copier reads through links.
-    journals: Vec<Journal>,
-    /// The uptime that belongs to the times in the transfer's label.
-    began: Duration,
-    frozen: Option<Frozen>,
-    after: Option<Due>,
-    is_in_last_pass: bool,
-    /// Why the last pass cannot begin, if another attempt would not help.
-    refusal: Option<String>,
-    /// Error of the `after` hook.
-    after_error: Option<String>,
-}
-
-impl<'a> Writers<'a> {
-    async fn new(
-        host: &'a RealHost,
-        transfer: &'a Transfer,
-        order: &'a Order,
-        began: Duration,
-    ) -> Result<Self, TransferError> {
-        Ok(Self {
-            host,
-            transfer,
-            order,
-            journals: host.link_journals(order).await.map_err(TransferError::Failed)?,
-            began,
-            frozen: None,
-            after: None,
-            is_in_last_pass: false,
-            refusal: None,
-            after_error: None,
-        })
-    }
-
-    /// Gives the last pass the journals of this instant, or fails if one of them is out of reach.
-    async fn include_journals(&mut self, suffixes: &'static [&'static str]) -> Result<(), String> {
-        self.host.check_journals(&self.transfer.volumes, suffixes).await?;
-        self.journals = self.host.link_journals(self.order).await?;
-        Ok(())
-    }
-}
-
-impl Pause for Writers<'_> {
-    async fn freeze(&mut self, at_most: Duration) -> Result<(), String> {
-        let (runtime, volumes): (Runtime, _) = (self.host.runtime.clone(), self.transfer.volumes.clone());
-        let frozen =
-            self.host.managed.work(move |all| all.retry_with_room(|| runtime.freeze_writers(&volumes, at_most))).await;
-        let frozen = frozen.map_err(|why| format!("cannot pause the containers: {why}"))?;
-        if self.is_in_last_pass {
-            // The pause may have hit a transaction. An error thaws the containers, and the node retries.
-            self.include_journals(LOG_AND_JOURNAL).await?;
-        }
-        self.frozen = Some(frozen);
-        Ok(())
-    }
-
-    async fn thaw(&mut self) -> Result<(), String> {
-        let Some(frozen) = self.frozen.take() else { return Ok(()) };
-        match blocking(move || frozen.thaw()).await? {
-            true => Ok(()),
-            false => Err("a container continued or ended during the pause of the copy".to_owned()),
-        }
-    }
-
-    async fn before_last_pass(&mut self) -> Result<(), String> {
-        let hooks = &self.host.managed.hooks;
-        let result = async {
-            if let Some((task, hook)) = &self.transfer.after {
-                self.after = Some(hooks.remember(self.transfer.group, *task, hook).await?);
-            }
-            if let Some((task, hook)) = &self.transfer.before {
-                hooks.run("before", *task, hook).await?;
-            }
-            // The hook may have emptied a log.
-            let suffixes = if self.transfer.kind == TransferKind::Still { LOG_AND_JOURNAL } else { LOG };
-            self.include_journals(suffixes).await
-        };
-        let result: Result<(), String> = result.await;
-        (self.is_in_last_pass, self.refusal) = (true, result.clone().err());
-        result
-    }
-
-    async fn after_last_pass(&mut self) -> Result<(), String> {
-        if let Some(due) = self.after.take() {
-            // The copy is good even if this hook fails.
-            self.after_error = due.run().await.err();
-        }
-        Ok(())
-    }
-
-    fn label(&mut self) -> Vec<u8> {
-        let mut label = self.transfer.label;
-        label.at = label.at.after(uptime().saturating_sub(self.began));
-        label.wall = self.host.wall();
-        label.to_pb().encode_to_vec()
-    }
-}
-
-/// Writers for folders that no container mounts.
-struct Nobody;
-
-impl Pause for Nobody {
-    async fn freeze(&mut self, _: Duration) -> Result<(), String> {
-        Ok(())
-    }
-
-    async fn thaw(&mut self) -> Result<(), String> {
-        Ok(())
-    }
-
-    async fn before_last_pass(&mut self) -> Result<(), String> {
-        Ok(())
-    }
-
-    async fn after_last_pass(&mut self) -> Result<(), String> {
-        Ok(())
-    }
-
-    fn label(&mut self) -> Vec<u8> {
-        Vec::new()
-    }
-}
-
 impl Managed {
     /// Copies folders of this node into `into`, which gets the layout of a copy's root.
     pub(super) async fn copy_here(
@@ -346,9 +228,6 @@ impl Managed {
         into: PathBuf,
         progress: watch::Sender<Progress>,
     ) -> Result<(), TransferError> {
-        if volumes.is_empty() {
-            return Err(TransferError::Failed("the kept copy has no such volume".to_owned()));
-        }
         let (state, folder) = (into.join(STATE_OF_RESTORE), into.join("copy"));
         let order = Order { volumes, state, kind: Kind::Still, limit_bytes_per_s: None, is_compressed: false };
         self.copy_within(&order, &folder, &mut Nobody, &progress).await?;

@@ -15,13 +15,14 @@ pub fn plan_with_folders(node: NodeId, orders: &VolumeOrders, holding: &Holding)
     }
     let own = owners_mark(holding);
     let in_place = next_folders(orders, own);
+    let has_places = matches!(&group.phase, Phase::Restoring(restore) if !restore.places.is_empty());
     match (&mut plan.change, own) {
         (Some(Change::Mark(mark) | Change::Seal(mark)), _) => mark.in_place = in_place,
         (Some(Change::TakeOver(mark, Source::Restored(_))), _) => mark.in_place.clone_from(&orders.in_place),
         (None, Some(own)) if own.role == MarkRole::Owner && own.in_place != in_place => {
             return Plan { lease: plan.lease, ..changing(Change::Mark(Mark { in_place, ..own.clone() })) };
         }
-        (None, Some(own)) if own.role == MarkRole::Sealed && !orders.in_place.is_empty() => {
+        (None, Some(own)) if own.role == MarkRole::Sealed && (has_places || !orders.in_place.is_empty()) => {
             for job in &mut plan.jobs {
                 if let Job::Restore { began } = *job
                     && holding.restored == Some(began)

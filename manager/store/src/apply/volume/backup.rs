@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::volume::{
-    BackupResult, BackupRun, BackupStatus, BackupTarget, EntryId, Progress, Purpose, Replica, VolumeGroup,
-    VolumeSettings,
+    BackupResult, BackupRun, BackupStatus, BackupTarget, EntryId, Purpose, Replica, VolumeGroup, VolumeSettings,
 };
 use rswarm_types::{GroupId, NodeId, Refusal};
 
@@ -116,6 +115,7 @@ impl Draft {
                 if has_checked && !result.snapshot.is_empty() && result.error.is_empty() {
                     target.cluster.set_damage(name, "");
                 }
+                target.is_claimed &= result.snapshot.is_empty();
                 self.end(&mut target.cluster, result.clone());
             }
             Some(_) => return Err(Refusal::Conflict(format!("node {node} runs no backup to target \"{name}\""))),
@@ -124,7 +124,13 @@ impl Draft {
         Ok(())
     }
 
-    pub(super) fn start_backup(&self, group: &mut VolumeGroup, node: NodeId, maintains: bool) -> Result<(), Refusal> {
+    pub(super) fn start_backup(
+        &self,
+        group: &mut VolumeGroup,
+        node: NodeId,
+        maintains: bool,
+        is_whole: bool,
+    ) -> Result<(), Refusal> {
         self.node(node)?;
         let name = &group.name;
         let Some(settings) = self.state.volume_settings(group).backup else {
@@ -151,6 +157,10 @@ impl Draft {
         // A check of another part of the data could pass, and restic would then prune a damaged repository.
         let maintains = maintains && group.backup.damage_on(&settings.target).is_none();
         self.start(&mut group.backup, &settings.target, node, maintains);
+        if let Some(run) = group.backup.running.take().map(|run| BackupRun { is_whole, ..run }) {
+            let items = self.items(group, node, &run.settings(&settings));
+            (group.backup.running, group.backup.repeats) = (Some(BackupRun { items, ..run }), false);
+        }
         Ok(())
     }
 
@@ -165,8 +175,8 @@ impl Draft {
     }
 
     fn start(&self, status: &mut BackupStatus, target: &str, node: NodeId, maintains: bool) {
-        let (entry, since, progress) = (self.entry(), self.at, Progress::default());
-        status.running = Some(BackupRun { entry, since, target: target.to_owned(), node, maintains, progress });
+        let (entry, since, target) = (self.entry(), self.at, target.to_owned());
+        status.running = Some(BackupRun { entry, since, target, node, maintains, ..BackupRun::default() });
         status.scheduled_from = self.wall;
     }
 
@@ -182,7 +192,7 @@ impl Draft {
         if result.has_repository && !status.repositories.contains(&run.target) {
             status.repositories.push(run.target);
         }
-        if !result.snapshot.is_empty() {
+        if !result.snapshot.is_empty() && result.missing.is_empty() {
             status.last_success = Some(result.clone());
             if run.maintains && result.error.is_empty() {
                 status.maintained = self.wall;

@@ -3,7 +3,9 @@
 //! Reconcilers change the state in place, so every function checks everything before its first write.
 
 mod backup;
+mod operation;
 mod report;
+mod round;
 mod settings;
 mod step;
 
@@ -29,6 +31,10 @@ impl Draft {
             VolumeChange::ClusterBackup { target, node, result } => {
                 self.back_up_cluster(target, *node, result.as_deref())?;
             }
+            VolumeChange::AskRound { stack } => self.ask_round(stack)?,
+            VolumeChange::StartRound(round) => self.start_round(round),
+            VolumeChange::BeginOperation(new) => self.begin_operation(new)?,
+            VolumeChange::Operate { stack, began, step } => self.operate(stack, *began, step)?,
         }
         Ok(Answer::Done)
     }

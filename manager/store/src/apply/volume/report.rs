@@ -8,7 +8,7 @@ use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
 use rswarm_types::volume::{
     BackupResult, BackupWork, CopyLabel, Invariant, KeptCopy, MarkAnswer, MarkRole, Phase, Progress, Purpose, Replica,
-    VolumeGroup, VolumeReport, Work,
+    Restore, RestoreSource, VolumeGroup, VolumeReport, Work,
 };
 use rswarm_types::{NodeId, TimestampMs};
 
@@ -39,7 +39,9 @@ impl Draft {
                 self.note_owner(&mut group, node, report);
             }
             if report.seen == group.entry {
+                let returning = returning_volumes(&group);
                 self.note_work(&mut group, node, report);
+                self.end_vain_return(&mut group, &returning);
             }
             // `put_group` adds the node again if it is the owner, receives copies or has a kept copy.
             if (is_new || report.seen == group.entry) && self.has_nothing_left(&group, report) {
@@ -160,13 +162,35 @@ impl Draft {
                 add_error(last, error);
             }
         }
+        if let Some(seen) = report.folders.as_ref().filter(|_| is_owner) {
+            Self::note_folders(group, seen);
+        }
         let Some((entry, work)) = &report.backup else { return };
         let Some(run) = group.backup.running.as_mut().filter(|run| run.entry == *entry) else { return };
         match work {
             BackupWork::Running(progress) if run.node == node => run.progress = *progress,
-            BackupWork::Ended(result) if run.node == node => self.end_backup(group, result.clone()),
-            BackupWork::Ended(BackupResult { error, .. }) if is_owner => self.fail_backup(group, error),
+            BackupWork::Ended(result) if run.node == node => self.take_result(group, result.clone()),
+            BackupWork::Ended(BackupResult { error, missing, .. }) if is_owner => {
+                let (error, missing) = (error.clone(), missing.clone());
+                self.take_result(group, BackupResult { wall: self.wall, error, missing, ..BackupResult::default() });
+            }
             BackupWork::Running(_) | BackupWork::Ended(_) => {}
+        }
+    }
+
+    /// Records why the `returning` volumes stay away from their paths. If all of them do, no task stops.
+    fn end_vain_return(&mut self, group: &mut VolumeGroup, returning: &[String]) {
+        match group.phase.clone() {
+            _ if returning.is_empty() => {}
+            Phase::Restoring(restore) if restore.places.iter().all(|place| !place.refusal.is_empty()) => {
+                self.place_folders(&restore.places);
+                group.enter(Phase::Ready, self.entry(), self.at);
+            }
+            Phase::Ready => {
+                let why = group.outcome.as_ref().map(|outcome| outcome.message.clone()).unwrap_or_default();
+                self.edit_folders(returning, |_, _, folder| folder.why_away.clone_from(&why));
+            }
+            _ => {}
         }
     }
 
@@ -194,7 +218,8 @@ impl Draft {
             Phase::Stopping(_) if is_owner => advance(group, progress, self.at),
             Phase::Restoring(restore) if restore.is_filled => {
                 // After its seal, the owner still copies the last changes of its folders in place.
-                let has_last_pass = is_owner && is_target && !self.state.folders_in_place(group).is_empty();
+                let has_folders = !self.state.folders_in_place(group).is_empty() || !restore.places.is_empty();
+                let has_last_pass = is_owner && is_target && has_folders;
                 if has_last_pass {
                     advance(group, progress, self.at);
                 }
@@ -211,6 +236,14 @@ impl Draft {
             Phase::Restoring(restore) if restore.working_node() == node => {
                 advance(group, progress, self.at);
                 if is_done {
+                    restore.is_full = !restore.stack.is_empty();
+                    for place in restore.places.iter_mut().filter(|place| place.is_arriving) {
+                        let refused = report.refused.iter().find(|own| own.folder.volume == place.folder.volume);
+                        place.refusal = refused.map(|own| own.refusal.clone()).unwrap_or_default();
+                    }
+                }
+                // The tasks of a stack run until all its groups are full.
+                if is_done && (restore.stack.is_empty() || !Invariant::RestoreFillsAll.is_on()) {
                     restore.is_filled = true;
                     // The owner seals its folders for this entry.
                     (group.entry, group.since, group.progressed) = (self.entry(), self.at, self.at);
@@ -234,6 +267,14 @@ impl Draft {
             _ => {}
         }
         group.phase = phase;
+    }
+}
+
+/// Returns the volumes that are on their way back to the paths of their folders.
+fn returning_volumes(group: &VolumeGroup) -> Vec<String> {
+    match &group.phase {
+        Phase::Restoring(Restore { source: RestoreSource::Volumes { volumes, .. }, .. }) => volumes.clone(),
+        _ => Vec::new(),
     }
 }
 

@@ -29,6 +29,7 @@ impl Draft {
         old.iter().for_each(|name| next.remove_policy(name));
         for policy in new {
             if let Some(backup) = &policy.settings.backup
+                && !policy.settings.inherits_target()
                 && next.backup_target(&backup.target).is_none()
             {
                 return Err(Refusal::not_found("backup target", &backup.target));

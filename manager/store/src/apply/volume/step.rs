@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rswarm_types::level::{DATA_LEVEL, SEPARATE_LEVEL};
+use rswarm_types::level::{DATA_LEVEL, OPERATION_LEVEL, SEPARATE_LEVEL};
 use rswarm_types::limits::{FENCING_MS, VOLUME_GROUPS_MAX};
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
@@ -25,7 +25,7 @@ impl Draft {
         }
         let (entry, at) = (self.entry(), self.at);
         let is_owned = group.owner.is_some();
-        let converted = self.converted_by(&group, step);
+        let (converted, before) = (self.converted_by(&group, step), group.phase.clone());
         match (step, group.phase.clone()) {
             (Step::Extend { volumes }, Phase::Ready) => self.extend(&mut group, volumes)?,
             (Step::Split { id, volumes }, Phase::Ready) if is_owned && group.is_marked => {
@@ -42,7 +42,7 @@ impl Draft {
                 group.enter(Phase::Copying(moving), entry, at);
             }
             (Step::BeginRestore { to, source }, Phase::Ready | Phase::Unconfirmed { .. }) => {
-                self.begin_restore(&mut group, *to, source)?;
+                self.begin_restore(&mut group, *to, source, None)?;
             }
             (Step::Stop, Phase::Copying(moving)) if moving.is_drafted && moving.has_images => {
                 group.progress = Progress { last_pass: group.progress.last_pass, ..Progress::default() };
@@ -50,10 +50,16 @@ impl Draft {
             }
             (Step::Switch, Phase::Stopping(moving)) => self.switch(&mut group, &moving)?,
             (Step::Switch, Phase::Restoring(restore)) if restore.is_filled && (restore.is_sealed || !is_owned) => {
-                let node = self.state.node_name(restore.to);
-                let (origin, message) = match restore.converts() {
-                    Some(_) => (Origin::Converted { entry: restore.began }, format!("now a volume on node {node}")),
-                    None => (Origin::Restored { entry: restore.began }, format!("restored on node {node}")),
+                self.check_switch(&group, &restore)?;
+                let (node, entry) = (self.state.node_name(restore.to), restore.began);
+                let (origin, message) = match restore.source {
+                    RestoreSource::Folder { .. } => {
+                        (Origin::Converted { entry }, format!("now a volume on node {node}"))
+                    }
+                    RestoreSource::Volumes { .. } => {
+                        (Origin::Converted { entry }, format!("now a folder on node {node}"))
+                    }
+                    _ => (Origin::Restored { entry }, format!("restored on node {node}")),
                 };
                 // An owner keeps its own folders, which are newer than all copies.
                 if !is_owned {
@@ -74,18 +80,41 @@ impl Draft {
             }
             (Step::Confirm { owner }, Phase::Unconfirmed { .. }) => self.confirm(&mut group, *owner)?,
             (Step::StartBackup { node, maintains }, Phase::Ready) if is_owned => {
-                self.start_backup(&mut group, *node, *maintains)?;
+                self.start_backup(&mut group, *node, *maintains, false)?;
             }
             (Step::FailBackup { reason }, _) if group.backup.running.is_some() => self.fail_backup(&mut group, reason),
             (Step::Release { removes_data }, Phase::Ready) => self.release(&mut group, *removes_data)?,
             (Step::Release { removes_data: true }, Phase::Unconfirmed { .. }) => self.release(&mut group, true)?,
             _ => return Err(self.out_of_turn(&group)),
         }
+        let volumes = group.volumes.clone();
         self.put_group(group);
-        if !converted.is_empty() {
-            self.convert_folders(&converted);
-        }
+        self.follow_step(step, &before, &volumes, &converted);
         Ok(())
+    }
+
+    /// Updates the folders of a group with these volumes, after a step from the phase `before`.
+    fn follow_step(&mut self, step: &Step, before: &Phase, volumes: &[String], converted: &[String]) {
+        let restore = if let Phase::Restoring(restore) = before { Some(restore) } else { None };
+        // A confirmed mark does not say whether a move or `--to-volume` has made the volume.
+        let is_for_good = restore.is_some_and(|own| own.converts().is_some()) || matches!(step, Step::Confirm { .. });
+        self.convert_folders(converted, is_for_good);
+        if self.state.level() < OPERATION_LEVEL {
+            return;
+        }
+        if matches!(step, Step::Switch | Step::Promote { .. } | Step::Begin { .. } | Step::BeginRestore { .. }) {
+            self.edit_folders(volumes, |_, _, folder| (folder.is_returning, folder.why_away) = Default::default());
+        }
+        match (step, before) {
+            (Step::Switch, Phase::Restoring(restore)) => self.place_folders(&restore.places),
+            (Step::Switch, Phase::Stopping(moving)) if !moving.is_drain => {
+                for mut stack in self.state.stacks_near(volumes).into_iter().cloned().collect::<Vec<_>>() {
+                    self.ask_folders_home(&mut stack, Some(volumes));
+                    self.put_stack(stack);
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Returns the folders in place that are real volumes after a step.
@@ -94,6 +123,12 @@ impl Draft {
         match (step, &group.phase) {
             (Step::Switch, Phase::Restoring(restore)) if group.owner == Some(restore.to) => {
                 restore.converts().cloned().into_iter().collect()
+            }
+            (Step::Switch, Phase::Restoring(restore)) => {
+                let is_taken = |name: &String| {
+                    restore.places.iter().any(|place| place.folder.volume == *name && place.refusal.is_empty())
+                };
+                names.filter(|name| !is_taken(name)).collect()
             }
             (Step::Switch | Step::Promote { .. }, _) => names.collect(),
             (Step::Confirm { owner }, _) => names.filter(|name| self.has_real_volume(group, *owner, name)).collect(),
@@ -226,7 +261,14 @@ impl Draft {
         Ok(())
     }
 
-    fn begin_restore(&self, group: &mut VolumeGroup, to: NodeId, source: &RestoreSource) -> Result<(), Refusal> {
+    /// `new_home` is the home that a stack gets with the restore.
+    pub(super) fn begin_restore(
+        &self,
+        group: &mut VolumeGroup,
+        to: NodeId,
+        source: &RestoreSource,
+        new_home: Option<(&str, NodeId)>,
+    ) -> Result<(), Refusal> {
         self.node(to)?;
         match source {
             RestoreSource::Backup { target, .. } | RestoreSource::Snapshot(SnapshotSource { target, .. }) => {
@@ -238,6 +280,13 @@ impl Draft {
                 }
                 if self.state.folders_in_place(group).iter().all(|folder| folder.volume != *volume) {
                     return Err(Refusal::Conflict(format!("volume \"{volume}\" is not a project's folder")));
+                }
+            }
+            RestoreSource::Volumes { volumes, takes_folders } => {
+                let has_data = group.phase == Phase::Ready && group.owner == Some(to) && group.is_marked;
+                let needs_none = *takes_folders && group.volumes.iter().all(|name| volumes.contains(name));
+                if !has_data && !needs_none {
+                    return Err(self.out_of_turn(group));
                 }
             }
             RestoreSource::Kept { id, .. } => {
@@ -271,7 +320,15 @@ impl Draft {
         }
         group.progress = Progress::default();
         group.holders.push(to);
-        let restore = Restore { to, began: self.entry(), source: source.clone(), ..Restore::default() };
+        let mut places = self.places(group, to, source, new_home);
+        if let RestoreSource::Volumes { volumes, takes_folders } = source {
+            places.retain(|place| place.is_arriving);
+            if places.is_empty() || *takes_folders && places.len() < volumes.len() {
+                let (names, node) = (volumes.join(", "), self.state.node_name(to));
+                return Err(Refusal::Conflict(format!("{names} cannot become a project's folder on node {node}")));
+            }
+        }
+        let restore = Restore { to, began: self.entry(), source: source.clone(), places, ..Restore::default() };
         if let Some(reader) = restore.reader() {
             group.holders.push(self.node(reader)?.id);
         }
@@ -364,7 +421,8 @@ impl Draft {
         for old in state.stacks() {
             let mut stack = old.clone();
             for folder in &mut stack.folders {
-                if folder.state == FolderState::Plain && mark.folder(&old.volume_of(folder)).is_some() {
+                let is_unknown = matches!(folder.state, FolderState::Plain | FolderState::Away);
+                if is_unknown && mark.folder(&old.volume_of(folder)).is_some() {
                     folder.state = FolderState::InPlace;
                 }
             }
@@ -373,7 +431,9 @@ impl Draft {
     }
 
     fn release(&mut self, group: &mut VolumeGroup, removes_data: bool) -> Result<(), Refusal> {
-        if let Some(kept) = group.kept.iter().find(|kept| !kept.is_removing) {
+        // The record outlives its volumes for as long as it has kept copies.
+        let is_older = self.state.level() < OPERATION_LEVEL;
+        if let Some(kept) = group.kept.iter().find(|kept| !kept.is_removing && is_older) {
             return Err(Refusal::Conflict(format!(
                 "volume \"{}\" has a kept copy, which may contain data that exists nowhere else\n       \
                  remove it first: rswarm volume rm --kept {}",
@@ -436,6 +496,7 @@ impl Draft {
         (group.owner, group.owned_since, group.origin) = (Some(to), self.entry(), origin);
         (group.is_marked, group.has_lease) = (false, false);
         group.problem.clear();
+        group.backup.folders.clear();
         group.enter(Phase::Ready, self.entry(), self.at);
     }
 
@@ -498,7 +559,7 @@ impl Draft {
     }
 
     /// Returns the refusal of a step that the group's state does not allow.
-    fn out_of_turn(&self, group: &VolumeGroup) -> Refusal {
+    pub(super) fn out_of_turn(&self, group: &VolumeGroup) -> Refusal {
         let to = group.target().map(|to| self.state.node_name(to)).unwrap_or_default();
         let state = match &group.phase {
             Phase::Ready if group.owner.is_none() => "no node has its data".into(),
@@ -506,6 +567,7 @@ impl Draft {
             Phase::Ready => "nothing is under way that this step could continue".into(),
             Phase::Copying(_) | Phase::Stopping(_) => format!("it is moving to node {to}"),
             Phase::Restoring(restore) if restore.converts().is_some() => "a folder is becoming a volume".into(),
+            Phase::Restoring(restore) if restore.keeps_data() => "a folder is returning to its path".into(),
             Phase::Restoring(_) => format!("it is being restored on node {to}"),
             Phase::Fencing { .. } => format!("it is failing over to node {to}"),
             Phase::Unconfirmed { reason, .. } => format!("its owner is unconfirmed, because {reason}"),

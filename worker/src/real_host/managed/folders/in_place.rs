@@ -1,4 +1,5 @@
-//! A project's folders and data files on their owner. They belong to the user, so nothing here deletes or moves one.
+//! A project's folders and data files on their owner. They belong to the user, so nothing here deletes or renames one: links
+//! and shells use it. Only their content moves.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,11 +16,11 @@ use rswarm_runtime::{HostPath, Shelf};
 use rswarm_types::GroupId;
 use rswarm_types::volume::{FolderInPlace, KeptCopy, Mark};
 
-use super::{Folders, decoded, found, make_folder, read, rename, write};
-use crate::real_host::outdated::{MOVED, NOW_USE};
+use super::{Chosen, Content, Folders, decoded, found, make_folder, measured, read, rename, write_for};
+use crate::real_host::outdated::{MOVED, NOW_USE, line_of_this_host};
 
 /// Name of the folder in a kept copy that lists its folders in place.
-const PLACES: &str = ".places";
+pub(super) const PLACES: &str = ".places";
 
 /// A restore cannot write a folder in place. No data is lost, and the node retries.
 #[derive(Debug, thiserror::Error)]
@@ -68,10 +69,7 @@ impl Folders {
     /// Opens a folder in place for a copy. Fails if its data is missing, so that no empty copy replaces a good one.
     pub fn open_source(&self, folder: &FolderInPlace) -> io::Result<HostPath> {
         let FolderInPlace { volume, path, .. } = folder;
-        let advice = format!(
-            "mount its disk, run rswarm up where the project is now, or: rswarm volume restore {volume}; \
-             if you no longer need it: rswarm volume rm --cluster {volume}"
-        );
+        let advice = advice_for_missing(volume);
         self.find(folder)?.ok_or_else(|| io::Error::other(format!("{path} does not exist; {advice}")))
     }
 
@@ -83,13 +81,13 @@ impl Folders {
             let new_bytes = usage(&self.restored_content(group, folder)?)?;
             let (old_bytes, place) = match self.find(folder)? {
                 Some(opened) => (usage(&opened.path)?, opened),
-                None => (0, self.open_parent(folder)?.0),
+                None => (0, self.open_nearest(folder, self.is_arriving(group, folder)?)?),
             };
             let growth = growth_by_disk.entry(fs::metadata(&place.path)?.dev()).or_default();
             *growth += new_bytes.saturating_sub(old_bytes);
             rswarm_copier::check_refill(&place.path, *growth).map_err(io::Error::other)?;
             if folder.is_file {
-                self.shelf(folder).check_restore(&self.restored_data(group, &folder.volume))?;
+                self.shelf(folder).check_restore(&self.data_for(group, &folder.volume)?)?;
             }
         }
         Ok(())
@@ -99,9 +97,19 @@ impl Folders {
     pub(super) fn restore_in_place(&self, mark: &Mark, kept: &KeptCopy) -> io::Result<()> {
         self.distribute_saved(mark, kept)?;
         for folder in &mark.in_place {
-            if self.restored_data(mark.group, &folder.volume).try_exists()? {
-                let written = self.write_back(mark.group, folder, kept);
+            let (group, name) = (mark.group, &folder.volume);
+            let chosen = self.place(group, name)?.filter(Chosen::is_taken);
+            // The source may be gone from now on.
+            let done = self.restore(group).join("written").join(name);
+            if !done.try_exists()? {
+                let written = self.write_back(group, folder, chosen.as_ref(), kept).and_then(|()| make_folder(&done));
                 written.map_err(|cause| io::Error::other(Unwritable { path: folder.path.clone(), cause }))?;
+            }
+            let Some(chosen) = chosen.filter(|own| own.place.is_arriving) else { continue };
+            self.free_path(group, folder)?;
+            match chosen.content {
+                Content::Volume => self.discard_placed(group, name)?,
+                Content::Restored | Content::Folder => self.set_aside(group, name, kept)?,
             }
         }
         Ok(())
@@ -116,8 +124,10 @@ impl Folders {
         let (_, volumes) = Copy::new(self.saved(mark.group)).take().map_err(io::Error::other)?;
         for saved in volumes {
             let mut place = self.restored_data(mark.group, &saved.name);
-            if place.try_exists()? {
-                let folder = self.list_as_kept(mark.group, &saved.name, &saved.folder, kept)?;
+            let chosen = self.place(mark.group, &saved.name)?;
+            if chosen.is_some() || place.try_exists()? {
+                let kept = kept_for(chosen.as_ref(), kept);
+                let folder = self.list_as_kept(mark.group, &saved.name, || measured(&saved.folder), kept)?;
                 place = VolumeFolder(folder.join(&saved.name)).data();
             }
             make_folder(place.parent().ok_or(ErrorKind::InvalidInput)?)?;
@@ -126,22 +136,39 @@ impl Folders {
         Ok(())
     }
 
-    fn write_back(&self, group: GroupId, folder: &FolderInPlace, kept: &KeptCopy) -> io::Result<()> {
-        let source = self.restored_content(group, folder)?;
+    fn write_back(
+        &self,
+        group: GroupId,
+        folder: &FolderInPlace,
+        chosen: Option<&Chosen>,
+        kept: &KeptCopy,
+    ) -> io::Result<()> {
+        let find = || self.find(folder)?.ok_or_else(|| io::Error::other("it has disappeared; put it back"));
+        match chosen {
+            Some(own) if own.content == Content::Folder && folder.is_file => return Ok(()),
+            Some(own) if own.content == Content::Folder => {
+                return found(fs::remove_file(find()?.path.join(MOVED))).map(drop);
+            }
+            Some(own) => self.take_copy_of_volume(group, own)?,
+            None if !self.restored_data(group, &folder.volume).try_exists()? => return Ok(()),
+            None => {}
+        }
+        let (source, kept) = (self.restored_content(group, folder)?, kept_for(chosen, kept));
         let is_kept = VolumeFolder(self.kept(group, kept.id).join(&folder.volume)).data().try_exists()?;
         let work = self.restore(group).join("writing").join(&folder.volume);
         let is_cleared = work.try_exists()?;
         if !is_kept && !is_cleared && self.find(folder)?.is_none() {
-            self.create(folder)?;
+            self.create(folder, self.is_arriving(group, folder)?)?;
         }
-        let target = self.find(folder)?.ok_or_else(|| io::Error::other("it has disappeared; put it back"))?;
+        let target = find()?;
         if !is_cleared {
-            if !is_kept && !is_empty(&target.path)? {
+            if let Some(chosen) = chosen.filter(|own| own.renames) {
+                self.keep_entries(group, chosen, &target.path, kept)?;
+            } else if !is_kept && !is_empty(&target.path)? {
                 return Err(io::Error::other(
                     "it has appeared during the restore, and no copy has its content; rename it",
                 ));
-            }
-            if !folder.is_file {
+            } else if !folder.is_file {
                 rswarm_copier::clear(&target.path).map_err(io::Error::other)?;
             }
             // From now on, the folder may have the only instance of restored files.
@@ -149,9 +176,13 @@ impl Folders {
         }
         rswarm_copier::refill(&source, &target.path, &work).map_err(io::Error::other)?;
         if folder.is_file {
-            self.shelf(folder).restore(&self.restored_data(group, &folder.volume))?;
+            self.shelf(folder).restore(&self.data_for(group, &folder.volume)?)?;
         }
         Ok(())
+    }
+
+    fn is_arriving(&self, group: GroupId, folder: &FolderInPlace) -> io::Result<bool> {
+        Ok(self.place(group, &folder.volume)?.is_some_and(|own| own.place.is_arriving))
     }
 
     fn shelf(&self, file: &FolderInPlace) -> Shelf {
@@ -160,7 +191,7 @@ impl Folders {
 
     /// Returns the restored folder or file. A link in a backup must not make the node read another file.
     fn restored_content(&self, group: GroupId, folder: &FolderInPlace) -> io::Result<PathBuf> {
-        let data = self.restored_data(group, &folder.volume);
+        let data = self.data_for(group, &folder.volume)?;
         let content = if folder.is_file { data.join(FILE_ENTRY) } else { data };
         match found(fs::symlink_metadata(&content))? {
             Some(about) if folder.is_file && about.is_file() || !folder.is_file && about.is_dir() => Ok(content),
@@ -182,7 +213,18 @@ impl Folders {
         Ok((opened, child))
     }
 
-    fn create(&self, folder: &FolderInPlace) -> io::Result<()> {
+    /// Opens the parent of a missing folder. A new checkout may lack that too, so a folder that arrives takes any ancestor.
+    pub(super) fn open_nearest(&self, folder: &FolderInPlace, is_arriving: bool) -> io::Result<HostPath> {
+        match Path::new(&folder.path).ancestors().find(|outer| outer.exists()) {
+            Some(outer) if is_arriving => self.1.open(outer),
+            _ => Ok(self.open_parent(folder)?.0),
+        }
+    }
+
+    fn create(&self, folder: &FolderInPlace, is_arriving: bool) -> io::Result<()> {
+        if let Some(parent) = Path::new(&folder.path).parent().filter(|_| is_arriving) {
+            self.1.create(parent, None)?;
+        }
         let (parent, path) = self.open_parent(folder)?;
         if folder.is_file {
             File::create_new(path)?;
@@ -200,8 +242,8 @@ impl Folders {
             // A folder that cannot be opened counts too: its disk may be mounted later.
             let opened = self.find(folder).ok().flatten();
             let data = opened.as_ref().map(|opened| opened.path.clone()).unwrap_or_default();
-            let copy = self.list_as_kept(former.group, &folder.volume, &data, &kept)?;
-            write(&copy.join(PLACES).join(&folder.volume), &folder.to_pb().encode_to_vec())?;
+            let copy = self.list_as_kept(former.group, &folder.volume, || measured(&data), &kept)?;
+            write_for(&folder.volume, &copy.join(PLACES), &folder.to_pb().encode_to_vec())?;
             let text = format!(
                 "The services {NOW_USE}{}. This folder may have writes that it lacks; see: rswarm status",
                 folder.volume
@@ -222,7 +264,7 @@ impl Folders {
 
     /// Removes the hint that a restore has copied from a kept folder.
     pub fn remove_restored_hint(&self, group: GroupId, name: &str) -> io::Result<()> {
-        found(fs::remove_file(self.restored_data(group, name).join(MOVED))).map(drop)
+        found(fs::remove_file(self.data_for(group, name)?.join(MOVED))).map(drop)
     }
 
     /// Marks the folders that a change leaves behind. The managers' record redirects their stack, so an error stops nothing.
@@ -246,12 +288,38 @@ impl Folders {
         let Some(opened) = self.find(folder)? else { return Ok(()) };
         match File::create_new(opened.path.join(MOVED)) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-            file => writeln!(file?, "{text}"),
+            file => writeln!(file?, "{text}\n{}", line_of_this_host()),
         }
     }
 }
 
-fn is_empty(path: &Path) -> io::Result<bool> {
+/// Returns the kept copy that gets the former content of a folder.
+fn kept_for<'a>(chosen: Option<&'a Chosen>, of_restore: &'a KeptCopy) -> &'a KeptCopy {
+    chosen.filter(|own| own.place.is_arriving).map_or(of_restore, |own| &own.kept)
+}
+
+/// Returns what a user can do about a folder that is missing.
+pub fn advice_for_missing(volume: &str) -> String {
+    format!(
+        "mount its disk, run rswarm up where the project is now, or: rswarm volume restore {volume}; \
+         if you no longer need it: rswarm volume rm --cluster {volume}"
+    )
+}
+
+/// Returns whether a file or folder has no content. The root of a new file system has an empty `lost+found`.
+pub fn is_empty(path: &Path) -> io::Result<bool> {
     let about = fs::metadata(path)?;
-    Ok(if about.is_dir() { fs::read_dir(path)?.next().is_none() } else { about.len() == 0 })
+    if !about.is_dir() {
+        return Ok(about.len() == 0);
+    }
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if entry.file_name() != "lost+found"
+            || !entry.file_type()?.is_dir()
+            || fs::read_dir(entry.path())?.next().is_some()
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

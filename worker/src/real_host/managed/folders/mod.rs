@@ -9,6 +9,9 @@
 //! _groups/ID/sent/NODE/   what the node has sent to another one
 //! _groups/ID/restore/     the new folders of a restore; `restored` exists when they are complete
 //! _groups/ID/restore/saved/   the content of the folders in place that the restore replaces or converts
+//! _groups/ID/restore/.places/NAME   how the restore fills a project's folder; see `places.rs`
+//! _groups/ID/placed/      the volumes whose content has returned to its folder, until they are deleted
+//! _groups/ID/empty/       stands in a copy for the items that restic reads where they are
 //! _groups/ID/delivered/ENTRY/ the data that another node has read for a restore, until it becomes `restore/`
 //! _groups/ID/kept/ID/     a kept copy: the former folders of the volumes, and `.about`
 //! _groups/ID/kept/ID/.places/NAME   the path of a folder in place that belongs to the kept copy
@@ -18,6 +21,7 @@
 //! `_groups` is among the volumes, so that folders move with a rename. No volume can have that name.
 
 mod in_place;
+mod places;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -39,11 +43,15 @@ use rswarm_types::{Bytes, GroupId, KeptId, NodeId};
 use crate::local::durable;
 use crate::volumes::{Holding, StuckChange};
 
+pub use in_place::{advice_for_missing, is_empty};
+pub use places::{Chosen, Content};
+
 const GROUPS: &str = "_groups";
 const MARK: &str = "mark";
 const CHANGE: &str = "change";
 const RESTORED: &str = "restored";
 const DELIVERED: &str = "delivered";
+const PLACED: &str = "placed";
 const ABOUT: &str = ".about";
 
 /// The folder of a node's volumes, and the access to its folders in place.
@@ -90,6 +98,10 @@ impl Folders {
 
     pub fn kept(&self, group: GroupId, id: KeptId) -> PathBuf {
         self.of(group).join("kept").join(id.to_string())
+    }
+
+    pub fn placeholder(&self, group: GroupId) -> PathBuf {
+        self.of(group).join("empty")
     }
 
     pub fn hook(&self, group: GroupId) -> PathBuf {
@@ -158,11 +170,14 @@ impl Folders {
         // A damaged copy must not hide the mark: an owner without a mark kills its containers.
         let label = self.copy(group).label().map_err(io::Error::other);
         let copy = unless_damaged(group, label.and_then(|label| label.as_deref().map(label_of).transpose()))?;
+        let restored = self.restored(group)?;
+        let places = if restored.is_some() { self.places(group)? } else { Vec::new() };
         Ok(Holding {
             mark: marked.filter(|_| invalid_mark.is_none()).map(|marked| marked.mark),
             invalid_mark,
             copy,
-            restored: self.restored(group)?,
+            restored,
+            refused: places.into_iter().filter(|own| !own.is_taken()).map(|own| own.place).collect(),
             kept: self.kept_copies(group)?,
             stuck: None,
         })
@@ -305,7 +320,7 @@ impl Folders {
         if !self.volume(name).0.exists() {
             return Ok(());
         }
-        let folder = self.list_as_kept(group, name, &self.volume(name).data(), kept)?;
+        let folder = self.list_as_kept(group, name, || measured(&self.volume(name).data()), kept)?;
         // A user may have created the volume again since the last attempt.
         let places = (0..).map(|n| folder.join(if n == 0 { name.to_owned() } else { format!("{name}~{n}") }));
         let mut free = places.filter(|place| !place.exists());
@@ -313,14 +328,19 @@ impl Folders {
     }
 
     /// Adds a volume to the description of a kept copy, and returns the folder of that copy.
-    fn list_as_kept(&self, group: GroupId, name: &str, data: &Path, kept: &KeptCopy) -> io::Result<PathBuf> {
+    fn list_as_kept(
+        &self,
+        group: GroupId,
+        name: &str,
+        bytes: impl Fn() -> u64,
+        kept: &KeptCopy,
+    ) -> io::Result<PathBuf> {
         let folder = self.kept(group, kept.id);
         let known = read::<pb::KeptCopy>(&folder.join(ABOUT))?;
         let mut about = known.map_or_else(|| Ok(kept.clone()), |about| decoded(Some(about)))?;
         if !about.volumes.iter().any(|other| other == name) {
             about.volumes.push(name.to_owned());
-            // The size is only for display.
-            about.size = Bytes(about.size.0 + rswarm_copier::usage(data).unwrap_or(0));
+            about.size = Bytes(about.size.0 + bytes());
             write(&folder.join(ABOUT), &about.to_pb().encode_to_vec())?;
         }
         Ok(folder)
@@ -384,6 +404,7 @@ impl Folders {
     pub fn finish_restore(&self, group: GroupId, entry: EntryId) -> io::Result<()> {
         // restic does not sync the files that it writes.
         rustix::fs::syncfs(File::open(self.restore(group))?)?;
+        self.sync_outside(group)?;
         write(&self.of(group).join(RESTORED), &entry.to_pb().encode_to_vec())
     }
 
@@ -421,8 +442,28 @@ impl Folders {
 
     pub fn remove_restore(&self, group: GroupId) -> io::Result<()> {
         self.remove_file(group, RESTORED)?;
+        self.remove_outside(group)?;
         remove_folder(&self.of(group).join(DELIVERED)).map_err(io::Error::other)?;
         remove_folder(&self.restore(group)).map_err(io::Error::other)
+    }
+
+    /// Takes a volume whose content has returned to its folder out of the node's volumes. Deleting it can wait.
+    fn discard_placed(&self, group: GroupId, name: &str) -> io::Result<()> {
+        let aside = self.of(group).join(PLACED).join(name);
+        if self.volume(name).0.try_exists()? {
+            self.remove_placed(group)?;
+            make_folder(&self.of(group).join(PLACED))?;
+            rename(&self.volume(name).0, &aside)?;
+        }
+        Ok(())
+    }
+
+    pub fn remove_placed(&self, group: GroupId) -> io::Result<()> {
+        let placed = self.of(group).join(PLACED);
+        for name in names(&placed)? {
+            VolumeFolder(placed.join(name)).remove().map_err(|error| io::Error::other(chain(&error)))?;
+        }
+        remove_empty_folder(&placed)
     }
 
     /// Returns the folder of a kept copy. A restore under a new name belongs to another group than the copy.
@@ -432,6 +473,7 @@ impl Folders {
 
     pub fn remove_kept(&self, group: GroupId, id: KeptId) -> io::Result<()> {
         let folder = self.kept(group, id);
+        self.remove_kept_outside(&folder)?;
         for name in names(&folder)?.iter().filter(|name| !name.starts_with('.')) {
             VolumeFolder(folder.join(name)).remove().map_err(|error| io::Error::other(chain(&error)))?;
         }
@@ -478,7 +520,8 @@ impl Folders {
         }
         self.copy(group).remove().map_err(io::Error::other)?;
         self.remove_restore(group)?;
-        for folder in [former, self.of(group).join("sent"), self.of(group).join("new")] {
+        self.remove_placed(group)?;
+        for folder in [former, self.of(group).join("sent"), self.of(group).join("new"), self.placeholder(group)] {
             remove_folder(&folder).map_err(io::Error::other)?;
         }
         Ok(())
@@ -527,6 +570,11 @@ fn remove_empty_folder(folder: &Path) -> io::Result<()> {
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Returns the size of a kept copy's data. It is only for display.
+fn measured(data: &Path) -> u64 {
+    rswarm_copier::usage(data).unwrap_or(0)
 }
 
 fn is_shortage(error: &io::Error) -> bool {
@@ -587,6 +635,17 @@ pub fn read<T: Message + Default>(path: &Path) -> io::Result<Option<T>> {
 pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     make_folder(path.parent().ok_or(ErrorKind::InvalidInput)?)?;
     durable::replace(path, content)
+}
+
+/// Like [`write`], for a file with a volume's name. Such a name may end in `.tmp`, but it never starts with a dot.
+fn write_for(volume: &str, folder: &Path, content: &[u8]) -> io::Result<()> {
+    make_folder(folder)?;
+    rswarm_files::replace(&folder.join(volume), &folder.join(".unfinished"), content, rswarm_files::PRIVATE)
+}
+
+/// Returns the volumes for which [`write_for`] has written files.
+fn volumes_in(folder: &Path) -> io::Result<Vec<String>> {
+    Ok(names(folder)?.into_iter().filter(|name| !name.starts_with('.')).collect())
 }
 
 /// Creates a folder with its parents, so that they survive a power failure.
