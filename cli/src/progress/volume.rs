@@ -182,7 +182,7 @@ mod tests {
         let Standing::Works(stage) = judged(&Goal::Move, &before, &group, "") else { panic!() };
         assert_eq!(stage.line(), "copying to n3 while the tasks run, pass 1: 250B of 1kB (25%)");
         (group.phase, group.origin) = (Phase::Ready, Origin::Moved { copy: CopyLabel::default() });
-        group.owned_since = EntryId { era: 0, index: 9 };
+        (group.owner, group.owned_since) = (Some(NodeId(3)), EntryId { era: 0, index: 9 });
         assert!(matches!(judged(&Goal::Move, &before, &group, ""), Standing::Settles { is_required: true, .. }));
         group.is_marked = true;
         assert!(matches!(judged(&Goal::Move, &before, &group, "db.1 is starting"), Standing::Settles { .. }));

@@ -61,9 +61,6 @@ impl<'a> Postgres<'a> {
     /// # Panics
     /// Panics if the service does not start.
     pub fn start(cluster: &'a Cluster, name: &str, nodes: &[&str], scale: u32) -> Result<Self> {
-        let hosts: Vec<String> = nodes.iter().map(|node| cluster.host(node).address()).collect();
-        let address = format!("host={} user=nobody dbname=postgres connect_timeout=2", hosts.join(","));
-        let database = Postgres { cluster, address, scale, files: tempfile::tempdir()? };
         for (index, node) in nodes.iter().enumerate() {
             load(cluster.host(node), "postgres")?;
             cluster.run(&format!("node update --label-add {name}=yes {node}"));
@@ -73,10 +70,29 @@ impl<'a> Postgres<'a> {
                 cluster.create(&format!("--name {name} {place} {times} postgres:15"));
             }
         }
+        Self::fill(cluster, nodes, scale)
+    }
+
+    /// Creates pgbench's tables in a database that runs in the host's network of one of these nodes.
+    ///
+    /// # Errors
+    /// Returns an error if the tables cannot be created.
+    pub fn fill(cluster: &'a Cluster, nodes: &[&str], scale: u32) -> Result<Self> {
+        let hosts: Vec<String> = nodes.iter().map(|node| cluster.host(node).address()).collect();
+        let address = format!("host={} user=nobody dbname=postgres connect_timeout=2", hosts.join(","));
+        let database = Postgres { cluster, address, scale, files: tempfile::tempdir()? };
         database.await_answer();
         let fill = [PGBENCH, "--initialize", "--quiet", "--scale", &scale.to_string(), &database.address];
         cluster.lab.client().exec_within(&fill, FILLED_WITHIN)?.text()?;
         Ok(database)
+    }
+
+    /// Returns the longest time between two of the recorded transactions, from this one on.
+    #[must_use]
+    pub fn longest_gap(&self, from: usize) -> Duration {
+        let all = self.acknowledged();
+        let gaps = all[from..].windows(2).map(|pair| pair[1].at_ms.saturating_sub(pair[0].at_ms));
+        Duration::from_millis(gaps.max().unwrap_or_default())
     }
 
     /// Runs a query, and returns one line for each row.

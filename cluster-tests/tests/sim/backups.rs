@@ -1,4 +1,5 @@
 //! The short sequences of commands on a project with backups. `swarmsim --backups 3` plays the longer ones.
+#![expect(clippy::unwrap_used, reason = "tests")]
 
 use rswarm_cluster_tests::sim::{self, Sequence};
 

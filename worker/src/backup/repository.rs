@@ -407,6 +407,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_lock_of_a_dead_restic_leaves_the_retention_to_the_next_backup() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("tied"), "echo $3 >> calls; [ $3 != forget ] || exit 11").unwrap();
+        let runner = Runner::Host { exe: "/bin/sh".into(), restic: "restic".into(), binds: Vec::new() };
+        let repository = Repository::new(runner, Vec::new(), dir.path().to_owned());
+        repository.forget(Retention { last: 1, ..Retention::default() }, None, &[]).await.unwrap();
+        assert!(std::fs::read_to_string(dir.path().join("calls")).unwrap().contains("forget"));
+    }
+
+    #[tokio::test]
     async fn a_backup_that_fills_its_target_is_pruned_unless_the_check_fails() {
         for (cause, check_code, expected) in [
             ("no space left on device", 0, "unlock backup check prune "),

@@ -47,7 +47,7 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// Options that set the sizes for the group `volumes`.
-const SIZES: [&str; 3] = ["--scale=", "--files=", "--sparse-gb="];
+const SIZES: [&str; 4] = ["--scale=", "--files=", "--sparse-gb=", "--library="];
 
 /// Results of a run.
 #[derive(Default)]
@@ -96,7 +96,9 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         eprintln!("\n== {group}");
         let ours = match *group {
             "scheduler" => scheduler(&mut report),
-            "volumes" => measured_with(&mut report, bench(&[&["volumes", "rswarm"][..], &options].concat())),
+            "volumes" => ["volumes", "library"]
+                .into_iter()
+                .try_for_each(|part| measured_with(&mut report, bench(&[&[part, "rswarm"][..], &options].concat()))),
             "growth" => growth(&mut report),
             "dashboard" => dashboard(&mut report),
             _ => {

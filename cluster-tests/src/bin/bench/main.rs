@@ -20,6 +20,7 @@ mod failover;
 mod growth;
 mod http;
 mod idle;
+mod library;
 mod lists;
 mod pull;
 mod registry;
@@ -136,6 +137,7 @@ fn run(arguments: &Arguments) -> Result<()> {
             rswarm_lab::browser::run("bench.js", &std::env::current_exe()?.with_file_name("lab"))
         }
         ("volumes", "rswarm") => volumes::run(&arguments.volumes),
+        ("library", "rswarm") => library::run(&arguments.volumes),
         ("scale", "rswarm") => scale::run(&arguments.scale),
         ("ageing", "rswarm") => ageing::run(arguments.tasks),
         ("disk", _) => disk::run(),

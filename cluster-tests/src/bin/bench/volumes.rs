@@ -29,16 +29,19 @@ const PATIENCE: Duration = Duration::from_secs(3_600);
 pub struct Options {
     /// Size of the database for the group volumes, in units of 15 MB
     #[arg(long, default_value_t = 20)]
-    scale: u32,
+    pub scale: u32,
     /// Number of small files for the group volumes
     #[arg(long, default_value_t = 50_000)]
     files: u64,
     /// Size of the sparse file for the group volumes, in GB
     #[arg(long, default_value_t = 100)]
     sparse_gb: u64,
+    /// Number of files in the library for the group volumes, of 50 kB each
+    #[arg(long, default_value_t = 200_000)]
+    pub library: u64,
     /// Also measure rsync and restic in the group volumes
     #[arg(long)]
-    peer: bool,
+    pub peer: bool,
 }
 
 pub fn run(options: &Options) -> Result<()> {
@@ -59,15 +62,15 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 /// The resources that a command has used, including its children.
-struct Cost {
-    took: Duration,
+pub struct Cost {
+    pub took: Duration,
     cpu: Duration,
     /// Resident memory of the largest process.
     memory_mb: f64,
-    output: String,
+    pub output: String,
 }
 
-fn cost(host: &Host, script: &str) -> Result<Cost> {
+pub fn cost(host: &Host, script: &str) -> Result<Cost> {
     let output = host.exec_within(&["/usr/bin/time", "--format", "%U %S %M", "sh", "-e", "-c", script], PATIENCE)?;
     let (took, stderr) = (output.took, output.stderr.clone());
     let stdout = output.text()?;
@@ -222,9 +225,7 @@ fn moves(cluster: &Cluster, database: &Postgres<'_>, last_pass: Duration) -> Res
         let from = database.acknowledged().len() - 1;
         cost(cluster.manager(), &format!("rswarm {line}"))?;
         database.await_transactions(50);
-        let longest =
-            database.acknowledged()[from..].windows(2).map(|pair| pair[1].at_ms.saturating_sub(pair[0].at_ms)).max();
-        Ok(Duration::from_millis(longest.unwrap_or_default()))
+        Ok(database.longest_gap(from))
     };
     let (mut restarts, mut moves) = (Vec::new(), Vec::new());
     for node in ["w2", "w1", "w2", "w1"] {

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use libc::{c_long, seccomp_notif};
 use serde::{Deserialize, Serialize};
@@ -101,8 +101,8 @@ pub fn numbers() -> Vec<c_long> {
     CALLS.iter().chain(OLD_CALLS).map(|call| call.0).collect()
 }
 
-/// Returns what a waiting call is about to change below `folder`, a path in the caller's mount namespace.
-pub fn change(waiting: &seccomp_notif, folder: &Path) -> Option<Change> {
+/// Returns what a waiting call is about to change below one of the `folders`, which are paths in the caller's mount namespace.
+pub fn change(waiting: &seccomp_notif, folders: &[PathBuf]) -> Option<Change> {
     let (number, args) = (c_long::from(waiting.data.nr), waiting.data.args);
     let &(_, call, target, mut effect) = CALLS.iter().chain(OLD_CALLS).find(|call| call.0 == number)?;
     let thread = Thread(PathBuf::from(format!("/proc/{}", waiting.pid)));
@@ -120,7 +120,7 @@ pub fn change(waiting: &seccomp_notif, folder: &Path) -> Option<Change> {
         Named(at) => thread.path(libc::AT_FDCWD, args[at])?,
         At(at) => thread.path(args[at] as i32, args[at + 1])?,
     };
-    let inside = path.strip_prefix(folder).ok()?.to_string_lossy();
+    let inside = folders.iter().find_map(|folder| path.strip_prefix(folder).ok())?.to_string_lossy();
     // A container's `/dev` and `/sys` are not on the disk, and restic looks after its own cache.
     if inside.contains("/rootfs/dev/") || inside.contains("/rootfs/sys/") || inside.starts_with("restic/") {
         return None;

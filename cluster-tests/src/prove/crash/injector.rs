@@ -62,7 +62,7 @@ impl fmt::Display for Point {
 
 #[derive(Clone)]
 pub struct Injector {
-    folder: PathBuf,
+    folders: Vec<PathBuf>,
     state: Arc<Mutex<State>>,
 }
 
@@ -101,9 +101,9 @@ impl State {
 }
 
 impl Injector {
-    /// Creates an injector for a folder, as the supervised programs see it.
-    pub fn new(folder: impl Into<PathBuf>) -> Injector {
-        Injector { folder: folder.into(), state: Arc::default() }
+    /// Creates an injector for these folders, as the supervised programs see it.
+    pub fn new(folders: &[&str]) -> Injector {
+        Injector { folders: folders.iter().map(PathBuf::from).collect(), state: Arc::default() }
     }
 
     /// Runs `start` in a thread of its own, and supervises that thread and the processes that it starts until they end.
@@ -165,7 +165,7 @@ impl Injector {
                 Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::EINTR)) => continue,
                 result => result?,
             };
-            let Some(change) = calls::change(&waiting, &self.folder) else {
+            let Some(change) = calls::change(&waiting, &self.folders) else {
                 sys::answer(listener, waiting.id, None);
                 continue;
             };

@@ -55,7 +55,7 @@ const fn step(command: &'static str, then: &'static str) -> Step {
 pub const SCENES: &[Scene] =
     &[INIT, SERVICES, KEYS, AUTOLOCK, SNAPSHOTS, IMAGES, CONTAINERS, BUILDS, VOLUMES, MANAGED, RESTORE];
 /// Scenes with restic, whose key derivation takes too long for a run of all their points.
-pub const SLOW_SCENES: &[Scene] = &[BACKUPS, KEPT];
+pub const SLOW_SCENES: &[Scene] = &[BACKUPS, KEPT, FOLDER];
 
 const INIT: Scene = Scene {
     name: "init",
@@ -276,6 +276,29 @@ const KEPT: Scene = Scene {
     steps: &[
         step("rswarm volume restore -q data", "ready kept saved later"),
         step("rswarm volume rm --kept $(ls /var/lib/rswarm/volumes/_groups/*/kept)", "ready saved"),
+    ],
+};
+
+const FOLDER: Scene = Scene {
+    name: "folder",
+    setup: Some(
+        r#"ln -s "$restic" /run/lab/bin/restic
+           rswarm load -qi "$archive"; rswarm init --advertise-addr eth0 --task-history-limit 0
+           mkdir -p target disk/album/photos/year; rswarm backup-target create --node m1 spare "$PWD/target"
+           cd disk/album; echo saved | tee photos/one photos/year/two
+           echo "services: {app: {image: 'busybox:1.35', command: sleep 1000, pull_policy: never, stop_signal: KILL,
+               network_mode: none, volumes: ['./photos:/photos']}}" > compose.yaml
+           rswarm up -q --backup spare; rswarm compose stop
+           echo later | tee photos/one photos/three photos/year/two"#,
+    ),
+    view: r#"
+        rswarm volume ls --cluster --format '{{.State}}'
+        if rswarm volume ls --cluster | grep -q kept; then echo kept; fi
+        cd disk; find album/photos -type f -exec cat {} +; find . -path './.rswarm-*' -type f -printf '%f\n' | sort"#,
+    first: "ready later later later",
+    steps: &[
+        step("rswarm stack restore -q album", "ready kept saved saved one three two"),
+        step("rswarm volume rm --kept $(ls /var/lib/rswarm/volumes/_groups/*/kept)", "ready saved saved"),
     ],
 };
 

@@ -15,6 +15,8 @@ use rswarm_lab::{self as lab, Host, Lab, Output, until};
 const DATA_DIR: &str = "/var/lib/rswarm";
 /// Folder for the script's own files.
 const WORK_DIR: &str = "/run/lab/crash";
+/// Folder with the script's projects, on another file system than the data folder.
+const USERS_DISK: &str = "/run/lab/crash/disk";
 /// Limit for each wait.
 const DEADLINE: Duration = Duration::from_secs(45);
 /// A command's work in the background counts as finished after this time without a change.
@@ -47,7 +49,7 @@ pub struct Stage<'a> {
 impl<'a> Stage<'a> {
     /// Starts the daemon on the lab's first host, and runs the scene's setup.
     pub fn new(lab: &'a Lab, scene: &'static Scene) -> Result<Stage<'a>> {
-        let stage = Stage { host: &lab.hosts()[0], scene, injector: Injector::new(DATA_DIR) };
+        let stage = Stage { host: &lab.hosts()[0], scene, injector: Injector::new(&[DATA_DIR, USERS_DISK]) };
         // SIGKILL leaves the same files on every file system, and in memory no sync waits for other programs' data.
         let prepare = format!("mount -t tmpfs -o mode=700 crash {DATA_DIR}; mkdir {WORK_DIR}");
         stage.host.exec(&["sh", "-ec", &prepare])?.text()?;

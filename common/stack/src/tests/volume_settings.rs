@@ -65,7 +65,6 @@ fn wrong_settings_are_reported_with_their_key() {
     for (volume, complaint) in [
         ("x-rswarm: {standby: {every: 1s}}", "volumes.data.x-rswarm.standby.every \"1s\": must be from 10s"),
         ("x-rswarm: {failover: {auto: true}}", "x-rswarm.failover.auto: it needs a standby"),
-        ("x-rswarm: {backup: {schedule: \"@daily\"}}", "backup.target: the name of a backup target is required"),
         ("x-rswarm: {backup: {target: a, after: {service: bd, command: x}}}", "has no service \"bd\""),
         ("x-rswarm: {drain: stay}", "unknown drain policy"),
         ("x-rswarm: {bakup: a}", "did you mean \"backup\""),

@@ -154,6 +154,7 @@ fn a_projects_service_waits_for_the_database_of_its_completed_job() {
     lab.create(50, ServiceSpec { depends_on, ..job("migrate", 1, 0) });
     lab.run_for(10 * SECOND);
     lab.scale(database, 0);
+    lab.run_for(5 * SECOND);
     let mut spec = waiting_for(&[("migrate", DependencyCondition::Completed)]);
     spec.labels.insert(rswarm_types::spec::COMPOSE_LABEL.into(), "true".into());
     let web = lab.create(51, spec);

@@ -47,6 +47,11 @@ impl Draft {
             if rolls_back && !repeats_upgrade() {
                 continue;
             }
+            // The new image has never started, so the return to the old one is no upgrade.
+            let waiting = before.stack(&stack.name).filter(|old| old.open_save_point().is_some());
+            if self.state.level() >= ROUND_LEVEL && waiting.is_some_and(|old| !before.has_unsaved_image(old, spec)) {
+                continue;
+            }
             // A one-off job with a new image is often that image's migration.
             let name = if before.service(id).is_some() { &spec.name } else { spec.name_in_files() };
             let image = last_image(before, &stack.name, name);

@@ -19,7 +19,7 @@ struct Shop<'a> {
 }
 
 #[test]
-fn a_projects_folders_are_backed_up_and_restored_in_place_until_they_move() {
+fn a_projects_folders_are_backed_up_and_restored_in_place() {
     let (files, cluster) = (tempfile::tempdir().unwrap(), Cluster::new(1, 1));
     let shop = Shop::create(&cluster, files.path().to_str().unwrap());
     shop.a_restore_writes_back_and_keeps_the_present_content();
@@ -28,7 +28,7 @@ fn a_projects_folders_are_backed_up_and_restored_in_place_until_they_move() {
     shop.data_that_no_copy_would_have_stops_no_task();
     shop.a_restore_needs_space();
     shop.a_conversion_needs_space();
-    shop.the_first_move_leaves_the_folder_behind();
+    shop.a_move_leaves_the_folder_behind_until_its_data_returns();
     shop.a_restore_drops_a_later_journal_of_the_same_file();
 }
 
@@ -103,9 +103,10 @@ impl<'a> Shop<'a> {
     }
 
     fn a_restore_needs_space(&self) {
-        self.on_host("yes | head -c 3M > photos/large");
+        self.in_task("yes | head -c 3000000 > /named/large");
         self.cluster.run("stack backup shop");
-        self.on_host(&format!("rm photos/large; yes > {VOLUMES}/filler || truncate -s -2M {VOLUMES}/filler"));
+        self.in_task("rm /named/large");
+        self.on_host(&format!("yes > {VOLUMES}/filler || truncate -s -2M {VOLUMES}/filler"));
         self.fails_harmlessly(&format!("volume restore {DATA}"), "not enough space");
         self.on_host(&format!("rm {VOLUMES}/filler"));
     }
@@ -124,16 +125,18 @@ impl<'a> Shop<'a> {
         assert_eq!(notes.lines().collect::<Vec<_>>(), ["first", "third", "third"]);
     }
 
-    fn the_first_move_leaves_the_folder_behind(&self) {
+    fn a_move_leaves_the_folder_behind_until_its_data_returns(&self) {
         self.cluster.run("stack move shop w1");
         self.expect("third");
         assert_eq!(tree(self.cluster.host("w1"), &folder(DATA)), self.tree);
         self.write("fourth");
+        has(&self.on_host("cat data/note data/.rswarm-moved"), &["third", DATA]);
+        self.fails_harmlessly(&format!("run --rm -v {}/data:/old {BUSYBOX} true", self.project), "is outdated");
         self.cluster.run("stack move shop m1");
         self.cluster.run(&self.up(""));
         self.expect("fourth");
-        has(&self.on_host("cat data/note data/.rswarm-moved"), &["third", DATA]);
-        self.fails_harmlessly(&format!("run --rm -v {}/data:/old {BUSYBOX} true", self.project), "is outdated");
+        // `--to-volume` is for good.
+        assert_eq!(self.on_host("test ! -e data/.rswarm-moved; cat data/note photos/note"), "fourth\nfirst\n");
     }
 
     fn a_restore_drops_a_later_journal_of_the_same_file(&self) {

@@ -8,6 +8,8 @@ mod failovers;
 mod folders;
 mod moves;
 mod postgres;
+mod servers;
+mod stacks;
 mod writer;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -1,7 +1,7 @@
 //! Measures three managers with thousands of hollow workers. `docs/start/lab.md` describes the phases.
 
 mod faults;
-mod progress;
+pub mod progress;
 mod requests;
 
 use std::sync::mpsc;

@@ -166,7 +166,7 @@ fn no_client_rolls_back_with_data_that_lacks_a_removed_volume() {
     };
     let restore = "rswarm volume restore --target far --snapshot 0ld shop_rows";
     assert!(refusal(lab, true, &[]).contains(restore), "{}", refusal(lab, true, &[]));
-    assert!(refusal(lab, true, &[ROWS, "shop_files"]).contains("has a backup of this volume"));
+    assert_eq!(refusal(lab, true, &[ROWS, "shop_files"]), "", "a saved volume can stay as it is too");
     assert!(refusal(lab, true, &["shop_typo"]).contains("does not write this volume"));
     assert_eq!([refusal(lab, true, &[ROWS]), refusal(lab, false, &[])], ["", ""]);
     // The dashboard knows no rollback with data, but may follow another client's restore.
@@ -327,20 +327,20 @@ fn a_removed_volume_can_return_after_a_deploy_of_other_services_and_a_drain() {
 }
 
 #[test]
-fn a_kept_copy_prevents_a_removal_until_the_user_gives_it_up() {
+fn a_kept_copy_outlasts_the_removal_of_its_volume() {
     let mut world = protected_shop();
     add_files(&mut world);
     down(&mut world);
     let kept = vec![KeptCopy { volumes: vec![FILES.into()], ..KeptCopy::default() }];
     world.report(A, VolumeReport { kept: kept.clone(), ..owners_report(&world, GROUP) });
-    let separate = Action::Separate(Remove { named: vec![ROWS.into()] });
-    let refusal = planned(&world.lab.state, ROWS, separate, &Default::default()).unwrap_err();
-    assert!(refusal.contains("a kept copy may contain data of shop_files"), "{refusal}");
+    let remove = Action::Remove(Remove { named: vec![ROWS.into(), FILES.into()] });
+    let notes = planned(&world.lab.state, ROWS, remove, &Default::default()).unwrap().answer.notes.concat();
+    assert!(notes.contains("of shop_files stays; to delete it: rswarm volume rm --kept"), "{notes}");
 
-    world.change(VolumeChange::RemoveKept { id: kept[0].id }).unwrap();
     world.step(Step::Release { removes_data: true }).unwrap();
-    world.report(A, VolumeReport { kept, ..world.plain() });
-    assert!(world.group().volumes.is_empty(), "the record stays only until the node has deleted the copy");
+    world.report(A, VolumeReport { kept: kept.clone(), ..world.plain() });
+    assert!(world.group().volumes.is_empty() && !world.group().kept[0].is_removing);
+    world.change(VolumeChange::RemoveKept { id: kept[0].id }).unwrap();
     assert!(!world.lab.state.has_data_in(ROWS), "a save point would take a new volume of that name for the old one");
 }
 
