@@ -59,6 +59,15 @@ impl RealHost {
             let mount = &mut Arc::make_mut(&mut spec).task.container.mounts[at];
             (mount.source, mount.bind.create_source) = (self.docker_socket.display().to_string(), false);
         }
+        // A script may know a folder by the volume that has stood for it. Only admins run standalone containers.
+        for (at, mount) in task.spec.task.container.mounts.iter().enumerate().filter(|_| task.is_standalone()) {
+            let folder =
+                self.managed.folder_of(&mount.source).filter(|folder| mount.is_named_volume() && !folder.is_file);
+            if let Some(folder) = folder.filter(|_| mount.volume.subpath.is_empty()) {
+                let own = &mut Arc::make_mut(&mut spec).task.container.mounts[at];
+                (own.kind, own.source, own.bind.volume) = (MountKind::Bind, folder.path, folder.volume);
+            }
+        }
         // The whole project is missing if it has moved, or if its disk is not mounted. A new folder would hide that.
         let lacks_project =
             |mount: &Mount| mount.bind.create_source && project_folder(mount).is_some_and(|project| !project.exists());

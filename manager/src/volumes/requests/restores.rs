@@ -153,7 +153,10 @@ impl Planner<'_> {
         if let Some((node, copy)) = group.newest_copy().filter(|_| !has_data) {
             let fate = if self.state.level() >= DATA_LEVEL { "stay as a kept copy" } else { "be overwritten" };
             let (node, time) = (self.state.node_name(node), time(copy.wall));
-            self.note(format!("warning: {node} has a copy of {time}, which may be newer; it will {fate}"));
+            self.note(match self.wish.seen.backup.as_ref().is_some_and(|backup| backup.at >= copy.wall.0) {
+                true => format!("the copy of {time} on {node} is not newer; it will {fate}"),
+                false => format!("warning: {node} has a copy of {time}, which may be newer; it will {fate}"),
+            });
         }
         if wanted.kept.is_empty() && !paths.is_empty() {
             if has_data {

@@ -62,7 +62,7 @@ impl Sources {
 
 impl Managed {
     /// Returns the folder in place that has a volume's data on this node.
-    pub(super) fn folder_of(&self, name: &str) -> Option<FolderInPlace> {
+    pub(in crate::real_host) fn folder_of(&self, name: &str) -> Option<FolderInPlace> {
         self.marks.owning(name)?.mark.folder(name).cloned()
     }
 

@@ -99,7 +99,7 @@ impl<'a> Shop<'a> {
         self.cluster.run(&format!("run -d --name stranger -v {}:/all {BUSYBOX} sleep 999", self.project));
         self.fails_harmlessly("stack move shop w1", "belongs to no service");
         self.cluster.run("rm --force stranger");
-        self.fails_harmlessly(&format!("run --rm -v {DATA}:/data {BUSYBOX} true"), "is still in");
+        assert_eq!(self.cluster.run(&format!("run --rm -v {DATA}:/data {BUSYBOX} cat /data/note")), "first\n");
     }
 
     fn a_restore_needs_space(&self) {
