@@ -1,7 +1,7 @@
 //! A project moves to a new server with its backups, while the old one still runs and its folder still exists.
 
 use rswarm_lab::backup::restic;
-use rswarm_lab::cluster::{BUSYBOX, Cluster, must, start};
+use rswarm_lab::cluster::{BUSYBOX, Cluster, load, must, start};
 use rswarm_lab::{Host, Lab};
 
 use super::{has, sh};
@@ -15,6 +15,7 @@ fn a_new_server_takes_over_the_backups_and_the_folders_of_an_old_one() {
     std::fs::create_dir(files.path().join("wiki")).unwrap();
     for host in [old, new] {
         start(host).unwrap();
+        load(host, "busybox").unwrap();
         on(host, &format!("ln -s {} /run/lab/bin/restic", restic().unwrap().display()));
     }
     let app = format!(
