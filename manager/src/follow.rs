@@ -26,8 +26,12 @@ pub fn is_busy(state: &State, service: &Service) -> bool {
             .is_some_and(|status| !matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted))
 }
 
-/// Returns whether the next commit must wait, because it could stop a migration halfway. A user's sync never waits.
-pub fn awaits_migration(state: &State, follow: &Follow, wall: TimestampMs) -> bool {
+/// Returns whether the next commit must wait for a restore or a move, or because it could stop a migration halfway. A
+/// user's sync never waits.
+pub fn must_wait(state: &State, follow: &Follow, wall: TimestampMs) -> bool {
+    if !follow.is_asked() && state.stack(&follow.stack).is_some_and(|stack| stack.open_operation().is_some()) {
+        return true;
+    }
     let Some(latest) = state.deploys_of(&follow.stack).pop() else { return false };
     let is_open = latest.state == DeployState::Watched && wall.since(latest.at) < DEPLOY_TIME_MAX;
     if !is_open || follow.is_asked() || follow.attempt.is_some() {
@@ -333,10 +337,10 @@ mod tests {
         let mut lab = Lab::new(1);
         lab.run(Body::DeployStack(Box::new(change))).unwrap();
         let (follow, wall) = (Follow { stack: "shop".into(), ..Follow::default() }, lab.state.deploys_of("shop")[0].at);
-        assert!(!awaits_migration(&lab.state, &follow, wall));
+        assert!(!must_wait(&lab.state, &follow, wall));
         lab.settle();
-        assert!(awaits_migration(&lab.state, &follow, wall));
-        assert!(!awaits_migration(&lab.state, &follow, wall.after(DEPLOY_TIME_MAX)));
-        assert!(!awaits_migration(&lab.state, &Follow { version: 1, ..follow }, wall));
+        assert!(must_wait(&lab.state, &follow, wall));
+        assert!(!must_wait(&lab.state, &follow, wall.after(DEPLOY_TIME_MAX)));
+        assert!(!must_wait(&lab.state, &Follow { version: 1, ..follow }, wall));
     }
 }

@@ -76,7 +76,7 @@ cargo xtask COMMAND
                       latency, update, kill, restart, cut, starve and check [default: all]
   bench ageing        run 50,000 short tasks, and check that memory, descriptors and disk use
                       level off
-  bench [NAME…] [--peer] [--scale=N] [--files=N] [--sparse-gb=N]
+  bench [NAME…] [--peer] [--scale=N] [--files=N] [--sparse-gb=N] [--library=N]
                       measure the release build [default: all groups of measurements];
                       --peer also installs and measures Docker, etcd, dnsmasq, runc, crun,
                       rsync and restic; the other options set the sizes in the group volumes

@@ -1564,6 +1564,8 @@ pub struct BackupStatus {
     pub folders: ::prost::alloc::vec::Vec<FolderIdentity>,
     #[prost(string, repeated, tag = "7003")]
     pub pinned: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7004")]
+    pub keeps_failing: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Damage {
@@ -7642,6 +7644,8 @@ pub struct StoredPlace {
     pub present_bytes: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "6")]
     pub kept: ::core::option::Option<KeptCopy>,
+    #[prost(bool, tag = "7")]
+    pub is_inside: bool,
 }
 /// Nested message and enum types in `StoredPlace`.
 pub mod stored_place {

@@ -143,10 +143,16 @@ impl<'a> Search<'a> {
         }
         let maintains = |group: &VolumeGroup| clock.wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
         let round = (state.level() >= ROUND_LEVEL).then(|| rounds::round_of(state, group, &self.asking)).flatten();
-        let Some(round) = round else {
+        let Some(mut round) = round else {
             let start = Step::StartBackup { node, maintains: maintains(group) };
             return self.take_turn(&[node], &group.name).then(|| step(group, start));
         };
+        // Hourly rounds for a lasting failure would expire the older backups of the healthy groups.
+        let is_retry = is_scheduled
+            && schedule::next(&settings.schedule, group.backup.scheduled_from).is_none_or(|at| !clock.has_reached(at));
+        if is_retry && group.backup.keeps_failing && !is_wanted() {
+            round.groups.retain(|other| has_failed(&other.backup));
+        }
         // Only the schedule goes on without a group that is busy, or that is about to get its first backup.
         let is_late = |other: &&Arc<VolumeGroup>| {
             let is_marking = other.phase == Phase::Ready && !other.is_marked && other.problem.is_empty();

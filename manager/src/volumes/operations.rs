@@ -24,7 +24,10 @@ pub(super) fn next(state: &State, stack: &StackRecord, operation: &Operation) ->
         }
         OperationPhase::Filling | OperationPhase::Stopping => restore(state, operation).map(|step| step.map(operate)),
         OperationPhase::Placing => {
-            let is_placed = groups(state, operation).all(|group| group.is_marked);
+            // The tasks of a lost node's groups still wait for their data, and need not hold the others.
+            let is_lost =
+                |group: &VolumeGroup| group.owner.and_then(|id| state.node(id)).is_none_or(|own| own.is_lost());
+            let is_placed = groups(state, operation).all(|group| group.is_marked || is_lost(group));
             Ok(is_placed.then(|| operate(OperationStep::Finish { moves_home: false })))
         }
         OperationPhase::Moving => {
@@ -87,7 +90,7 @@ fn move_group(
         Some(outcome) if !outcome.is_success && outcome.began > operation.began => fails(&outcome.message),
         _ if owner.is_none_or(|owner| owner.is_lost()) => fails("its node is down"),
         _ if group.phase != Phase::Ready => fails("its owner is unconfirmed, or it is being removed"),
-        _ if !group.is_marked && !group.problem.is_empty() && group.owner != Some(to) => fails(&group.problem),
+        _ if !group.is_marked && !group.problem.is_empty() => fails(&group.problem),
         _ if !group.is_marked => Ok(None),
         _ => match target::fits(state, &group.volumes, to) {
             Ok(()) => {

@@ -68,11 +68,10 @@ pub(super) fn is_stopped(state: &State, group: &VolumeGroup) -> bool {
 pub(super) fn has_migrated(state: &State, stack: &StackRecord) -> bool {
     let Some(point) = stack.save_points.last().filter(|point| !point.backups.is_empty()) else { return false };
     let is_latest = |group: &&Arc<VolumeGroup>| {
-        let last = group.backup.last.as_ref();
+        let last = group.backup.last.as_ref().filter(|last| stack.round_asked.is_none_or(|at| at < last.entry.index));
         last.is_some_and(|last| point.backups.iter().any(|saved| saved.snapshot == last.snapshot))
     };
-    stack.round_asked.is_none_or(|asked| asked <= point.asked)
-        && state.members(&stack.name).into_iter().any(|service| is_migration(service))
+    state.members(&stack.name).into_iter().any(|service| is_migration(service))
         && state.groups_of_stack(&stack.name).iter().any(is_latest)
         && has_settled(state, stack)
 }

@@ -10,7 +10,7 @@ use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
 use rswarm_types::spec::{
     ARCHIVE_ROOT, BindOptions, COMPOSE_LABEL, FOREVER, Mount, MountKind, STACK_LABEL, ServiceSpec, VolumeOptions,
 };
-use rswarm_types::stack::{FolderState, ProjectFolder, StackRecord};
+use rswarm_types::stack::{FolderBind, FolderState, ProjectFolder, StackRecord};
 
 use crate::State;
 
@@ -98,20 +98,26 @@ pub(crate) fn settle_mount(stack: Option<&StackRecord>, service: &str, mount: &m
     mount.volume = VolumeOptions { no_copy: true, labels, subpath, ..VolumeOptions::default() };
 }
 
-/// Returns whether a mount of a volume has the form that the mount of a project's folder gets.
-pub(crate) fn stands_for_folder(stack: &StackRecord, mount: &Mount) -> bool {
-    mount.kind == MountKind::Volume && mount.volume.no_copy && mount.volume.labels.get(STACK_LABEL) == Some(&stack.name)
+/// Returns whether a mount of a folder's volume has replaced a bind mount. A deployer can write the same form, and a path
+/// inside may be a link to anywhere, so such a path must be on record.
+pub(crate) fn stands_for_folder(stack: &StackRecord, folder: &ProjectFolder, mount: &Mount) -> bool {
+    let VolumeOptions { no_copy, labels, subpath, .. } = &mount.volume;
+    let is_known = |bind: &FolderBind| path_inside(folder, &bind.mount).is_some_and(|own| own == Path::new(subpath));
+    mount.kind == MountKind::Volume
+        && mount.source == stack.volume_of(folder)
+        && *no_copy
+        && labels.get(STACK_LABEL) == Some(&stack.name)
+        && (folder.is_file || subpath.is_empty() || folder.binds.iter().any(is_known))
 }
 
 /// Returns the bind mount that replaces the mount of a volume, if its folder has returned to its path.
 fn returned_bind(stack: &StackRecord, service: &str, mount: &Mount) -> Option<Mount> {
     let has_returned = |folder: &&ProjectFolder| folder.state == FolderState::InPlace && !folder.binds.is_empty();
-    let mut returned = stack.folders.iter().filter(has_returned).filter(|_| stands_for_folder(stack, mount));
-    let folder = returned.find(|folder| stack.volume_of(folder) == mount.source)?;
+    let folder = stack.folders.iter().filter(has_returned).find(|folder| stands_for_folder(stack, folder, mount))?;
     let inner = Path::new(if folder.is_file { "" } else { &mount.volume.subpath });
     let join = |outer: &str| Path::new(outer).join(inner).components().as_path().display().to_string();
     let own = folder.binds.iter().find(|bind| bind.service == service && bind.mount.target == mount.target);
-    // A mount that is newer than the folder's move gets its options from the next deploy.
+    // A mount that no deploy has made gets its options from the next one.
     let mut bind = own.unwrap_or(&folder.binds[0]).mount.bind.clone();
     if !bind.project_path.is_empty() {
         bind.project_path = join(&folder.path);
@@ -147,6 +153,35 @@ fn name_unnamed_volumes(data: &ServiceData, spec: &mut ServiceSpec) {
         } else if !keeps && mount.source == known.source {
             // `service update` sends the name back, but overlapping tasks cannot have this volume.
             mount.source.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::parse::parse_mount;
+
+    use super::*;
+
+    #[test]
+    fn only_a_recorded_path_inside_a_folder_becomes_a_bind_mount_again() {
+        let bind = |inner: &str| {
+            let mut mount = parse_mount(&format!("type=bind,src=/srv/shop/inbox{inner},dst=/in")).unwrap();
+            mount.bind.project_path = format!("./inbox{inner}");
+            mount
+        };
+        let stack = |state| {
+            let binds = vec![FolderBind { service: "shop_app".into(), mount: bind("/known") }];
+            let (path, source) = ("./inbox".into(), "/srv/shop/inbox".into());
+            let folder = ProjectFolder { path, source, state, binds, ..ProjectFolder::default() };
+            StackRecord { name: "shop".into(), folders: vec![folder], ..StackRecord::default() }
+        };
+        for (inner, kind) in [("", MountKind::Bind), ("/known", MountKind::Bind), ("/link", MountKind::Volume)] {
+            let mut mount = bind(inner);
+            settle_mount(Some(&stack(FolderState::Away)), "shop_other", &mut mount);
+            assert_eq!(mount.kind, MountKind::Volume);
+            settle_mount(Some(&stack(FolderState::InPlace)), "shop_other", &mut mount);
+            assert_eq!(mount.kind, kind, "{inner}");
         }
     }
 }

@@ -204,7 +204,7 @@ impl State {
         let volume = stack.volume_of(folder);
         let names_it = |service: &&Arc<Service>| {
             let mut own = service.spec.named_volumes().filter(|mount| mount.source == volume);
-            own.any(|mount| service.spec.stack() != Some(&stack.name) || !stands_for_folder(stack, mount))
+            own.any(|mount| service.spec.stack() != Some(&stack.name) || !stands_for_folder(stack, folder, mount))
         };
         if let Some(service) = self.services_near(&[&volume]).into_iter().filter(|own| !own.removing).find(names_it) {
             return Some(format!("service {} mounts volume {volume}", service.spec.name));
@@ -248,8 +248,12 @@ impl State {
         groups.retain(|group| {
             let status = &group.backup;
             let counts = |last: &&BackupResult| last.entry.index > point.asked && last.entry >= group.extended;
+            let has_the_rest = |last: &BackupResult| {
+                let is_exempt = |name: &String| last.missing.contains(name) || self.is_left_out(name);
+                !last.missing.is_empty() && (!last.snapshot.is_empty() || group.volumes.iter().all(is_exempt))
+            };
             let is_saved = status.last_success.as_ref().filter(counts).is_some()
-                || status.last.as_ref().filter(counts).is_some_and(|last| !last.missing.is_empty());
+                || status.last.as_ref().filter(counts).is_some_and(has_the_rest);
             // A repeated round replaces the backups of all its groups.
             let is_repeated =
                 self.level() >= ROUND_LEVEL && status.running.as_ref().is_some_and(|run| run.is_save_point);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_manager::consensus::Consensus;
-use rswarm_manager::follow::awaits_migration;
+use rswarm_manager::follow::must_wait;
 use rswarm_types::follow::Follow;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -57,7 +57,7 @@ async fn repositories(daemon: &Daemon, consensus: &Consensus) {
         polled.retain(|stack, _| all.iter().any(|follow| follow.stack == *stack));
         retries.retain(|stack, _| polled.contains_key(stack));
         let wall = consensus.wall();
-        all.retain(|follow| !consensus.peek(|now| awaits_migration(&now.state, follow, wall)));
+        all.retain(|follow| !consensus.peek(|now| must_wait(&now.state, follow, wall)));
         all.sort_by_key(|follow| polled.get(&follow.stack).copied());
         for follow in all {
             let since = polled.get(&follow.stack).map(Instant::elapsed);

@@ -157,11 +157,13 @@ impl Stamp {
     }
 }
 
-/// Returns whether a file may have been born before the pause, and changed after it.
+/// Returns whether a file may have been born before the pause, and changed after it. A folder changes with each new
+/// file, so only a rename counts, which leaves its modification time alone.
 fn spans(stat: &Statx, paused_at: SystemTime) -> bool {
     let has_birth = stat.stx_mask & StatxFlags::BTIME.bits() != 0;
     let is_older = !has_birth || time_ns(stat.stx_btime) <= nanoseconds(paused_at);
-    !is_folder(stat) && is_older && time_ns(stat.stx_ctime) >= nanoseconds(paused_at - TICK)
+    let counts = !is_folder(stat) || time_ns(stat.stx_ctime) != time_ns(stat.stx_mtime);
+    counts && is_older && time_ns(stat.stx_ctime) >= nanoseconds(paused_at - TICK)
 }
 
 type Visitor<'a> = dyn FnMut(&[u8], &Statx) -> Result<ControlFlow<()>> + 'a;
@@ -282,6 +284,13 @@ mod tests {
     fn a_file_that_was_begun_before_the_pause_and_finished_after_it_counts() {
         let write = |dir: &Path| fs::write(dir.join("upload"), "part").unwrap();
         assert_eq!(changed(write, write), ["upload"]);
+    }
+
+    #[test]
+    fn a_folder_that_was_filled_before_the_pause_and_renamed_after_it_counts() {
+        let fill = |dir: &Path| fs::create_dir_all(dir.join("block.tmp/chunks")).unwrap();
+        assert_eq!(changed(fill, |dir| fs::rename(dir.join("block.tmp"), dir.join("block")).unwrap()), ["block"]);
+        assert_eq!(changed(fill, |dir| fs::write(dir.join("block.tmp/late"), "").unwrap()), [""; 0]);
     }
 
     #[test]

@@ -109,14 +109,16 @@ impl Repository {
     }
 
     /// Like [`Self::store`], but no release restores the snapshot, and no retention counts it, until [`Self::approve`].
+    /// restic takes the files that look unchanged from `parent`; `None` = from the latest snapshot.
     pub(super) async fn store_unchecked(
         &self,
         paths: &[String],
-        cluster: &str,
+        (cluster, parent): (&str, Option<String>),
         at: TimestampMs,
         progress: OnProgress<'_>,
     ) -> Result<Stored, ResticError> {
-        self.store_with(paths, vec![format!("--tag={CLUSTER_TAG}{cluster}")], at, progress).await
+        let flags = [Some(format!("--tag={CLUSTER_TAG}{cluster}")), parent.map(|id| format!("--parent={id}"))];
+        self.store_with(paths, flags.into_iter().flatten().collect(), at, progress).await
     }
 
     /// Gives an unchecked snapshot its tags, and with them another id. `changed` are the files that make it inexact.
@@ -134,9 +136,12 @@ impl Repository {
         }
     }
 
-    /// Removes the snapshots with these ids.
+    /// Removes the snapshots with these ids. Like [`Self::forget`], it leaves a locked repository to the next backup.
     pub(super) async fn remove(&self, ids: Vec<String>) -> Result<(), ResticError> {
-        self.quietly([words(&["forget", "--retry-lock=30s"]), ids].concat()).await.map(drop)
+        match self.quietly([words(&["forget", "--retry-lock=30s"]), ids].concat()).await {
+            Err(ResticError::Locked) => Ok(()),
+            removed => removed.map(drop),
+        }
     }
 
     fn tags_of(&self, volumes: &[String]) -> Vec<String> {
@@ -146,7 +151,7 @@ impl Repository {
     async fn store_with(
         &self,
         paths: &[String],
-        tags: Vec<String>,
+        flags: Vec<String>,
         at: TimestampMs,
         progress: OnProgress<'_>,
     ) -> Result<Stored, ResticError> {
@@ -155,7 +160,7 @@ impl Repository {
         let at = at.map_err(|error| ResticError::Failed(error.to_string()))?;
         let mut arguments = words(&["backup", "--json", "--cleanup-cache", HOST, GROUP_BY, RETRY_LOCK]);
         arguments.push(format!("--time={}", at.strftime("%Y-%m-%d %H:%M:%S")));
-        arguments.extend(tags);
+        arguments.extend(flags);
         arguments.push("--".to_owned());
         arguments.extend_from_slice(paths);
         let mut output = Output::default();

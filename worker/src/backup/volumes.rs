@@ -54,7 +54,10 @@ pub async fn back_up(
     result.has_repository = true;
     let checked = job.live.filter(|live| live.needs_check());
     let stored = match checked {
-        Some(_) => repository.store_unchecked(&paths, &job.access.cluster, result.wall, progress).await,
+        Some(live) => {
+            let parent = exact_parent(repository, job, live).await.map_err(|error| error.to_string())?;
+            repository.store_unchecked(&paths, (&job.access.cluster, parent), result.wall, progress).await
+        }
         None => repository.store(&paths, &volumes, result.wall, progress).await,
     };
     let mut stored = match stored {
@@ -92,8 +95,20 @@ pub async fn back_up(
     Ok(())
 }
 
+/// Returns the last exact snapshot, if a later one has failed its check and this one must pass. A file that was written
+/// while restic read it can keep its times, and restic would take it from that later snapshot.
+async fn exact_parent(repository: &Repository, job: &Job<'_>, live: &Live) -> Result<Option<String>, ResticError> {
+    if job.group.backup.restless.is_empty() || live.items.iter().all(|item| !item.must_be_exact) {
+        return Ok(None);
+    }
+    let is_exact = |backup: &pb::StoredBackup| {
+        backup.cluster == job.access.cluster && !backup.volumes.is_empty() && backup.changed.is_empty()
+    };
+    Ok(repository.list_readable().await?.backups.into_iter().rfind(is_exact).map(|backup| backup.id))
+}
+
 /// Approves an unchecked snapshot, unless an item that must be exact has changed. A rejected snapshot stays for now, so
-/// that the next attempt reads only what has changed.
+/// that the second attempt at a first backup reads only what has changed.
 async fn check(
     repository: &Repository,
     live: &Live,
@@ -207,8 +222,22 @@ async fn take_room(
     take(part.min(whole)).await
 }
 
-/// The bytes that the running restores need, by device. The groups of a stack fill their folders at the same time.
-static TAKEN: Mutex<BTreeMap<u64, u64>> = Mutex::new(BTreeMap::new());
+/// The room that the running restores need, by device. The groups of a stack fill their folders at the same time.
+static TAKEN: Mutex<BTreeMap<u64, Taken>> = Mutex::new(BTreeMap::new());
+
+#[derive(Default)]
+struct Taken {
+    bytes: u64,
+    /// The free space that the disk would have without these restores.
+    free_before: u64,
+}
+
+impl Taken {
+    /// Returns the bytes that the restores have yet to write.
+    fn unwritten(&self, free: u64) -> u64 {
+        self.bytes.saturating_sub(self.free_before.saturating_sub(free))
+    }
+}
 
 /// Room on a disk that a running restore needs.
 struct Room {
@@ -219,16 +248,21 @@ struct Room {
 impl Room {
     fn take(folder: &Path, bytes: u64) -> io::Result<Self> {
         let (device, mut all) = (fs::metadata(folder)?.dev(), TAKEN.lock().unwrap_or_else(PoisonError::into_inner));
-        let taken = all.entry(device).or_default();
-        rswarm_copier::check_refill(folder, bytes.saturating_add(*taken)).map_err(io::Error::other)?;
-        *taken += bytes;
+        let (taken, free) = (all.entry(device).or_default(), rswarm_copier::room(folder).map_err(io::Error::other)?);
+        if taken.bytes == 0 {
+            taken.free_before = free;
+        }
+        rswarm_copier::check_refill(folder, bytes.saturating_add(taken.unwritten(free))).map_err(io::Error::other)?;
+        taken.bytes += bytes;
         Ok(Self { device, bytes })
     }
 }
 
 impl Drop for Room {
     fn drop(&mut self) {
-        *TAKEN.lock().unwrap_or_else(PoisonError::into_inner).entry(self.device).or_default() -= self.bytes;
+        let mut all = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let taken = all.entry(self.device).or_default();
+        (taken.bytes, taken.free_before) = (taken.bytes - self.bytes, taken.free_before.saturating_sub(self.bytes));
     }
 }
 

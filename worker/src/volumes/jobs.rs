@@ -30,6 +30,8 @@ use crate::limits::{
 const QUIET_ATTEMPTS: u32 = 3;
 /// Longest delay after such pauses, unless the interval is longer. Each attempt freezes the tasks in vain.
 const PAUSE_BACKOFF_MAX: Duration = Duration::from_secs(1_800);
+/// The precision of a snapshot's time. An earlier retry could pass for the instant of the round that it has left.
+const SNAPSHOT_TIME_STEP: Duration = Duration::from_secs(1);
 
 /// Additional time between the attempts of a backup while a sleeping service starts, so that they last three minutes.
 const WAKING_PAUSE: Duration = Duration::from_secs(15);
@@ -130,6 +132,9 @@ impl Run {
             // Tasks get some time between two pauses, also if a copy takes longer than the interval.
             (Job::Standby { .. }, Ok(_)) => Some((began + every).max(now + every / 4)),
             (_, Err(_)) if job.is_removal() => Some(now + VOLUME_RETRY),
+            (Job::BackupCopy { .. }, Err(TransferError::Interrupted(_))) => {
+                Some(now + delay(SNAPSHOT_TIME_STEP, TRANSFER_RETRY_MAX))
+            }
             (_, Err(TransferError::Interrupted(_))) => Some(now + delay(TRANSFER_RETRY_MIN, TRANSFER_RETRY_MAX)),
             _ => None,
         };

@@ -193,12 +193,13 @@ pub async fn after_deploy(
         if !flags.quiet {
             note("Backing up the data of the new version\n");
         }
+        // The leader may have asked for this round already.
+        let after = if data.round.iter().any(|own| own.is_due) { 0 } else { u64::MAX };
         if data.has_operations && is_for_person() {
-            let saved = data.record.save_points.last().map_or(0, |point| point.asked);
-            let round = operation::back_up(client, &data, saved, (&wait, Until::Paused));
+            let round = operation::back_up(client, &data, after, (&wait, Until::Paused));
             return patiently(round, wait.timeout, ROUND_CONTINUES).await;
         }
-        return back_up_all(client, stack, data.record.save_points.last().map_or(0, |point| point.asked), &wait).await;
+        return back_up_all(client, stack, after, &wait).await;
     }
     let has_new_data = data.protected().iter().any(|row| row.backed_up == 0);
     let has_database = specs.iter().flat_map(|spec| &spec.task.container.mounts).any(Mount::is_at_database_folder);

@@ -29,7 +29,7 @@ use crate::human::size;
 use crate::logs;
 use crate::output::{line, note};
 use crate::progress::volume::Goal;
-use crate::volume_wait::volume_named;
+use crate::volume_wait::{patiently, volume_named};
 
 /// The restores that bring a stack's data back.
 pub struct Restores {
@@ -49,7 +49,7 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
     let at = args.at.as_deref().map(|text| logs::past_moment("--at", text, Timestamp::now())).transpose()?;
     let mut restores = match args.deploy {
         Some(_) => Restores::of_deploy(client, &args.stack, args.deploy, &mut []).await?,
-        None => Restores::at(client, &args.stack, at.map(|at| at / NS_PER_MS)).await?,
+        None => Restores::at(client, args, at.map(|at| at / NS_PER_MS)).await?,
     };
     restores.check(client, args.dry_run).await.inspect_err(|_| name_removed(&restores.data))?;
     if args.dry_run {
@@ -107,14 +107,19 @@ async fn give_up(client: &Client, data: &StackData) -> Result<()> {
 
 impl Restores {
     /// Chooses the latest backups that are not newer than a wall time.
-    async fn at(client: &Client, stack: &str, at: Option<u64>) -> Result<Self> {
+    async fn at(client: &Client, args: &Restore, at: Option<u64>) -> Result<Self> {
+        let stack = args.stack.as_str();
         let mut data = StackData::read(client, stack).await?;
         // The latest backups are from before the migration, whose own round is about to end.
-        if at.is_none() && data.predates_its_images() && data.round.iter().any(|own| own.is_due) {
+        if at.is_none() && !args.dry_run && data.predates_its_images() && data.round.iter().any(|own| own.is_due) {
+            note("Waiting for the backup that has followed the upgrade\n");
             let wait = Waiting { quiet: true, ..Waiting::default() };
-            if let Err(error) = operation::back_up(client, &data, 0, (&wait, operation::Until::Stored)).await {
-                note(&format!("warning: {error}\n"));
-            }
+            let round = async {
+                let result = operation::back_up(client, &data, 0, (&wait, operation::Until::Stored)).await;
+                result.unwrap_or_else(|error| note(&format!("warning: {error}\n")));
+                Ok(())
+            };
+            patiently(round, args.wait.timeout, "nothing was restored").await?;
             data = StackData::read(client, stack).await?;
         }
         check_not_returning(client, &data, at.is_some()).await.inspect_err(|_| name_removed(&data))?;

@@ -41,7 +41,7 @@ wire_struct!(Outcome => pb::Outcome { at, is_success, message; began });
 wire_struct!(BackupTarget => pb::BackupTarget { name, url, node, credentials, image, is_paused, is_default, is_claimed; recovery_key, cluster });
 wire_struct!(BackupStatus => pb::BackupStatus {
     running, last, last_success, scheduled_from, maintained, repositories, damage, shared_on, repeats, restless, folders,
-    pinned
+    pinned, keeps_failing
 });
 wire_struct!(Damage => pb::Damage { target, message });
 wire_struct!(BackupRun => pb::BackupRun { since, target, node, maintains, round, is_save_point, is_whole, items; entry, progress });

@@ -67,6 +67,8 @@ pub struct BackupStatus {
     pub folders: Vec<FolderIdentity>,
     /// The last snapshots from before a folder was replaced. The retention keeps them.
     pub pinned: Vec<String>,
+    /// The last two runs have failed.
+    pub keeps_failing: bool,
 }
 
 impl BackupStatus {

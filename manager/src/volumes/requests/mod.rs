@@ -133,7 +133,8 @@ pub(crate) fn violations(state: &State, policy: &VolumePolicy) -> Vec<Violation>
     let settings = &policy.settings;
     if let Some(backup) = &settings.backup {
         // `control::stack::volumes` checks the target that a stack's file leaves to its stack.
-        if state.backup_target(&backup.target).is_none() && (!settings.inherits_target() || policy.stack.is_empty()) {
+        let has_stack = !policy.stack.is_empty() || state.protector_of(&policy.name).is_some();
+        if state.backup_target(&backup.target).is_none() && !(settings.inherits_target() && has_stack) {
             add(format!("backup \"{}\"", backup.target), no_target(state));
         }
         if let Err(message) = schedule::time_zone(&backup.schedule.time_zone) {

@@ -224,7 +224,14 @@ impl Planner<'_> {
             group.volumes.iter().cloned().partition(|name| contained.contains(name) && !wanted.skipped.contains(name));
         // Nobody expects a volume with `backup: none`. A stack's plan names what it skips.
         let must_move = snapshots::has_data(group) && group.owner != Some(to);
-        others.retain(|name| !self.state.is_left_out(name) && (must_move || !wanted.skipped.contains(name)));
+        let left_out: Vec<String> = others.extract_if(.., |name| self.state.is_left_out(name)).collect();
+        others.retain(|name| must_move || !wanted.skipped.contains(name));
+        for name in left_out.into_iter().filter(|_| must_move) {
+            let node = self.state.node_name(to);
+            self.note(format!(
+                "warning: volume {name} has no backups, and starts empty on {node}; its data stays as a kept copy"
+            ));
+        }
         // A kept copy returns as a whole.
         if wanted.kept.is_empty() {
             self.spare_other_stacks(&mut volumes, group, to)?;

@@ -1,11 +1,13 @@
 //! Records that a project's folder has left its path, or has returned to it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use rswarm_types::NodeId;
 use rswarm_types::command::StackChange;
 use rswarm_types::level::OPERATION_LEVEL;
-use rswarm_types::spec::{BindOptions, Mount, MountKind};
+use rswarm_types::service::Service;
+use rswarm_types::spec::{BindOptions, Mount, MountKind, ServiceSpec};
 use rswarm_types::stack::{FolderBind, FolderState, ProjectFolder, StackRecord};
 use rswarm_types::volume::{FolderInPlace, Place, RestoreSource, VolumeGroup};
 
@@ -49,20 +51,12 @@ impl Draft {
         }
     }
 
-    /// Returns the mounts of a folder in the stack's services and in its history. The latest one counts.
+    /// Returns the mounts of a folder in the stack's services and in its history, the latest first.
     fn binds_of(&self, stack: &StackRecord, folder: &ProjectFolder) -> Vec<FolderBind> {
         let present = self.state.users_of_data(&stack.name).map(|service| &service.spec);
         let history = self.state.deploys_of(&stack.name);
-        let is_own = |mount: &Mount| mount.kind == MountKind::Bind && path_inside(folder, mount).is_some();
-        let mut binds: Vec<FolderBind> = Vec::new();
-        for spec in present.chain(history.iter().rev().flat_map(|deploy| deploy.specs())) {
-            let service = spec.name_in_files();
-            for mount in spec.task.container.mounts.iter().filter(|mount| is_own(mount)) {
-                if binds.iter().all(|known| known.service != service || known.mount.target != mount.target) {
-                    binds.push(FolderBind { service: service.to_owned(), mount: mount.clone() });
-                }
-            }
-        }
+        let specs = present.chain(history.iter().rev().flat_map(|deploy| deploy.specs()));
+        let mut binds = with_binds_of(folder, specs.map(AsRef::as_ref));
         // A folder without services and history has the mount that a compose file gives it by default.
         let bind = BindOptions { create_source: true, project_path: folder.path.clone(), ..BindOptions::default() };
         let usual = FolderBind { mount: Mount { bind, ..Mount::default() }, ..FolderBind::default() };
@@ -84,15 +78,26 @@ impl Draft {
         }
     }
 
+    /// Returns whether the command comes with a token that is not an admin's.
+    pub(super) fn is_by_deployer(&self) -> bool {
+        let rights = self.token.and_then(|token| self.state.rights_of(self.state.token(token)?, self.wall));
+        rights.is_some_and(|rights| !rights.is_admin())
+    }
+
     /// Lets an admin's deploy in the project's folder on the home bring the folders back. On a new machine, that deploy
     /// also says where the project is now.
     pub(super) fn follow_checkout(&mut self, change: &StackChange) {
         let Some(mut stack) = self.state.stack(&change.name).cloned() else { return };
-        let rights = self.token.and_then(|token| self.state.rights_of(self.state.token(token)?, self.wall));
-        if change.is_run() || rights.is_some_and(|rights| !rights.is_admin()) {
+        if change.is_run() || self.is_by_deployer() {
             return;
         }
-        stack.is_changed_by_deployer = false;
+        // A service that this deploy leaves out may still run a deployer's program.
+        let volumes: Vec<String> = stack.folders.iter().map(|folder| stack.volume_of(folder)).collect();
+        let is_left_out = |service: &Service| {
+            let is_deployed = change.services.iter().any(|new| new.spec.name == service.spec.name);
+            !is_deployed && !service.removing && service.spec.named_volumes().any(|own| volumes.contains(&own.source))
+        };
+        stack.is_changed_by_deployer &= self.state.services_near(&volumes).into_iter().any(|own| is_left_out(own));
         let home = stack.home.and_then(|home| self.state.node(self.state.host_of(home)?));
         let is_home = |host: &String| home.is_some_and(|home| home.description.hostname == *host);
         let is_away = |folder: &ProjectFolder| folder.state == FolderState::Away;
@@ -152,6 +157,21 @@ impl Draft {
         }
         places
     }
+}
+
+/// Returns the mounts of a folder in these specs, followed by its other recorded ones.
+pub(super) fn with_binds_of<'a>(
+    folder: &ProjectFolder,
+    specs: impl Iterator<Item = &'a ServiceSpec>,
+) -> Vec<FolderBind> {
+    let new = specs.flat_map(|spec| {
+        let mounts = spec.task.container.mounts.iter();
+        let own = mounts.filter(|mount| mount.kind == MountKind::Bind && path_inside(folder, mount).is_some());
+        own.map(|mount| FolderBind { service: spec.name_in_files().to_owned(), mount: mount.clone() })
+    });
+    let key = |bind: &FolderBind| (bind.service.clone(), bind.mount.target.clone(), path_inside(folder, &bind.mount));
+    let mut seen = BTreeSet::new();
+    new.chain(folder.binds.iter().cloned()).filter(|bind| seen.insert(key(bind))).collect()
 }
 
 /// Returns the project's folder on the home. For a path outside of it, this is the nearest folder around both.

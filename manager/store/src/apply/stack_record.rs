@@ -43,6 +43,9 @@ impl Draft {
         for mount in specs.iter().flat_map(|spec| &spec.task.container.mounts) {
             note_folder(&mut stack, mount, files.contains(&mount.bind.project_path), relocates);
         }
+        for folder in stack.folders.iter_mut().filter(|folder| folder.state == FolderState::Away) {
+            folder.binds = super::folders::with_binds_of(folder, specs.iter().copied());
+        }
         stack.services = specs.iter().filter(|spec| !spec.is_one_off()).map(|spec| listed(spec)).collect();
         stack.services.extend(change.others.iter().cloned());
         if specs.iter().any(|spec| spec.is_compose()) {

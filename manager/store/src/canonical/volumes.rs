@@ -103,7 +103,7 @@ records! {
     FailoverSettings { max_loss }
 
     BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster;; is_default, is_claimed }
-    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage; shared_on; repeats; restless, folders, pinned }
+    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage; shared_on; repeats, keeps_failing; restless, folders, pinned }
     Damage { target, message }
     BackupRun { entry, since, target, node, maintains, progress;; is_save_point, is_whole; round, items }
     BackupResult { entry, wall, snapshot, size, error, has_repository, damage;; is_gone; changed, missing }

@@ -101,7 +101,8 @@ impl RealHost {
     ) -> Result<(), TransferError> {
         let (id, is_owner) = (orders.group.id, orders.group.owner == Some(self.node));
         let has_folders = is_owner && orders.group.volumes.iter().any(|name| self.managed.folder_of(name).is_some());
-        let mut places = self.managed.work(move |all| all.places(id)).await.map_err(TransferError::Failed)?;
+        let places = self.managed.work(move |all| all.check_places(id).and_then(|()| all.places(id)));
+        let mut places = places.await.map_err(TransferError::Failed)?;
         places.retain(|own| own.is_taken() && own.content != Content::Folder);
         for own in places.iter().filter(|own| own.content == Content::Volume) {
             let Some(copy) = own.copy_of_volume() else { continue };
@@ -114,7 +115,7 @@ impl RealHost {
         if !is_copied {
             return Ok(());
         }
-        // Nothing writes to the folders of another owner, and this node gets no last pass.
+        // A node that is not the owner gets no last pass, and has only chosen empty folders to copy into.
         let (is_still, saved) = (restore.is_filled || !is_owner, self.managed.folders.saved(id));
         self.save_copy(id, (sources.volumes.clone(), saved), is_still, progress).await?;
         if restore.is_filled {

@@ -102,10 +102,11 @@ impl Marks {
         let (marks, allowed) = &mut *lock(&self.known);
         change(marks, allowed);
         let names = |is_open: bool| {
-            let is_owner = |mark: &Mark| allowed.contains(&mark.group) && mark.role == MarkRole::Owner;
-            let marks = marks.values().map(|marked| &marked.mark).filter(|mark| self.counts(mark.group));
-            let marks = marks.filter(|mark| is_owner(mark) == is_open);
-            marks.flat_map(|mark| mark.volumes.clone()).collect_tree::<BTreeSet<_>>()
+            let may_write = |Marked { mark, is_filling_inside, .. }: &Marked| {
+                allowed.contains(&mark.group) && mark.role == MarkRole::Owner && !is_filling_inside
+            };
+            let marks = marks.values().filter(|marked| self.counts(marked.mark.group) && may_write(marked) == is_open);
+            marks.flat_map(|marked| marked.mark.volumes.clone()).collect_tree::<BTreeSet<_>>()
         };
         // A group that another one has absorbed still has its old mark for a moment.
         self.runtime.close_volumes(&names(false) - &names(true));
@@ -166,7 +167,7 @@ impl Managed {
     /// Returns the items for which a copy has placeholders. Without their stamps, the copy is of no use.
     fn take_live(&self, group: GroupId, label: &CopyLabel) -> Result<Option<Live>, String> {
         match lock(&self.live).remove(&group).filter(|(copy, _)| *copy == label.id) {
-            None if label.has_placeholders => Err("the daemon has restarted since the pause of this backup".to_owned()),
+            None if label.has_placeholders => Err("the backup was interrupted after its pause".to_owned()),
             found => Ok(found.map(|(_, live)| live)),
         }
     }
@@ -345,7 +346,9 @@ impl VolumeHost for RealHost {
 
     fn remove_restore(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            self.managed.work(move |all| all.remove_restore(group).and_then(|()| all.remove_placed(group))).await
+            self.managed.work(move |all| all.remove_restore(group).and_then(|()| all.remove_placed(group))).await?;
+            // This opens the volumes that the restore has closed.
+            self.managed.change(group, |_| Ok(())).await
         })
     }
 

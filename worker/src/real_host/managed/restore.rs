@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use rswarm_types::volume::{Progress, Restore, RestoreSource, SnapshotPart, SnapshotSource, VolumeOrders};
 use rswarm_types::{GroupId, KeptId};
 use tokio::sync::watch;
 
-use super::folders::{Chosen, Content, make_folder};
+use super::folders::{Chosen, Circumstances, Content, make_folder};
 use super::{in_place, journals, transfer};
 use crate::real_host::RealHost;
 use crate::volumes::{TransferError, VolumeHost as _};
@@ -75,16 +76,26 @@ impl RealHost {
             RestoreSource::Volumes { .. } => Content::Volume,
             _ => Content::Restored,
         };
-        let (group, mut all) = (orders.group.id, Vec::new());
+        let (group, is_owner) = (orders.group.id, orders.group.owner == Some(self.node));
         for place in restore.places.clone() {
             let kept = self.new_kept("the folder had this content when its data returned".to_owned());
-            let is_unused = place.is_arriving || self.users(std::slice::from_ref(&place.folder.volume)).is_empty();
-            let (wanted, is_delivered) = (Chosen { place, content, kept, ..Chosen::default() }, restore.is_delivered);
-            all.push(
-                self.on_disk(move |folders| folders.choose_place(group, wanted, (is_unused, is_delivered))).await?,
-            );
+            let volume = [place.folder.volume.clone()];
+            let now = Circumstances { is_unused: place.is_arriving, is_delivered: restore.is_delivered, is_owner };
+            let wanted = Chosen { place, content, kept, ..Chosen::default() };
+            if now.is_unused || !self.users(&volume).is_empty() {
+                self.on_disk(move |folders| folders.choose_place(group, wanted, now)).await?;
+                continue;
+            }
+            let marks = Arc::clone(&self.managed.marks);
+            let choosing = self.managed.change(group, move |folders| {
+                // No container starts from here on, unless the stored choice allows it.
+                marks.update(|all, _| all.get_mut(&group).into_iter().for_each(|own| own.is_filling_inside = true));
+                let is_unused = marks.runtime.writers(&volume).is_empty();
+                folders.choose_place(group, wanted, Circumstances { is_unused, ..now })
+            });
+            choosing.await.map_err(TransferError::Failed)?;
         }
-        Ok(all)
+        self.on_disk(move |folders| folders.places(group)).await
     }
 
     /// Fills the empty work folders from the restore's source.

@@ -14,7 +14,7 @@ use rswarm_types::limits::{LARGE_ITEM_BYTES, LARGE_ITEM_FILES};
 use rswarm_types::stack::ProjectOrigin;
 use rswarm_types::volume::{FolderIdentity, FolderInPlace, Reading};
 
-use super::folders::{Folders, make_folder};
+use super::folders::Folders;
 use crate::backup::live::{Check, LiveItem};
 use crate::real_host::RealHost;
 use crate::volumes::{ForBackup, TransferError};
@@ -92,7 +92,10 @@ pub(super) fn choose_live(
         }
         if let Some(item) = read_live(volume, item.reading, &mut room, &scratch).map_err(io::Error::other)? {
             volume.folder = folders.placeholder(group);
-            make_folder(&volume.folder)?;
+            // On btrfs, the group gets its snapshots only if this is a subvolume too.
+            if !volume.folder.try_exists()? {
+                rswarm_copier::create_folder(&volume.folder).map_err(io::Error::other)?;
+            }
             live.push(item);
         }
     }

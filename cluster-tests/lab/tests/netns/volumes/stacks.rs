@@ -26,6 +26,7 @@ fn a_project_is_saved_and_restored_with_the_data_that_users_really_have() {
         });
         step(cluster, "none", |_| a_cache_is_left_out_and_small_things_block_no_restore(cluster, target));
         step(cluster, "replaced", a_new_empty_folder_holds_no_upgrade);
+        step(cluster, "disk", a_new_disk_gets_its_folder_back);
     });
     step(cluster, "return", a_folder_returns_to_its_path);
 }
@@ -98,6 +99,14 @@ fn a_new_empty_folder_holds_no_upgrade(cluster: &Cluster) {
     shop.says("mkdir data; echo 15 > data/version; rswarm up -q --backup spare; rswarm down", "");
     shop.says("mv data data.old; mkdir data; V=2 rswarm up -q; rswarm exec major_web touch /data/16", "");
     shop.says("rswarm stack rollback -q --with-data major; echo $(ls data) $(cat data/version)", "version 15");
+}
+
+fn a_new_disk_gets_its_folder_back(cluster: &Cluster) {
+    let films = Project::new(cluster, "films", "volumes: ['./films:/films']", "");
+    films.says("mkdir /run/lab/films; mount -t tmpfs disk /run/lab/films; ln -s /run/lab/films films", "");
+    films.says("echo saved > films/a; rswarm up -q --backup spare; rswarm compose stop; rm films/a", "");
+    films.says("rswarm stack restore -q films; rswarm compose start", "");
+    films.says("echo $(ls -A films/) $(rswarm exec films_web cat /films/a)", "a saved");
 }
 
 fn a_folder_returns_to_its_path(cluster: &Cluster) {

@@ -84,15 +84,18 @@ fn confirm_members(world: &mut World, id: GroupId) {
 
 /// Lets `A` back a group up.
 fn back_up(world: &mut World, id: GroupId, snapshot: &str) {
+    end_backup(world, id, BackupResult { snapshot: snapshot.into(), has_repository: true, ..BackupResult::default() });
+}
+
+/// Lets `A` end a group's backup, which starts now unless it runs.
+fn end_backup(world: &mut World, id: GroupId, result: BackupResult) {
     let group = |world: &World| VolumeGroup::clone(world.lab.state.volume_group(id).unwrap());
     confirm_members(world, id);
     if group(world).backup.running.is_none() {
         let step = Step::StartBackup { node: A, maintains: false };
         world.change(VolumeChange::Step { group: id, after: group(world).entry, step }).unwrap();
     }
-    let ended =
-        BackupWork::Ended(BackupResult { snapshot: snapshot.into(), has_repository: true, ..BackupResult::default() });
-    let backup = Some((group(world).backup.running.unwrap().entry, ended));
+    let backup = Some((group(world).backup.running.unwrap().entry, BackupWork::Ended(result)));
     world.report(A, VolumeReport { backup, ..owners_report(world, id) });
 }
 
@@ -275,6 +278,43 @@ fn a_new_volume_gets_its_first_backup_although_its_stack_is_down() {
         crate::volumes::backups::Timetable::default().due(&world.lab.state, world.group().backup.scheduled_from).len(),
         1
     );
+}
+
+#[test]
+fn a_missing_folder_does_not_spare_the_rest_of_its_group_the_save_point() {
+    let mut world = protected_shop();
+    add_files(&mut world);
+    back_up(&mut world, GROUP, "abc");
+    let mut upgrade = up("db:2", "");
+    let mounts = world.lab.service(DB).spec.task.container.mounts.clone();
+    std::sync::Arc::make_mut(&mut upgrade.services[0].spec).task.container.mounts = mounts;
+    deploy(&mut world.lab, upgrade);
+    for (snapshot, waits) in [("", true), ("def", false)] {
+        let result = BackupResult { snapshot: snapshot.into(), missing: vec![FILES.into()], ..BackupResult::default() };
+        end_backup(&mut world, GROUP, result);
+        assert_eq!(waits_for_backup(&world.lab), waits, "{snapshot:?}");
+    }
+}
+
+#[test]
+fn a_failed_group_repeats_its_round_once_and_then_retries_alone() {
+    let (mut world, other) = (protected_shop(), GroupId(9));
+    let mut both = up("db:1", "none");
+    let spec = service("shop_web", "web:1", FILES).into();
+    both.services.push(StackService { id: ServiceId(51), spec, auth: Default::default() });
+    deploy(&mut world.lab, both.clone());
+    world.lab.run_for(Duration::from_secs(60));
+    deploy(&mut world.lab, StackChange { backup: "far".into(), ..both });
+    world.change(VolumeChange::Adopt { id: other, volumes: vec![FILES.into()], owner: Some(A) }).unwrap();
+    for members in [2, 1] {
+        back_up(&mut world, GROUP, "abc");
+        end_backup(&mut world, other, BackupResult { error: "the hook has failed".into(), ..BackupResult::default() });
+        let later = world.group().backup.scheduled_from.after(Duration::from_secs(7_200));
+        let due = crate::volumes::backups::Timetable::default().due(&world.lab.state, later);
+        let [Change::Volume(change)] = &due[..] else { panic!("{due:?}") };
+        let VolumeChange::StartRound(round) = &**change else { panic!("{change:?}") };
+        assert_eq!(round.members.len(), members);
+    }
 }
 
 #[test]

@@ -155,7 +155,8 @@ impl Draft {
                 drop(self.step(id, entry, &Step::Release { removes_data: true }));
             }
         }
-        let phase = if operation.phase == OperationPhase::Done { OperationPhase::Done } else { OperationPhase::Failed };
+        let has_switched = matches!(operation.phase, OperationPhase::Placing | OperationPhase::Done);
+        let phase = if has_switched { OperationPhase::Done } else { OperationPhase::Failed };
         self.put_operation(stack, Operation { failure: reason.to_owned(), ..operation }, phase);
     }
 

@@ -117,13 +117,18 @@ impl Draft {
     /// despite `backup: none` stays in them, because somebody may rely on that.
     pub(in crate::apply) fn left_out(&self, old: &StackRecord, change: &StackChange) -> Vec<String> {
         let has_backup = |name: &String| {
-            let mut groups = self.state.groups_of_stack(&old.name).into_iter();
-            groups.any(|group| {
+            self.state.volume_groups().any(|group| {
                 group.whole_backup().is_some() && group.volumes.iter().any(|volume| is_instance_of(name, volume))
             })
         };
-        let is_left_out =
-            |name: &&String| old.left_out.contains(name) || !old.without_backup.contains(name) || !has_backup(name);
+        // A deployer's files can name any volume.
+        let may_decide = |name: &String| {
+            let mut mounts = change.services.iter().flat_map(|new| new.spec.volume_mounts());
+            !self.is_by_deployer() || mounts.any(|own| own.volume_source() == name) && !has_backup(name)
+        };
+        let is_left_out = |name: &&String| {
+            old.left_out.contains(name) || (!old.without_backup.contains(name) || !has_backup(name)) && may_decide(name)
+        };
         let has_level = self.state.level() >= ROUND_LEVEL;
         change.without_backup.iter().filter(|name| has_level && is_left_out(name)).cloned().collect()
     }

@@ -190,7 +190,7 @@ impl Folders {
     }
 
     /// Returns the restored folder or file. A link in a backup must not make the node read another file.
-    fn restored_content(&self, group: GroupId, folder: &FolderInPlace) -> io::Result<PathBuf> {
+    pub(super) fn restored_content(&self, group: GroupId, folder: &FolderInPlace) -> io::Result<PathBuf> {
         let data = self.data_for(group, &folder.volume)?;
         let content = if folder.is_file { data.join(FILE_ENTRY) } else { data };
         match found(fs::symlink_metadata(&content))? {

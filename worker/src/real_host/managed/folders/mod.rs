@@ -44,7 +44,7 @@ use crate::local::durable;
 use crate::volumes::{Holding, StuckChange};
 
 pub use in_place::{advice_for_missing, is_empty};
-pub use places::{Chosen, Content};
+pub use places::{Chosen, Circumstances, Content};
 
 const GROUPS: &str = "_groups";
 const MARK: &str = "mark";
@@ -63,6 +63,8 @@ pub struct Folders(pub PathBuf, pub HostPaths);
 pub struct Marked {
     pub mark: Mark,
     pub existing: Vec<String>,
+    /// A restore may work inside one of the group's folders, so no container starts.
+    pub is_filling_inside: bool,
 }
 
 impl Folders {
@@ -114,7 +116,8 @@ impl Folders {
 
     pub fn marked(&self, group: GroupId) -> io::Result<Option<Marked>> {
         let Some(stored) = read::<pb::StoredMark>(&self.of(group).join(MARK))? else { return Ok(None) };
-        Ok(Some(Marked { mark: decoded(stored.mark)?, existing: stored.existing }))
+        let is_filling_inside = self.is_filling_inside(group);
+        Ok(Some(Marked { mark: decoded(stored.mark)?, existing: stored.existing, is_filling_inside }))
     }
 
     /// Returns the marks. For a mark that is missing or unreadable, the volumes that name its group get a sealed one,
@@ -132,7 +135,7 @@ impl Folders {
         }
         for (group, existing) in lost {
             let mark = Mark { group, volumes: existing.clone(), role: MarkRole::Sealed, ..Mark::default() };
-            all.insert(group, Marked { mark, existing });
+            all.insert(group, Marked { mark, existing, is_filling_inside: false });
         }
         Ok(all)
     }
@@ -451,7 +454,7 @@ impl Folders {
     fn discard_placed(&self, group: GroupId, name: &str) -> io::Result<()> {
         let aside = self.of(group).join(PLACED).join(name);
         if self.volume(name).0.try_exists()? {
-            self.remove_placed(group)?;
+            VolumeFolder(aside.clone()).remove().map_err(|error| io::Error::other(chain(&error)))?;
             make_folder(&self.of(group).join(PLACED))?;
             rename(&self.volume(name).0, &aside)?;
         }

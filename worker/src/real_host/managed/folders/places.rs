@@ -12,6 +12,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use prost::Message as _;
 use rswarm_api::{Wire as _, pb};
@@ -27,6 +28,8 @@ use crate::real_host::outdated::{MOVED, has_left_this_host};
 /// Name of the folder in a kept copy that lists its work folders.
 const OUTSIDE: &str = ".outside";
 const KEPT: &str = "kept";
+/// Name of the empty folder that shows whether a rename works.
+const TRIAL: &str = ".rswarm-trial";
 
 /// How a restore fills one path.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +38,8 @@ pub struct Chosen {
     pub content: Content,
     /// The work folder on the path's own file system; `None` = the data waits among the volumes.
     pub outside: Option<PathBuf>,
+    /// That work folder is inside the path, which is a mount point.
+    pub is_inside: bool,
     /// The former content is renamed into its kept copy. Otherwise, it is copied there before the switch.
     pub renames: bool,
     /// The size of that content; `None` = the path was missing or empty.
@@ -64,10 +69,37 @@ impl Chosen {
         self.outside.as_ref().filter(|_| self.content == Content::Volume).map(|root| root.join("copy"))
     }
 
-    /// Returns the entries of the folder that are not a part of its content.
-    fn foreign_entries(&self) -> Vec<PathBuf> {
-        self.outside.iter().filter_map(|root| root.file_name()).map(PathBuf::from).collect()
+    /// Returns the entries of the folder at `target` that are not a part of its content.
+    fn foreign_entries(&self, target: &Path) -> Vec<PathBuf> {
+        // Only `fsck` needs the first one, and only here. A crash can leave the second one behind.
+        let empty = ["lost+found", TRIAL].map(PathBuf::from).into_iter();
+        let empty = empty.filter(|name| is_empty(&target.join(name)).unwrap_or(false));
+        empty.chain(self.outside.iter().filter_map(|root| root.file_name()).map(PathBuf::from)).collect()
     }
+
+    fn has_content(&self, target: &Path) -> io::Result<bool> {
+        if self.place.folder.is_file {
+            return Ok(!is_empty(target)?);
+        }
+        let foreign = self.foreign_entries(target);
+        for entry in fs::read_dir(target)? {
+            if !foreign.contains(&entry?.file_name().into()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// What a node knows about a restore when it chooses a path's work folder.
+#[derive(Clone, Copy)]
+pub struct Circumstances {
+    /// No container has the folder, and none can start before the choice is stored.
+    pub is_unused: bool,
+    /// The data is already among the volumes.
+    pub is_delivered: bool,
+    /// The node owns the group, so it looks at the path again when the tasks have stopped.
+    pub is_owner: bool,
 }
 
 impl Folders {
@@ -80,9 +112,9 @@ impl Folders {
             pb::stored_place::Content::Volume => Content::Volume,
             pb::stored_place::Content::Folder => Content::Folder,
         };
-        let pb::StoredPlace { place, outside, renames, present_bytes, kept, .. } = stored;
-        let outside = outside.map(PathBuf::from);
-        Ok(Some(Chosen { place: decoded(place)?, content, outside, renames, present_bytes, kept: decoded(kept)? }))
+        let pb::StoredPlace { place, outside, is_inside, renames, present_bytes, kept, .. } = stored;
+        let (place, outside, kept) = (decoded(place)?, outside.map(PathBuf::from), decoded(kept)?);
+        Ok(Some(Chosen { place, content, outside, is_inside, renames, present_bytes, kept }))
     }
 
     pub fn places(&self, group: GroupId) -> io::Result<Vec<Chosen>> {
@@ -100,6 +132,7 @@ impl Folders {
             place: Some(chosen.place.to_pb()),
             content: content.into(),
             outside: chosen.outside.as_ref().map(|root| root.display().to_string()),
+            is_inside: chosen.is_inside,
             renames: chosen.renames,
             present_bytes: chosen.present_bytes,
             kept: Some(chosen.kept.to_pb()),
@@ -107,14 +140,13 @@ impl Folders {
         write_for(&chosen.place.folder.volume, &self.restore(group).join(PLACES), &stored.encode_to_vec())
     }
 
-    /// Completes and stores the choice for one path. `is_unused`: no container has the folder. `is_delivered`: the data
-    /// is already among the volumes.
-    pub fn choose_place(
-        &self,
-        group: GroupId,
-        mut chosen: Chosen,
-        (is_unused, is_delivered): (bool, bool),
-    ) -> io::Result<Chosen> {
+    /// Returns whether a work folder is inside a folder that containers mount. Root in a container could change it.
+    pub(super) fn is_filling_inside(&self, group: GroupId) -> bool {
+        self.places(group).is_ok_and(|all| all.iter().any(|own| own.is_inside && !own.place.is_arriving))
+    }
+
+    /// Completes and stores the choice for one path.
+    pub fn choose_place(&self, group: GroupId, mut chosen: Chosen, now: Circumstances) -> io::Result<()> {
         if chosen.place.is_arriving
             && let Err(why) = self.check_arrival(&chosen)
         {
@@ -124,9 +156,28 @@ impl Folders {
             chosen.place.refusal = why.to_string();
         }
         if chosen.is_taken() && chosen.content != Content::Folder {
-            self.choose_work_folder(group, &mut chosen, (is_unused, is_delivered))?;
+            self.choose_work_folder(group, &mut chosen, now)?;
         }
-        self.store_place(group, &chosen).map(|()| chosen)
+        // A copy would lack the files that arrive in the folder until the switch.
+        if !now.is_owner && !chosen.renames && chosen.present_bytes.is_some() {
+            chosen.place.refusal = format!("this restore cannot keep the files in {}", chosen.place.folder.path);
+        }
+        self.store_place(group, &chosen)
+    }
+
+    /// Fails if a path or its work folder has changed so much that the data could not be put in place. Call this as late
+    /// as a failure still changes nothing.
+    pub fn check_places(&self, group: GroupId) -> io::Result<()> {
+        for chosen in self.places(group)?.into_iter().filter(Chosen::is_taken) {
+            if chosen.place.is_arriving {
+                self.check_arrival(&chosen)?;
+            }
+            match chosen.content {
+                Content::Restored => drop(self.restored_content(group, &chosen.place.folder)?),
+                Content::Volume | Content::Folder => drop(chosen.outside.map(checked).transpose()?),
+            }
+        }
+        Ok(())
     }
 
     /// Fails unless a path that is not in use may get the data. An occupied one may be a surviving disk or a fresh
@@ -138,7 +189,7 @@ impl Folders {
             Some(opened) if chosen.content != Content::Folder && has_left_this_host(&opened.path, &folder.volume) => {
                 false
             }
-            Some(opened) => !is_empty(&opened.path)?,
+            Some(opened) => chosen.has_content(&opened.path)?,
             None if Path::new(path).is_symlink() => {
                 return refuse(format!("the target of the link {path} does not exist"));
             }
@@ -154,16 +205,11 @@ impl Folders {
         }
     }
 
-    fn choose_work_folder(
-        &self,
-        group: GroupId,
-        chosen: &mut Chosen,
-        (is_unused, is_delivered): (bool, bool),
-    ) -> io::Result<()> {
+    fn choose_work_folder(&self, group: GroupId, chosen: &mut Chosen, now: Circumstances) -> io::Result<()> {
         let (folder, inside) = (chosen.place.folder.clone(), self.restore(group));
         let present = self.find(&folder)?;
         if let Some(opened) = &present
-            && !is_empty(&opened.path)?
+            && chosen.has_content(&opened.path)?
         {
             // This also finds a mount point inside, which must not travel into the kept copy.
             let size = (!folder.is_file).then(|| Size::of(&opened.path, Size::UNLIMITED, &inside));
@@ -175,30 +221,30 @@ impl Folders {
         let exists = present.is_some();
         let near = present.map_or_else(|| self.open_nearest(&folder, chosen.place.is_arriving), Ok)?;
         let volume = (chosen.content == Content::Volume).then(|| self.volume(&folder.volume).data());
-        chosen.renames = [inside].iter().chain(&volume).all(|own| renames(own, &near.path, &chosen.kept));
-        if chosen.renames || is_delivered {
+        chosen.renames = [inside].iter().chain(&volume).all(|own| renames(own, &near.path));
+        if chosen.renames || now.is_delivered {
             return Ok(());
         }
         // A checkout must not get a folder that its owner cannot read, so the work folder goes beside it.
         let (real, project) = (fs::canonicalize(&near.path)?, found(fs::canonicalize(&chosen.place.project))?);
         let mut around = real.ancestors().skip(usize::from(exists));
         let beside = around.find(|outer| project.as_ref().is_none_or(|project| !outer.starts_with(project)));
-        let within = (exists && is_unused && chosen.present_bytes.is_none()).then_some(&*real);
+        let within = (exists && now.is_unused && chosen.present_bytes.is_none()).then_some(&*real);
         for parent in beside.into_iter().chain(within) {
             let is_ours =
                 self.1.open(parent)?.path == parent && fs::metadata(parent)?.dev() == fs::metadata(&real)?.dev();
             let root = parent.join(format!(".rswarm-{}", chosen.kept.id));
             // The record comes first, so that no crash leaves a folder that nothing removes.
-            chosen.outside = Some(root.clone());
+            (chosen.outside, chosen.is_inside) = (Some(root.clone()), Some(parent) == within);
             self.store_place(group, chosen)?;
             if is_ours && fs::DirBuilder::new().mode(0o700).create(&root).is_ok() {
-                chosen.renames = is_private(&root)? && renames(&root, &near.path, &chosen.kept);
+                chosen.renames = is_private(&root)? && renames(&root, &near.path);
                 if chosen.renames {
                     return sync(parent);
                 }
                 remove_folder(&root).map_err(io::Error::other)?;
             }
-            chosen.outside = None;
+            (chosen.outside, chosen.is_inside) = (None, false);
         }
         Ok(())
     }
@@ -232,33 +278,28 @@ impl Folders {
         target: &Path,
         kept: &KeptCopy,
     ) -> io::Result<()> {
-        let (name, mut except) = (&chosen.place.folder.volume, chosen.foreign_entries());
-        // Only `fsck` needs this folder, and only here.
-        except.extend(Some(PathBuf::from("lost+found")).filter(|name| is_empty(&target.join(name)).unwrap_or(false)));
-        let has_content = || io::Result::Ok(names(target)?.iter().any(|entry| !except.contains(&PathBuf::from(entry))));
-        if chosen.place.is_arriving && chosen.present_bytes.is_none() && has_content()? {
+        let name = &chosen.place.folder.volume;
+        if chosen.place.is_arriving && chosen.present_bytes.is_none() && chosen.has_content(target)? {
             return Err(io::Error::other("it has got other content during the restore; move that away"));
         }
         found(fs::remove_file(target.join(MOVED)))?;
-        if !has_content()? {
+        let into = match &chosen.outside {
+            Some(root) => checked(root.clone())?.join(KEPT),
+            None => VolumeFolder(self.kept(group, kept.id).join(name)).data(),
+        };
+        // After a crash, the kept copy may have all entries, but lack the folder's owner.
+        if !chosen.has_content(target)? && !into.try_exists()? {
             return Ok(());
         }
         let copy = self.list_as_kept(group, name, || chosen.present_bytes.unwrap_or(0), kept)?;
-        let into = match &chosen.outside {
-            Some(root) => {
-                let at = |path: &Path| FolderInPlace {
-                    volume: name.clone(),
-                    path: path.display().to_string(),
-                    is_file: false,
-                };
-                write_for(name, &copy.join(OUTSIDE), &at(root).to_pb().encode_to_vec())?;
-                write_for(name, &copy.join(PLACES), &at(&root.join(KEPT)).to_pb().encode_to_vec())?;
-                checked(root.clone())?.join(KEPT)
-            }
-            None => VolumeFolder(copy.join(name)).data(),
-        };
+        if let Some(root) = &chosen.outside {
+            let at =
+                |path: &Path| FolderInPlace { volume: name.clone(), path: path.display().to_string(), is_file: false };
+            write_for(name, &copy.join(OUTSIDE), &at(root).to_pb().encode_to_vec())?;
+            write_for(name, &copy.join(PLACES), &at(&into).to_pb().encode_to_vec())?;
+        }
         make_folder(&into)?;
-        rswarm_copier::keep(target, &into, &except).map_err(io::Error::other)
+        rswarm_copier::keep(target, &into, &chosen.foreign_entries(target)).map_err(io::Error::other)
     }
 
     /// Takes a path out of the kept copies that have left their data there. That data is in use, or has a new kept copy.
@@ -313,11 +354,14 @@ impl Folders {
 
 /// Returns whether entries can be renamed between two folders, in both directions. One file system is not enough: bind
 /// mounts, subvolumes and quotas also prevent that.
-fn renames(ours: &Path, theirs: &Path, kept: &KeptCopy) -> bool {
-    let name = format!(".rswarm-{}-trial", kept.id);
-    let (here, there) = (ours.join(&name), theirs.join(&name));
-    let tried = fs::create_dir(&here).and_then(|()| fs::rename(&here, &there)).and_then(|()| fs::rename(&there, &here));
-    // An empty folder that stays behind does no harm.
+fn renames(ours: &Path, theirs: &Path) -> bool {
+    // Missing folders have their trial in a common parent.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let (here, there) = (ours.join(TRIAL), theirs.join(TRIAL));
+    let tried =
+        fs::create_dir_all(&here).and_then(|()| fs::rename(&here, &there)).and_then(|()| fs::rename(&there, &here));
+    // The next trial replaces a folder that stays behind.
     drop((fs::remove_dir(&here), fs::remove_dir(&there)));
     tried.is_ok()
 }
