@@ -303,13 +303,13 @@ fn a_failed_group_repeats_its_round_once_and_then_retries_alone() {
     let spec = service("shop_web", "web:1", FILES).into();
     both.services.push(StackService { id: ServiceId(51), spec, auth: Default::default() });
     deploy(&mut world.lab, both.clone());
-    world.lab.run_for(Duration::from_secs(60));
+    world.lab.run_for(Duration::from_secs(601));
     deploy(&mut world.lab, StackChange { backup: "far".into(), ..both });
     world.change(VolumeChange::Adopt { id: other, volumes: vec![FILES.into()], owner: Some(A) }).unwrap();
     for members in [2, 1] {
         back_up(&mut world, GROUP, "abc");
         end_backup(&mut world, other, BackupResult { error: "the hook has failed".into(), ..BackupResult::default() });
-        let later = world.group().backup.scheduled_from.after(Duration::from_secs(7_200));
+        let later = world.group().backup.scheduled_from.after(Duration::from_secs(3_601));
         let due = crate::volumes::backups::Timetable::default().due(&world.lab.state, later);
         let [Change::Volume(change)] = &due[..] else { panic!("{due:?}") };
         let VolumeChange::StartRound(round) = &**change else { panic!("{change:?}") };
