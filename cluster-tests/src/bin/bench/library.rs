@@ -31,8 +31,8 @@ const APP: &str = "mkdir -p /photos/new; exec nc -ll -p 8080 -e sh -c \
 /// Uploads a file each second, and then adds its row.
 const UPLOADS: &str = r#"while sleep 1; do n=$(date +%s%N); (exec 3<> /dev/tcp/$0/8080; echo $n >&3; read -u 3 &&
     psql -XAtq -h $0 -U nobody -c "INSERT INTO photos VALUES ($n)" postgres) 2> /dev/null; done"#;
-/// Prints the time every 10 ms, so that the gaps show the pauses of the database's container.
-const CLOCK: &str = "mkfifo /tmp/never; while :; do echo $EPOCHREALTIME; read -t 0.01 <> /tmp/never; done > /tmp/clock";
+/// Prints the time every 10 ms, so that the gaps show when the writers of the database's volume are paused.
+const CLOCK: &str = "mkfifo /tmp/never; while :; do echo $$EPOCHREALTIME; read -t 0.01 <> /tmp/never; done > /tmp/clock";
 
 pub fn run(options: &Options) -> Result<()> {
     note(&format!("library: {} files of {FILE_BYTES} bytes; both disks are ext4 in loop files", options.library));
@@ -73,12 +73,14 @@ impl<'a> Album<'a> {
             1_000 * bytes
         );
         cost(host, &format!("for n in $(seq {}); do {fill}; done; sync", files.div_ceil(1_000)))?;
-        let both = serde_json::json!({
+        let services = serde_json::json!({
             "db": {"image": "postgres:15", "volumes": ["db:/data"], "network_mode": "host", "pull_policy": "never"},
             "app": {"image": BUSYBOX, "volumes": ["./photos:/photos"], "network_mode": "host", "pull_policy": "never",
                     "command": ["sh", "-c", APP], "stop_signal": "KILL"},
+            "clock": {"image": BUSYBOX, "volumes": ["db:/db"], "network_mode": "host", "pull_policy": "never",
+                      "command": ["sh", "-c", CLOCK], "stop_signal": "KILL"},
         });
-        let file = serde_json::json!({"services": both, "volumes": {"db": {}}}).to_string();
+        let file = serde_json::json!({"services": services, "volumes": {"db": {}}}).to_string();
         host.exec(&["sh", "-c", "printf %s \"$0\" > \"$1\"/album/compose.yaml", &file, DISK])?.text()?;
         cost(host, &format!("ln -s {} /run/lab/bin/restic; cd {DISK}/album; rswarm up -q", restic()?.display()))?;
         cost(host, &format!("mkdir {WORK}/ours; rswarm backup-target create spare {WORK}/ours"))?;
@@ -101,7 +103,6 @@ impl<'a> Album<'a> {
         values(&named("disk"), OURS, "MB", [extra[0] + extra[1]].into_iter());
         values(&named("disk"), "1.1 x database + 2 % of library", "MB", [1.1 * database + 0.02 * library].into_iter());
 
-        self.cluster.run(&format!("exec -d album_db bash -c '{CLOCK}'"));
         let (mut next, mut pauses, mut alone) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..3 {
             alone.push(self.with_pause("rswarm volume backup -q album_db")?.1);
@@ -203,10 +204,10 @@ impl<'a> Album<'a> {
         })
     }
 
-    /// Returns the time of a command, and the longest pause of the database's container meanwhile.
+    /// Returns the time of a command, and the longest pause of the database meanwhile.
     fn with_pause(&self, line: &str) -> Result<(Duration, Duration)> {
         let ticks = || -> Vec<f64> {
-            self.cluster.run("exec album_db cat /tmp/clock").lines().filter_map(|line| line.parse().ok()).collect()
+            self.cluster.run("exec album_clock cat /tmp/clock").lines().filter_map(|line| line.parse().ok()).collect()
         };
         let (from, began) = (ticks().len(), Instant::now());
         cost(self.host, line)?;

@@ -627,3 +627,14 @@ fn tasks_stay_on_workers_once_the_cluster_has_any() {
     assert_eq!(prepared(&cell), web(|_| {}));
     passes(&mut cell, deploy(stack(web(|_| {}))));
 }
+
+#[test]
+fn a_deployer_leaves_only_the_volumes_of_its_own_services_out_of_backups() {
+    let mut cell = cluster();
+    let mut own = Mount { kind: MountKind::Volume, ..volume("shop_cache") };
+    own.volume.labels = label("shop");
+    let change = stack(web(|spec| spec.task.container.mounts.push(own)));
+    passes(&mut cell, deploy(StackChange { without_backup: vec!["bank_rows".into(), "shop_cache".into()], ..change }));
+    assert!(cell.state.is_left_out("shop_cache"));
+    assert!(!cell.state.is_left_out("bank_rows"));
+}
