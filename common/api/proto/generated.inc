@@ -11375,11 +11375,13 @@ pub struct VolumeView {
     #[prost(bytes = "bytes", optional, tag = "18")]
     pub node_id: ::core::option::Option<::prost::bytes::Bytes>,
     /// Since level 7. unused_folders: the group's folders that stay away from their paths, each with the way back.
-    /// is_returning: the leader is about to put others back.
+    /// is_returning: the leader is about to put others back. is_left_out: the group's backups lack this volume.
     #[prost(string, repeated, tag = "7000")]
     pub unused_folders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "7001")]
     pub is_returning: bool,
+    #[prost(bool, tag = "7002")]
+    pub is_left_out: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeftoverVolume {
@@ -12759,10 +12761,13 @@ pub struct StackDataRow {
     #[prost(bool, tag = "8")]
     pub is_travelling_file: bool,
     /// Since level 7. changed: as in `StoredBackup`, for the last backup. is_gone: the target has lost all backups of this data.
+    /// has_failed: the last attempt has stored nothing.
     #[prost(string, repeated, tag = "7000")]
     pub changed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "7001")]
     pub is_gone: bool,
+    #[prost(bool, tag = "7002")]
+    pub has_failed: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {

@@ -6,7 +6,7 @@ use rswarm_types::follow::{Follow, FollowChange, FollowVerb, GitOption};
 use rswarm_types::level::{FILES_OF_UP_LEVEL, lacking};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::source::StackSource;
-use rswarm_types::stack::StackRecord;
+use rswarm_types::stack::{FolderState, StackRecord};
 use tonic::{Code, Status};
 
 use crate::daemon::{Daemon, reference, unreadable};
@@ -86,7 +86,13 @@ impl Daemon {
             && !crate::token::rights(&self.read(pb::Empty {}, |mut c, r| c.get_caller(r)).await?).is_admin();
         let records: Vec<StackRecord> =
             Wire::from_pb(known.others.into_iter().chain(known.record).collect()).map_err(unreadable)?;
+        let own = records.iter().find(|record| record.name == stack).into_iter();
+        let away = own.flat_map(|record| {
+            let folders = record.folders.iter().filter(|folder| folder.state == FolderState::Away);
+            folders.map(|folder| record.volume_of(folder))
+        });
         Ok(Home {
+            away: away.collect(),
             origins: records.into_iter().filter_map(|record| Some((record.name, record.origin?))).collect(),
             is_relocated: false,
             mounts_originals: known.stays_together && !known.has_deployers,

@@ -67,6 +67,7 @@ impl ClusterVolume {
     pub fn backup(&self) -> String {
         let status = self.group.as_ref().map(|group| group.backup.clone()).unwrap_or_default();
         let age = match &status.last_success {
+            _ if self.view.is_left_out => return "-".into(),
             Some(last) => ago(last.wall, TimestampMs(self.view.wall)),
             None if self.settings.backup.is_some() => "none yet".into(),
             None => return "-".into(),

@@ -32,6 +32,8 @@ pub struct Home {
     pub folders: BTreeMap<String, String>,
     /// Volumes that stand for paths of the project.
     pub volumes: BTreeSet<String>,
+    /// Those of them whose data may return to its path.
+    pub away: BTreeSet<String>,
     pub secrets: BTreeSet<String>,
     /// The client is a deployer.
     pub is_limited: bool,

@@ -1,6 +1,7 @@
 //! Finds the folders of projects that are away from their paths. Pure.
 
 use rswarm_store::State;
+use rswarm_types::spec::Availability;
 use rswarm_types::stack::{FolderState, ProjectFolder, StackRecord};
 use rswarm_types::volume::{Phase, VolumeGroup};
 
@@ -26,7 +27,10 @@ pub(crate) fn unused(state: &State, stack: &StackRecord, folder: &ProjectFolder)
     let home = stack.home.and_then(|home| state.host_of(home));
     let node = home.map_or_else(|| "NODE".to_owned(), |home| state.node_name(home));
     let problem = format!("{path} is not in use: its data is in volume {volume} on {}", state.node_name(group.owner?));
-    let back = format!("rswarm stack move {} {node}", stack.name);
+    let mut back = format!("rswarm stack move {} {node}", stack.name);
+    if home.and_then(|home| state.node(home)).is_some_and(|home| home.spec.availability != Availability::Active) {
+        back = format!("rswarm node update --availability active {node} && {back}");
+    }
     let advice = match state.why_stays_volume(stack, folder) {
         Some(why) => format!("the data cannot return, because {why}; after a change of that: {back}"),
         None if folder.why_away.is_empty() => format!("bring it back: {back}"),

@@ -153,9 +153,11 @@ impl List<'_> {
         };
         let last = group.and_then(|group| group.whole_backup()).filter(|_| !state.is_left_out(&volume));
         let changed = last.iter().flat_map(|last| &last.changed).filter(|path| item_of(path) == volume);
+        let attempt = group.and_then(|group| group.backup.last.as_ref());
         pb::StackDataRow {
             changed: changed.cloned().collect(),
-            is_gone: group.and_then(|group| group.backup.last.as_ref()).is_some_and(|last| last.is_gone),
+            is_gone: attempt.is_some_and(|last| last.is_gone),
+            has_failed: attempt.is_some_and(|last| last.snapshot.is_empty()),
             name: self.name(data, path, &volume),
             group: group.map(|group| group.name.clone()).unwrap_or_default(),
             backed_up: last.map_or(0, |last| last.wall.0),

@@ -7,7 +7,7 @@ use rswarm_types::finding::Code;
 use rswarm_types::parse::format_duration;
 use rswarm_types::sort::SortExt;
 use rswarm_types::volume::Origin;
-use rswarm_types::volume::{BackupStatus, Phase, Purpose, StandbySettings, VolumeGroup};
+use rswarm_types::volume::{BackupStatus, KeptCopy, Phase, Purpose, StandbySettings, VolumeGroup};
 use rswarm_types::{NodeId, TimestampMs};
 
 use super::requests::{age, time};
@@ -25,7 +25,9 @@ pub(crate) fn summary(state: &State) -> String {
     for group in state.volume_groups() {
         let (settings, count) = (state.volume_settings(group), group.volumes.len());
         all += count;
-        backed_up += if settings.backup.is_some() && group.whole_backup().is_some() { count } else { 0 };
+        if settings.backup.is_some() && group.whole_backup().is_some() {
+            backed_up += group.volumes.iter().filter(|name| !state.is_left_out(name)).count();
+        }
         copied += settings.standby.map_or(0, |_| count);
     }
     if all == 0 {
@@ -40,6 +42,9 @@ pub(crate) fn all(state: &State, now: TimestampMs, wall: TimestampMs) -> Vec<Fin
     let mut groups: Vec<_> = state.volume_groups().filter(|group| !group.volumes.is_empty()).collect();
     groups.order_by(|one, other| one.volumes.cmp(&other.volumes));
     let mut found: Vec<Finding> = groups.into_iter().flat_map(|group| of_group(state, group, now, wall)).collect();
+    // The record of removed volumes stays for their kept copies.
+    let removed = state.volume_groups().filter(|group| group.volumes.is_empty());
+    found.extend(removed.flat_map(|group| kept_copies(state, group)));
     if state.volume_policies().next().is_some() {
         let survey = Survey::of(state);
         for (name, _) in survey.places().filter(|(name, _)| state.group_of_volume(name).is_none()) {
@@ -172,15 +177,22 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
         let problem = "automatic failover is not in effect, because its node has not confirmed the lease".into();
         add(Code::FailoverInactive, false, problem, inspect);
     }
-    for kept in group.kept.iter().filter(|kept| !kept.is_removing) {
-        let (id, node) = (kept.id.short(), state.node_name(kept.node));
-        let problem = format!("{node} has the kept copy {id} of {} ({}): {}", time(kept.wall), kept.size, kept.reason);
+    found.extend(kept_copies(state, group));
+    found
+}
+
+fn kept_copies(state: &State, group: &VolumeGroup) -> Vec<Finding> {
+    let of_copy = |kept: &KeptCopy| {
+        let (id, node, name) =
+            (kept.id.short(), state.node_name(kept.node), kept.volumes.first().unwrap_or(&group.name));
+        let (volumes, KeptCopy { wall, size, reason, .. }) = (kept.volumes.join(", "), kept);
+        let problem = format!("volume {volumes}: {node} has the kept copy {id} of {} ({size}): {reason}", time(*wall));
         let advice = format!(
             "read it: rswarm volume restore --kept {id} --as NAME {name}; delete it: rswarm volume rm --kept {id}"
         );
-        add(Code::KeptCopy, false, problem, advice);
-    }
-    found
+        Finding { nodes: vec![node], ..finding(Code::KeptCopy, &format!("volume {name}"), false, problem, advice) }
+    };
+    group.kept.iter().filter(|kept| !kept.is_removing).map(of_copy).collect()
 }
 
 /// Describes the standbys of a group that are outdated, or whose last copy has failed.

@@ -162,6 +162,7 @@ fn view(state: &State, name: &str, node: Option<NodeId>, call: Call) -> pb::Volu
             .filter_map(|(stack, folder)| super::folders::unused(state, stack, folder))
             .map(|(problem, advice)| format!("{problem}; {advice}"))
             .collect(),
+        is_left_out: state.is_left_out(name),
         is_returning: !super::folders::returning(state, group).is_empty(),
         ..view
     }

@@ -1,5 +1,7 @@
 //! Asks the managers to back up, restore or move a whole stack, and watches them. They finish without this command.
 
+use std::collections::BTreeSet;
+
 use rswarm_api::pb::change_volume_request::{self as request};
 use rswarm_api::pb::stack_data_request::Action;
 use rswarm_api::pb::{self, RoundProgress};
@@ -96,17 +98,23 @@ async fn outcome(client: &Client, stack: &str, index: u64, is_quiet: bool) -> Re
     watch::finish(None, look).await
 }
 
-/// Waits until the folders that a deploy has called back are at their paths.
+/// Waits until the folders that a deploy has called back are at their paths, and warns about those that stay away.
 pub async fn await_folders(client: &Client, data: &StackData, wait: &Waiting) -> Result<()> {
+    let mut seen = BTreeSet::new();
     for folder in
         data.record.folders.iter().filter(|folder| !folder.binds.is_empty() && folder.state != FolderState::Volume)
     {
         let volume = data.record.volume_of(folder);
         let known = volume_named(client, &volume).await?;
+        if !seen.insert(known.group.as_ref().map(|group| group.id)) {
+            continue;
+        }
         let is_arriving =
             |group: &VolumeGroup| group.owner.is_some() && (group.target() == group.owner || !group.is_marked);
         if known.view.is_returning || known.group.as_ref().is_some_and(is_arriving) || !folder.why_away.is_empty() {
             cluster_volume::finish(client, &volume, Goal::Running, &VolumeGroup::default(), wait).await?;
+        } else {
+            known.view.unused_folders.iter().for_each(|folder| note(&format!("warning: {folder}\n")));
         }
     }
     Ok(())

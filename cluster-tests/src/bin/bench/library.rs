@@ -32,7 +32,8 @@ const APP: &str = "mkdir -p /photos/new; exec nc -ll -p 8080 -e sh -c \
 const UPLOADS: &str = r#"while sleep 1; do n=$(date +%s%N); (exec 3<> /dev/tcp/$0/8080; echo $n >&3; read -u 3 &&
     psql -XAtq -h $0 -U nobody -c "INSERT INTO photos VALUES ($n)" postgres) 2> /dev/null; done"#;
 /// Prints the time every 10 ms, so that the gaps show when the writers of the database's volume are paused.
-const CLOCK: &str = "mkfifo /tmp/never; while :; do echo $$EPOCHREALTIME; read -t 0.01 <> /tmp/never; done > /tmp/clock";
+const CLOCK: &str =
+    "mkfifo /tmp/never; while :; do echo $$EPOCHREALTIME; read -t 0.01 <> /tmp/never; done > /tmp/clock";
 
 pub fn run(options: &Options) -> Result<()> {
     note(&format!("library: {} files of {FILE_BYTES} bytes; both disks are ext4 in loop files", options.library));

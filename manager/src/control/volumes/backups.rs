@@ -283,7 +283,7 @@ fn users(state: &State, target: &str) -> Vec<String> {
     for group in state.volume_groups().filter(|group| state.stack_backup(&group.volumes).is_some()) {
         if state.volume_settings(group).backup.is_some_and(|backup| backup.target == target) {
             names.retain(|name| !group.volumes.contains(name));
-            names.extend(group.volumes.iter().cloned());
+            names.extend(group.volumes.iter().filter(|name| !state.is_left_out(name)).cloned());
         }
     }
     names

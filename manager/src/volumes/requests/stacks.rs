@@ -4,7 +4,7 @@ use rswarm_api::pb;
 use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::history::StackRollback;
-use rswarm_types::stack::{StackEdit, StackVerb};
+use rswarm_types::stack::{FolderState, ProjectFolder, StackEdit, StackVerb};
 use rswarm_types::volume::{
     Adoption, GroupRestore, NewOperation, Operation, RestoreSource, SnapshotPart, Step, VolumeChange,
 };
@@ -123,6 +123,17 @@ pub(crate) fn move_to(state: &State, stack: &str, wishes: &[Wish<'_>], to: NodeI
         }
     }
     apply(&mut state.clone().without_logs(), plan.clone().body())?;
+    if let Some(stack) = state.stack(stack).filter(|own| own.home.and_then(|home| state.host_of(home)) == Some(to)) {
+        // An occupied path stays untouched.
+        let returns = |folder: &&ProjectFolder| {
+            folder.state == FolderState::Away
+                && folder.why_away.is_empty()
+                && state.why_stays_volume(stack, folder).is_none()
+        };
+        plan.notes.extend(stack.folders.iter().filter(returns).map(|ProjectFolder { source, .. }| {
+            format!("files that have stayed in {source}, or were added since, will go into a kept copy")
+        }));
+    }
     Ok(plan)
 }
 

@@ -9,7 +9,7 @@ use rswarm_types::level::OPERATION_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{BindOptions, Mount, MountKind, ServiceSpec};
 use rswarm_types::stack::{FolderBind, FolderState, ProjectFolder, StackRecord};
-use rswarm_types::volume::{FolderInPlace, Place, RestoreSource, VolumeGroup};
+use rswarm_types::volume::{FolderInPlace, Place, Restore, RestoreSource, VolumeGroup, VolumeLocation};
 
 use super::Draft;
 use crate::settle::path_inside;
@@ -28,8 +28,11 @@ impl Draft {
     }
 
     /// Records which folders a restore has put at their paths, and why it has left the other paths alone.
-    pub(super) fn place_folders(&mut self, places: &[Place]) {
-        for Place { folder: FolderInPlace { volume, .. }, refusal, .. } in places {
+    pub(super) fn place_folders(&mut self, restore: &Restore) {
+        for Place { folder: FolderInPlace { volume, path, .. }, refusal, .. } in &restore.places {
+            if refusal.is_empty() {
+                self.locate_folder(volume, path, restore.to);
+            }
             self.edit_folders(std::slice::from_ref(volume), |_, _, folder| {
                 folder.why_away.clone_from(refusal);
                 if refusal.is_empty() {
@@ -37,6 +40,16 @@ impl Draft {
                 }
             });
         }
+    }
+
+    /// Records that a folder's writers have its data on this node. Otherwise, a new home would seem to lack it.
+    fn locate_folder(&mut self, volume: &String, path: &str, node: NodeId) {
+        let stacks = self.state.stacks_near(std::slice::from_ref(volume));
+        let is_own = |one: &&VolumeLocation| {
+            Path::new(&one.volume).starts_with(path) && stacks.iter().any(|stack| stack.name == one.stack)
+        };
+        let own: Vec<_> = self.state.locations_with_prefix(path.to_owned()).filter(is_own).cloned().collect();
+        own.into_iter().for_each(|one| self.state.locations.put(VolumeLocation { node, left: None, ..one }));
     }
 
     /// Changes the folders for which these volumes stand.

@@ -74,6 +74,8 @@ fn a_cache_is_left_out_and_small_things_block_no_restore(cluster: &Cluster, targ
     let (snapshots, read) = (format!("{target}/volumes/wiki_*/snapshots"), "rswarm exec wiki_web cat /db/a /cache/a");
     wiki.says(&format!("rswarm up -q --backup spare; {}; rswarm stack backup -q wiki", write("saved")), "backup: none");
     assert!(!wiki.says("rswarm volume backups wiki_db", "wiki_db").contains("wiki_cache"));
+    assert!(!wiki.says("rswarm backup-target ls", "wiki_db").contains("wiki_cache"));
+    assert!(!wiki.says("rswarm volume ls --cluster | grep wiki_cache", "ready").contains("ago"));
 
     wiki.says(&format!("{}; rswarm run --name look -v wiki_db:/db:ro {BUSYBOX} true", write("later")), "");
     wiki.says(&format!("rswarm stack restore -q wiki; rswarm rm look; {read}"), "saved\nlater\n");
@@ -92,6 +94,7 @@ fn a_cache_is_left_out_and_small_things_block_no_restore(cluster: &Cluster, targ
         "the target has lost its backups",
     );
     wiki.says("rswarm down -v", "rswarm volume rm --kept");
+    wiki.says("rswarm status | grep 'volume wiki_db:'", "has the kept copy");
 }
 
 fn a_new_empty_folder_holds_no_upgrade(cluster: &Cluster) {

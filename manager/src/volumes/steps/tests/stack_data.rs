@@ -380,6 +380,8 @@ fn a_kept_copy_outlasts_the_removal_of_its_volume() {
     world.step(Step::Release { removes_data: true }).unwrap();
     world.report(A, VolumeReport { kept: kept.clone(), ..world.plain() });
     assert!(world.group().volumes.is_empty() && !world.group().kept[0].is_removing);
+    let found = crate::volumes::troubles::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
+    assert!(found.iter().any(|one| one.problem.starts_with("volume shop_files: n2 has the kept copy")), "{found:?}");
     world.change(VolumeChange::RemoveKept { id: kept[0].id }).unwrap();
     assert!(!world.lab.state.has_data_in(ROWS), "a save point would take a new volume of that name for the old one");
 }

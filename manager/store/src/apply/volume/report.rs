@@ -183,7 +183,7 @@ impl Draft {
         match group.phase.clone() {
             _ if returning.is_empty() => {}
             Phase::Restoring(restore) if restore.places.iter().all(|place| !place.refusal.is_empty()) => {
-                self.place_folders(&restore.places);
+                self.place_folders(&restore);
                 group.enter(Phase::Ready, self.entry(), self.at);
             }
             Phase::Ready => {

@@ -106,7 +106,7 @@ impl Draft {
             self.edit_folders(volumes, |_, _, folder| (folder.is_returning, folder.why_away) = Default::default());
         }
         match (step, before) {
-            (Step::Switch, Phase::Restoring(restore)) => self.place_folders(&restore.places),
+            (Step::Switch, Phase::Restoring(restore)) => self.place_folders(restore),
             (Step::Switch, Phase::Stopping(moving)) if !moving.is_drain => {
                 for mut stack in self.state.stacks_near(volumes).into_iter().cloned().collect::<Vec<_>>() {
                     self.ask_folders_home(&mut stack, Some(volumes));
