@@ -811,7 +811,7 @@ fn managed_volumes_survive_a_round_trip() {
         Step::FailBackup { reason: text() },
         Step::Release { removes_data: true },
     ];
-    let backup = Some(v::BackupSettings { before: Some(Default::default()), ..Default::default() });
+    let backup = Some(v::BackupSettings { target: text(), before: Some(Default::default()), ..Default::default() });
     // A setting with the default value differs from a missing one.
     let settings = v::VolumeSettings { drain: Some(v::DrainPolicy::Move), backup, ..Default::default() };
     let report = |work: v::Work, backup: v::BackupWork| v::VolumeReport {
