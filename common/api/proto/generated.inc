@@ -4315,6 +4315,8 @@ pub struct SavePoint {
     pub asked: u64,
     #[prost(message, repeated, tag = "4")]
     pub backups: ::prost::alloc::vec::Vec<SavedGroup>,
+    #[prost(string, repeated, tag = "7000")]
+    pub lacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SavedGroup {

@@ -175,6 +175,9 @@ pub struct SavePoint {
     pub asked: u64,
     /// Empty until all backups have succeeded.
     pub backups: Vec<SavedGroup>,
+    /// The volumes that were removed before the upgrade. A service that keeps its image may create them again at once,
+    /// but that is not the data of `deploy`. Since level 7.
+    pub lacks: Vec<String>,
 }
 
 /// One backup of a group of volumes.

@@ -88,6 +88,9 @@ impl Draft {
     fn open_save_point(&mut self, before: &State, mut stack: StackRecord) {
         // No new image has started while a save point is open, so that one still belongs to its deploy.
         let open = stack.save_points.pop_if(|point| point.backups.is_empty());
+        let is_gone = |name: &&String| self.state.level() >= ROUND_LEVEL && !before.has_data_in(name);
+        let removed = || stack.last_backups.iter().flat_map(|last| &last.volumes).filter(is_gone).cloned().collect();
+        let lacks = open.as_ref().map_or_else(removed, |point| point.lacks.clone());
         let point = open.or_else(|| self.point_after_down(before, &stack)).unwrap_or_else(|| {
             // This command may have settled the history's specs anew, so the old specs match only if settled too.
             let mut entry = Self::scratch(before).present_entry(&stack.name);
@@ -97,7 +100,7 @@ impl Draft {
             let holds_from = self.begun_upgrade(before, &stack, deploy).filter(is_unchanged).unwrap_or(self.index);
             SavePoint { deploy, holds_from, ..SavePoint::default() }
         });
-        stack.save_points.push(SavePoint { asked: self.index, ..point });
+        stack.save_points.push(SavePoint { asked: self.index, lacks, ..point });
         self.put_stack(stack);
     }
 
@@ -150,12 +153,16 @@ impl Draft {
             && self.state.unsaved_groups(stack).is_empty()
             && self.state.unmanaged_data(stack).is_empty()
         {
-            let backups: Vec<SavedGroup> = self
+            let mut backups: Vec<SavedGroup> = self
                 .state
                 .groups_to_save(&stack.name)
                 .into_iter()
                 .flat_map(|group| self.saved_for_point(&stack.name, group))
                 .collect();
+            for lacking in stack.open_save_point().iter().flat_map(|point| &point.lacks) {
+                backups.retain(|saved| saved.volumes != [lacking.as_str()]);
+                backups.iter_mut().for_each(|saved| saved.volumes.retain(|name| name != lacking));
+            }
             if let Some(point) = stack.save_points.pop().filter(|_| !backups.is_empty()) {
                 // A second attempt saves what the first one has damaged, so the first save point of a deploy stays too.
                 let first =

@@ -27,7 +27,7 @@ records! {
     ListedService { name, image_name }
     ProjectFolder { path, source, is_file, is_written, state;; is_returning; binds, why_away }
     FolderBind { service, mount }
-    SavePoint { deploy, holds_from, asked, backups }
+    SavePoint { deploy, holds_from, asked, backups;;; lacks }
     SavedGroup { volumes, target, snapshot, wall; restored }
     CopiedVolume { docker_name, last_change_ns }
     ServiceData { service, stack, image, program, paths, left, consents }
