@@ -18,8 +18,8 @@ use crate::{OURS, note, times, values};
 /// Holds the images of both disks, and the repositories.
 const WORK: &str = "/var/lib/rswarm/bench";
 const VOLUMES: &str = "/var/lib/rswarm/volumes";
-const DISK: &str = "/run/lab/disk";
-const PHOTOS: &str = "/run/lab/disk/album/photos";
+const DISK: &str = "/var/lib/rswarm/bench/disk";
+const PHOTOS: &str = "/var/lib/rswarm/bench/disk/album/photos";
 const FILE_BYTES: u64 = 50_000;
 const RESTORES: usize = 20;
 /// Time between two looks at the disks.
@@ -85,6 +85,7 @@ impl<'a> Album<'a> {
         host.exec(&["sh", "-c", "printf %s \"$0\" > \"$1\"/album/compose.yaml", &file, DISK])?.text()?;
         cost(host, &format!("ln -s {} /run/lab/bin/restic; cd {DISK}/album; rswarm up -q", restic()?.display()))?;
         cost(host, &format!("mkdir {WORK}/ours; rswarm backup-target create spare {WORK}/ours"))?;
+        ensure!(cluster.run("stack data album").contains("./photos"), "the library is not among the project's data");
         let database = Postgres::fill(cluster, &["m1"], scale)?;
         database.query("CREATE TABLE photos (name bigint); CHECKPOINT")?;
         database.start_client(100)?;
