@@ -42,7 +42,7 @@ pub use addresses::AddressNews;
 pub use desired::{Subject, mac_on};
 pub use echo::exchange;
 pub use examine::{Answers, Checkup, Question, ask};
-pub use net::around::{Around, host_network, look_around};
+pub use net::around::{Around, host_network, look_around, used_host_network};
 pub use net::namespaces::NamespaceSource;
 pub use overlay::{Converged, Disturbance, Overlay, OverlayConfig, OverlayError, has_run_since_boot, has_sandboxes};
 pub use path_mtu::{Narrow, narrow_paths_from};

@@ -74,7 +74,7 @@ pub async fn node(
         has_foreign_drop: networks.checkup.has_foreign_drop,
         gossip: Some(overlay.gossip_state()),
         certificate: Some(credentials.validity()),
-        network: read_host_network().await.unwrap_or_default(),
+        network: read_host_network(rswarm_overlay::used_host_network).await.unwrap_or_default(),
         fast_path: networks.fast_path,
         reaches_site: false,
     }

@@ -1,5 +1,6 @@
 //! Reports which addresses this host uses outside the cluster's networks, so that new networks avoid them.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use rswarm_types::host_network::HostNetwork;
@@ -10,8 +11,10 @@ use crate::limits::HOST_NETWORK_PERIOD;
 use crate::shared::Shared;
 
 /// Returns the addresses that this host uses, or `None` if they cannot be read.
-pub async fn read_host_network() -> Option<HostNetwork> {
-    let read = rswarm_runtime::blocking(rswarm_overlay::host_network).await.ok()?;
+pub async fn read_host_network<E: Display + Send + 'static>(
+    read: fn() -> Result<HostNetwork, E>,
+) -> Option<HostNetwork> {
+    let read = rswarm_runtime::blocking(read).await.ok()?;
     read.inspect_err(|error| tracing::warn!(%error, "cannot read the host's routes")).ok()
 }
 
@@ -23,7 +26,7 @@ fn update(known: &mut HostNetwork, read: Option<HostNetwork>) -> bool {
 /// Reports changes to the managers until `stop` is cancelled.
 pub async fn tell_host_network(shared: Arc<Shared>, stop: CancellationToken) {
     loop {
-        let now = read_host_network().await;
+        let now = read_host_network(rswarm_overlay::host_network).await;
         shared.description.send_if_modified(|known| update(&mut known.network, now));
         if stop.run_until_cancelled(sleep(HOST_NETWORK_PERIOD)).await.is_none() {
             return;

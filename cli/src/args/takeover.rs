@@ -7,6 +7,8 @@ use clap::{Args, ValueEnum};
 
 use super::service_flags::seconds_or_duration;
 
+pub const USUAL_SOCKET: &str = "/var/run/docker.sock";
+
 /// Move this host's compose projects and its one-node swarm from Docker to rswarm, with their data
 #[derive(Args, Clone, Debug)]
 #[command(
@@ -23,11 +25,14 @@ pub struct Takeover {
     #[arg(long, short)]
     pub yes: bool,
     /// Socket of Docker's daemon
-    #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock", conflicts_with = "undo")]
+    #[arg(long, value_name = "PATH", default_value = USUAL_SOCKET, conflicts_with = "undo")]
     pub socket: PathBuf,
     /// Advertised address of a new cluster; required if the host has several [default: that of Docker's swarm]
     #[arg(long, value_name = "IP|INTERFACE[:PORT]", conflicts_with = "undo")]
     pub advertise_addr: Option<String>,
+    /// Admit only these clients to a published port, or to all: addresses, CIDRs, private, any or none
+    #[arg(long, value_name = "[PORT=]CLIENTS", conflicts_with = "undo")]
+    pub port_allow: Vec<String>,
     /// Maximum time to wait until the services are healthy; after that, Docker gets them back
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = seconds_or_duration, conflicts_with = "undo")]
     pub wait_timeout: Duration,

@@ -83,7 +83,7 @@ pub async fn objections(client: &Client, arrival: &Arrival<'_>) -> Result<Vec<St
                 )),
                 (OwnData::Missing, Some(data)) => match why_outdated(client, spec, volume.of_docker, data).await? {
                     Some(why) => warn(&[format!("volume {} starts empty; {why}", volume.name)]),
-                    None => all.push(arrival.left_behind(spec, &volume, data)),
+                    None => all.push(arrival.left_behind(spec, &volume, data, docker.containers.is_empty())),
                 },
                 (OwnData::Missing, None) => unchecked.push(arrival.consent(spec, volume.target)),
             }
@@ -194,7 +194,7 @@ impl Arrival<'_> {
         format!("--accept-data {}", shell::word(&format!("{}:{}", self.key(spec), target.display())))
     }
 
-    fn left_behind(&self, spec: &ServiceSpec, volume: &NewVolume<'_>, data: &Path) -> String {
+    fn left_behind(&self, spec: &ServiceSpec, volume: &NewVolume<'_>, data: &Path, is_down: bool) -> String {
         let NewVolume { target, name, of_docker } = volume;
         let problem = format!(
             "service {} would start with an empty {}, although Docker has its data in volume {of_docker}",
@@ -214,7 +214,8 @@ impl Arrival<'_> {
         let mut text = format!("{problem}\n       copy it as root, while no container uses it:\n         {copy}");
         if spec.is_compose() {
             let takeover = shell::command(&["takeover", "--project", self.stack]);
-            text += &format!("\n       or move the whole project: {takeover}");
+            let first = if is_down { "run Docker's own docker compose create here, and then " } else { "" };
+            text += &format!("\n       or move the whole project: {first}{takeover}");
             text += &format!("\n       or start without it: {}", self.consent(spec, target));
         }
         text
@@ -245,31 +246,34 @@ async fn why_outdated(client: &Client, spec: &ServiceSpec, volume: &str, folder:
 /// Names the containers that run or would run again, with the commands that stop them. `docker compose down` would
 /// forget which anonymous volumes they have.
 fn still_active(containers: &[Container]) -> Option<String> {
-    let mut commands = String::new();
-    for container in containers {
-        let name = shell::word(&container.name);
-        let stop = |docker: &str| format!("{docker} update --restart=no {name} && {docker} stop {name}");
-        let command = match (&container.origin, container.state, container.labels.get("com.docker.swarm.service.name"))
-        {
-            (_, State::Stopped, _) => continue,
-            (_, _, Some(service)) => format!("docker service scale {}=0", shell::word(service)),
-            (Origin::Socket(socket), ..) => {
-                stop(&format!("docker -H {}", shell::word(&format!("unix://{}", socket.display()))))
-            }
-            (Origin::File(_), State::Running { .. }, _) => format!("systemctl start docker && {}", stop("docker")),
-            // Starting dockerd for `docker update` would also start the container.
-            (Origin::File(file), State::Returns, _) => format!(
-                r#"sed -Ei 's/("RestartPolicy":\{{)[^}}]*/\1"Name":"no"/' {} # {name}"#,
-                shell::word(&file.to_string_lossy())
-            ),
-        };
-        commands += &format!("\n         {command}");
-    }
+    let commands: String = containers.iter().filter_map(stop_command).map(|own| format!("\n         {own}")).collect();
     let is_running = containers.iter().any(|container| matches!(container.state, State::Running { .. }));
     let verb = if is_running { "runs" } else { "would restart" };
     (!commands.is_empty()).then(|| {
         format!("Docker {verb} this project on this host, and two copies can destroy its data\n       move it with its data: rswarm takeover\n       or stop Docker's copy first:{commands}")
     })
+}
+
+/// Returns the command that stops a container for good, unless it is stopped.
+pub fn stop_command(container: &Container) -> Option<String> {
+    let name = shell::word(&container.name);
+    let stop = |docker: &str| format!("{docker} update --restart=no {name} && {docker} stop {name}");
+    Some(match (&container.origin, container.state, container.labels.get("com.docker.swarm.service.name")) {
+        (_, State::Stopped, _) => return None,
+        (_, _, Some(service)) => format!("docker service scale {}=0", shell::word(service)),
+        (Origin::Socket(socket), ..) => stop(&docker_at(socket)),
+        (Origin::File(_), State::Running { .. }, _) => format!("systemctl start docker && {}", stop("docker")),
+        // Starting dockerd for `docker update` would also start the container.
+        (Origin::File(file), State::Returns, _) => format!(
+            r#"sed -Ei 's/("RestartPolicy":\{{)[^}}]*/\1"Name":"no"/' {} # {name}"#,
+            shell::word(&file.to_string_lossy())
+        ),
+    })
+}
+
+/// Returns the start of a command for this daemon. Without the flag, the user's settings could lead to rswarm.
+pub fn docker_at(socket: &Path) -> String {
+    format!("docker -H {}", shell::word(&format!("unix://{}", socket.display())))
 }
 
 fn is_unnamed(mount: &Mount) -> bool {

@@ -56,6 +56,13 @@ pub struct Mounted {
     pub is_writable: bool,
 }
 
+impl Mounted {
+    /// Returns whether Docker has chosen the volume's name.
+    pub fn is_anonymous(&self) -> bool {
+        self.volume.len() == 64 && self.volume.bytes().all(|digit| digit.is_ascii_hexdigit())
+    }
+}
+
 pub enum Origin {
     Socket(PathBuf),
     /// The container's `hostconfig.json`.
@@ -69,8 +76,7 @@ impl Docker {
         let (mut answered, mut failures) = (Vec::new(), Vec::new());
         for socket in sockets() {
             // On a connection, systemd would start a stopped dockerd, and with it the old containers.
-            if Path::new("/run/systemd/system").exists() && running.is_empty() && !socket.with_extension("pid").exists()
-            {
+            if super::systemd::is_running() && running.is_empty() && !socket.with_extension("pid").exists() {
                 continue;
             }
             match tokio::time::timeout(ANSWER_WAIT, docker.ask(&socket)).await {
@@ -208,6 +214,14 @@ fn roots(mut commands: Vec<String>) -> BTreeSet<PathBuf> {
     }
     all.extend(std::env::var_os("HOME").map(|home| Path::new(&home).join(".local/share/docker")));
     all.iter().filter_map(|path| path.canonicalize().ok()).collect()
+}
+
+/// Returns whether a running dockerd has the setting `iptables: false`. Its ports then pass the chain `INPUT`.
+pub fn leaves_iptables_alone() -> bool {
+    let commands = running_daemons();
+    let mut files = flag_values(&commands, "--config-file").into_iter().chain(["/etc/docker/daemon.json".into()]);
+    flag_values(&commands, "--iptables").iter().any(|value| ["false", "0"].map(Path::new).contains(&value.as_path()))
+        || files.any(|file| json(&file).unwrap_or_default()["iptables"] == false)
 }
 
 fn flag_values(commands: &[String], flag: &str) -> Vec<PathBuf> {

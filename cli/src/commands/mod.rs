@@ -31,6 +31,8 @@ mod container;
 mod context;
 mod df;
 mod docker_call;
+mod docker_findings;
+mod docker_firewall;
 mod docker_project;
 mod docker_state;
 mod events;
@@ -43,6 +45,7 @@ mod payload;
 mod prune;
 mod service;
 mod stack;
+mod systemd;
 mod takeover;
 mod ui;
 mod volume;
@@ -248,6 +251,14 @@ pub use volume::backup_target::targets as backup_targets;
 /// Returns an error if the managers do not answer or deny access.
 pub async fn nodes(client: &Client) -> Result<Vec<NodeView>> {
     some_nodes(client, pb::ListNodesRequest::default()).await
+}
+
+/// Returns the cluster's list for published ports without one of their own.
+async fn default_clients(client: &Client) -> Result<Vec<rswarm_types::spec::Clients>> {
+    let cluster = client.read(pb::Empty {}, async |mut c, r| c.get_cluster(r).await).await?;
+    Ok(<rswarm_types::spec::ClusterSpec as rswarm_api::Wire>::from_pb(cluster.spec.unwrap_or_default())?
+        .traffic
+        .port_allow)
 }
 
 /// Returns the nodes that a request selects. Older managers return all nodes.

@@ -9,7 +9,7 @@ use rswarm_types::parse::{
 };
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::port_access::parse_port_allow;
+use rswarm_types::spec::port_access::{parse_port_allow, parse_ports};
 use rswarm_types::spec::{
     FileRef, HostEntry, PortAccess, PortConfig, Protocol, ServiceMode, ServiceSpec, share_address,
 };
@@ -311,13 +311,13 @@ fn port_lists(args: &Update, access: &mut PortAccess, problems: &mut Problems) {
     let present = Some(joined(&access.allow)).filter(|text| !text.is_empty()).unwrap_or_else(|| "no list".into());
     for text in &args.port_allow_rm {
         let missing = |what: &dyn std::fmt::Display| format!("{what} is in no list; the service has: {present}");
-        match text.parse::<u16>() {
+        match parse_ports(text) {
             _ if text == "all" => access.allow.clear(),
-            Ok(port) if port > 0 && access.entries(port).next().is_some() => {
-                access.allow.retain(|rule| rule.port != port)
+            Some(ports) if access.allow.iter().any(|rule| ports.contains(&rule.port)) => {
+                access.allow.retain(|rule| !ports.contains(&rule.port))
             }
-            Ok(port) => problems.add("--port-allow-rm", missing(&format!("port {port}"))),
-            Err(_) => {
+            Some(_) => problems.add("--port-allow-rm", missing(&format!("port {text}"))),
+            None => {
                 let rules = problems.take("--port-allow-rm", parse_port_allow(text)).unwrap_or_default();
                 for rule in rules.into_iter().filter(|rule| !access.remove(*rule)) {
                     problems.add("--port-allow-rm", missing(&rule));

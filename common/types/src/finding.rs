@@ -105,6 +105,9 @@ codes! {
         "a container gets no answer for the name of a service, or a wrong address";
     PortPublic = "port-public":
         "a database's port is published on a public address, and has no [list](../guides/ports.md)";
+    PortUnfiltered = "port-unfiltered":
+        "a port has no list, and the host has rules in `DOCKER-USER` that it can bypass; only root on that host \
+         sees this";
     PortSiteUnknown = "port-site-unknown":
         "no node is at the sites that a service's `--port-site` names";
     PortTaken = "port-taken":
@@ -128,6 +131,8 @@ codes! {
     SocketNotReadOnly = "socket-not-read-only":
         "a service mounts Docker's full socket with `ro`, instead of [the read-only \
          socket](../reference/docker-api.md#the-read-only-socket)";
+    DockerCopy = "docker-copy":
+        "Docker runs a project or stack that rswarm runs too; only commands on that host see this";
     TasksMissing = "tasks-missing":
         "fewer tasks run than should; canaries do not count";
     TaskGivenUp = "task-given-up":

@@ -24,10 +24,25 @@ pub struct Around {
 ///
 /// If the kernel does not return them.
 pub fn host_network() -> Result<HostNetwork, NetlinkError> {
+    let routes = read_routes()?;
+    Ok(HostNetwork::new(routes.by_others, rswarm_netd::dns_servers(), routes.gateways))
+}
+
+/// Like [`host_network`], without the subnets of empty bridges. New networks avoid those, but lose nothing to them.
+///
+/// # Errors
+///
+/// If the kernel does not return them.
+pub fn used_host_network() -> Result<HostNetwork, NetlinkError> {
+    let mut routes = read_routes()?;
+    routes.by_others.retain(|to| !routes.to_nobody.contains(to));
+    Ok(HostNetwork::new(routes.by_others, rswarm_netd::dns_servers(), routes.gateways))
+}
+
+fn read_routes() -> Result<readings::Routes, NetlinkError> {
     let mut socket = Socket::open(libc::NETLINK_ROUTE as isize)?;
     let links = readings::links(&mut socket)?;
-    let routes = readings::routes(&mut socket, &links)?;
-    Ok(HostNetwork::new(routes.by_others, rswarm_netd::dns_servers(), routes.gateways))
+    readings::routes(&mut socket, &links)
 }
 
 /// Returns whether the address belongs to the calling thread's namespace. Binding a socket does not prove this, because

@@ -308,6 +308,8 @@ pub struct Routes {
     /// Destinations of routes through our interfaces. `by_others` contains those of all other routes.
     pub by_ours: Vec<IpNet>,
     pub by_others: Vec<IpNet>,
+    /// Those of `by_others` that lead to a bridge without ports, such as an unused network of Docker.
+    pub to_nobody: Vec<IpNet>,
     /// Next hops of the routes in `by_others`.
     pub gateways: Vec<IpAddr>,
 }
@@ -341,6 +343,10 @@ pub fn routes(socket: &mut Socket, links: &Links) -> Result<Routes, NetlinkError
         } else {
             routes.by_others.push(to);
             routes.gateways.extend(via);
+            let is_bridge = links.behind.get(&index).is_some_and(|(behind, _)| matches!(behind, Behind::Ports));
+            if is_bridge && links.behind.values().all(|(_, bridge)| *bridge != Some(index)) {
+                routes.to_nobody.push(to);
+            }
         }
         if header.protocol == RouteProtocol::Other(PROTOCOL) {
             let is_onlink = header.flags.contains(RouteFlags::Onlink);

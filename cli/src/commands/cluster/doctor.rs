@@ -7,6 +7,7 @@ use rswarm_api::pb::diagnose_progress::Progress;
 
 use crate::args::Doctor;
 use crate::client::{Client, reference};
+use crate::commands::docker_findings;
 use crate::errors::{Error, Result};
 use crate::inspect;
 use crate::output::{draw, out};
@@ -30,7 +31,11 @@ pub async fn run(client: &Client, args: &Doctor) -> Result<()> {
     if shows_progress {
         draw(render::doctor::PROGRESS_END);
     }
-    let diagnosis = diagnosis?;
+    let mut diagnosis = diagnosis?;
+    for finding in docker_findings::all(client, None).await {
+        diagnosis.checks.iter_mut().filter(|check| check.name == finding.check).for_each(|check| check.warnings += 1);
+        diagnosis.findings.push(finding);
+    }
     let diagnosis = match &node {
         Some(node) => render::doctor::only(diagnosis, node),
         None => diagnosis,

@@ -12,7 +12,7 @@ use tonic::Code;
 use super::doctor;
 use crate::args::Status;
 use crate::client::Client;
-use crate::commands::{access, list_tasks, nodes, services};
+use crate::commands::{access, docker_findings, list_tasks, nodes, services};
 use crate::errors::Result;
 use crate::logs::past_moment;
 use crate::output::{is_coloured, out};
@@ -63,6 +63,11 @@ async fn present(client: &Client) -> Result<()> {
     if !found.alerts.is_empty() {
         let problems = of_alerts.into_iter().map(|finding| finding.problem).collect();
         out(&status::section("Alerts", &found.alerts, problems, is_coloured()))?;
+    }
+    let of_docker =
+        Vec::from_iter(docker_findings::all(client, Some(&services)).await.into_iter().map(|own| own.problem));
+    if !of_docker.is_empty() {
+        out(&status::section("Docker", "on this host; rswarm doctor has advice", of_docker, is_coloured()))?;
     }
     if nodes.iter().filter(|view| view.node.status.state == NodeState::Ready).count() < 2 {
         return Ok(());

@@ -17,6 +17,7 @@ mod processes;
 mod volumes;
 mod wait;
 
+mod boot;
 mod config;
 mod link;
 
@@ -29,7 +30,6 @@ pub use up::deploy;
 
 use crate::args::Addressee;
 use crate::args::compose::{Compose, Verb, Version};
-use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::output::{choose_ansi, note, out};
 
@@ -59,7 +59,7 @@ async fn dispatch(to: &Addressee, args: Compose) -> Result<()> {
     let with_files = |services: &[String]| Project::open(&flags, services).inspect(set_ansi);
     let with_any_files = |services: &[String]| Project::open_or_named(&flags, services).inspect(set_ansi);
     let running = |services: &[String]| Project::running(&flags, services).inspect(set_ansi);
-    let connect = async || Client::connect(&to.host()?).await;
+    let connect = async || boot::connect(&to.host()?).await;
     match verb {
         None if args.shows_version => link::version(&Version::default()),
         // Scripts run the bare command to find out whether Compose is installed.

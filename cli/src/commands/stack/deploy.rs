@@ -103,6 +103,12 @@ impl Deployment {
         diff::show(client, prepared.change, &prepared.hidden).await
     }
 
+    /// Fails if the managers would refuse this deploy.
+    pub async fn check(&self, client: &Client) -> Result<()> {
+        let change = prepare::folder(client, self).await?.change;
+        client.read(change, async |mut c, r| c.plan_stack(r).await).await.map(drop)
+    }
+
     pub async fn run(mut self, client: &Client) -> Result<()> {
         if self.is_dry_run {
             return self.plan(client).await.map(drop);

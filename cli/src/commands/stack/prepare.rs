@@ -122,6 +122,9 @@ impl Caller for CommandLine<'_> {
         print(notes);
         // The deploy of a checkout sees nothing of its host.
         let Some(local) = self.local.filter(|local| !local.folder.is_checkout) else { return Ok(()) };
+        if self.options.arriving.as_ref().is_some_and(|own| own.is_early) {
+            return Ok(());
+        }
         let arrival = Arrival {
             stack: &stack.name,
             folder: Some(local.path()),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::commands::docker_call::{ANSWER_WAIT, call, get, post};
+use crate::commands::docker_firewall::Table;
 use crate::commands::docker_state::{self, Origin, State, items, text};
 use crate::errors::{Error, Result};
 use crate::host::Host;
@@ -24,6 +25,10 @@ pub struct Docker {
     pub containers: Vec<Container>,
     /// The answers of `volume inspect`, by name.
     pub volumes: BTreeMap<String, Value>,
+    pub networks: BTreeMap<String, Value>,
+    pub firewall: Vec<Table>,
+    /// Docker forwards its ports with iptables. Otherwise, a proxy on the host accepts their connections.
+    pub has_iptables: bool,
 }
 
 pub struct Container {
@@ -51,6 +56,16 @@ impl Container {
     pub fn image_id(&self) -> &str {
         text(&self.json["Image"])
     }
+
+    /// Says what is wrong with a container that should run.
+    pub fn ailment(&self) -> Option<&'static str> {
+        let state = &self.json["State"];
+        match self.pid() {
+            Some(_) if state["Restarting"] == true => Some("keeps restarting"),
+            Some(_) if state["Health"]["Status"] == "unhealthy" => Some("is unhealthy"),
+            _ => None,
+        }
+    }
 }
 
 impl Docker {
@@ -73,8 +88,14 @@ impl Docker {
         }
         containers.sort_by(|one, other| one.facts.name.cmp(&other.facts.name));
         let listed = get(&host, "/volumes").await?;
-        let volumes = items(&listed["Volumes"]).iter().map(|volume| (text(&volume["Name"]).to_owned(), volume.clone()));
-        Ok(Self { info: get(&host, "/info").await?, containers, volumes: volumes.collect(), host })
+        let by_name = |all: &Value| items(all).iter().map(|own| (text(&own["Name"]).to_owned(), own.clone())).collect();
+        let (volumes, networks) = (by_name(&listed["Volumes"]), by_name(&get(&host, "/networks").await?));
+        let (firewall, has_iptables) = (Table::read_both().await?, !docker_state::leaves_iptables_alone());
+        Ok(Self { info: get(&host, "/info").await?, containers, volumes, networks, firewall, has_iptables, host })
+    }
+
+    pub fn users_of<'a>(&'a self, volume: &'a str) -> impl Iterator<Item = &'a Container> {
+        self.containers.iter().filter(move |it| it.facts.mounts.iter().any(|mount| mount.volume == volume))
     }
 
     pub fn root(&self) -> PathBuf {
@@ -92,10 +113,16 @@ pub struct Stopped {
     grace_s: u64,
     /// Containers start in the order of this number, and stop in reverse.
     depth: usize,
+    /// The service that replaces it. Empty in the records of 0.6.0.
+    #[serde(default)]
+    pub service: String,
+    /// The files lack its service, so nothing replaces it.
+    #[serde(default)]
+    pub is_orphan: bool,
 }
 
 impl Stopped {
-    pub fn of(container: &Container, depth: usize) -> Self {
+    pub fn of(container: &Container, service: Option<&str>, depth: usize) -> Self {
         Self {
             id: container.id().into(),
             name: container.facts.name.clone(),
@@ -103,6 +130,8 @@ impl Stopped {
             restart_policy: container.json["HostConfig"]["RestartPolicy"].clone(),
             grace_s: container.json["Config"]["StopTimeout"].as_u64().unwrap_or(DEFAULT_GRACE_S),
             depth,
+            service: service.unwrap_or_default().to_owned(),
+            is_orphan: service.is_none(),
         }
     }
 
@@ -115,10 +144,11 @@ impl Stopped {
 
     /// A container that is gone is an error, because another one may have replaced it.
     async fn stop(&self, docker: &Host) -> Result<()> {
-        self.set_policy(docker, &json!({ "Name": "no" })).await?;
         let (path, patience) =
             (format!("/containers/{}/stop", self.id), ANSWER_WAIT + Duration::from_secs(self.grace_s));
-        call(docker, ("POST", &path), &Value::Null, patience).await.map(drop)
+        call(docker, ("POST", &path), &Value::Null, patience).await?;
+        // Docker loses track of a restarting container whose policy changes.
+        self.set_policy(docker, &json!({ "Name": "no" })).await
     }
 
     async fn start(&self, docker: &Host) -> Result<()> {

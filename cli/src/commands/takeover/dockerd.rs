@@ -16,10 +16,10 @@ use super::docker::Docker;
 use super::{cannot, until};
 use crate::commands::docker_call::get;
 use crate::commands::docker_state::text;
+use crate::commands::systemd::{self, systemctl};
 use crate::errors::{Error, Result};
 use crate::host::Host;
 use crate::local_daemon::{folders, remove_links};
-use crate::patience::waits_for;
 
 /// Maximum time until dockerd and its containers have ended, or until it answers again.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -51,27 +51,13 @@ fn words(pid: i32, file: &str) -> Result<Vec<String>> {
     Ok(String::from_utf8_lossy(&bytes).split_terminator(['\0', '\n']).map(str::to_owned).collect())
 }
 
-async fn systemctl(verb: &[&str], units: &[String]) -> Result<String> {
-    waits_for(format!("systemctl {} has not ended yet", verb.join(" ")));
-    let mut command = Command::new("systemctl");
-    let output = command.args(verb).args(units).stdin(Stdio::null()).process_group(0).kill_on_drop(true).output();
-    let failed =
-        |why: &str| Error::Failed(format!("systemctl {} {} has failed: {why}", verb.join(" "), units.join(" ")));
-    let output = tokio::time::timeout(PATIENCE, output).await.map_err(|_| failed("it does not end"))?;
-    let output = output.map_err(|error| failed(&error.to_string()))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(failed(String::from_utf8_lossy(&output.stderr).trim())),
-    }
-}
-
 impl Dockerd {
     pub async fn find(socket: &Path) -> Result<Self> {
         let unknown = || Error::Failed(format!("cannot find the process dockerd behind {}", socket.display()));
         let pid = pid_of(socket).await.ok_or_else(unknown)?;
         let groups = words(pid, "cgroup")?;
         let unit = groups.iter().filter_map(|line| line.rsplit('/').next()).find(|name| name.ends_with(".service"));
-        if let Some(unit) = unit.filter(|_| Path::new("/run/systemd/system").exists()) {
+        if let Some(unit) = unit.filter(|_| systemd::is_running()) {
             let property =
                 async |name, units: &[String]| systemctl(&["show", "--value", "--property", name], units).await;
             let mut units = vec![unit.to_owned()];

@@ -1,26 +1,43 @@
-//! Gives rswarm the very images that Docker's containers run.
+//! Gives rswarm the very images that Docker's containers run, and lets each tag mean what it means in Docker.
+
+use std::collections::BTreeMap;
 
 use rswarm_api::pb;
-use rswarm_types::parse::ImageName;
+use rswarm_client::resolve::Held;
+use rswarm_types::parse::{ImageName, with_tag};
+use rswarm_types::spec::Platform;
 
-use crate::client::Client;
-use crate::commands::docker_call::download;
+use super::docker::Docker;
+use super::plan::Plan;
+use crate::client::{Client, reference};
+use crate::commands::docker_call::{download, find, get};
+use crate::commands::docker_state::text;
 use crate::commands::image;
 use crate::errors::{Error, Result};
 use crate::host::Host;
 use crate::output::note;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
     /// The image's name in the service's spec.
     pub name: String,
+    /// Its name in Docker, which differs if Compose has built it.
+    pub docker_name: String,
     /// Empty if Docker does not have the image.
     pub docker_id: String,
-    /// If no registry has the digest, the service may run Docker's copy under the image's tag.
+    /// If no registry has the digest, the service may run Docker's copy.
     pub may_lose_digest: bool,
+    /// This version gets the tag in its name.
+    pub has_tag: bool,
 }
 
 impl Image {
+    /// Returns the image that Docker has under `docker_name`, for a service without a container.
+    pub async fn named(docker: &Docker, name: &str, docker_name: &str) -> Result<Self> {
+        let docker_id = id_of(&docker.host, docker_name).await?;
+        Ok(Self { name: name.into(), docker_name: docker_name.into(), docker_id, ..Self::default() })
+    }
+
     /// Returns the name that a copy gets.
     pub fn tag(&self) -> String {
         ImageName::of(&self.name).name
@@ -29,31 +46,92 @@ impl Image {
     pub fn has_digest(&self) -> bool {
         ImageName::of(&self.name).digest.is_some()
     }
+
+    fn is_same(&self, other: &Self) -> bool {
+        (&self.name, &self.docker_id) == (&other.name, &other.docker_id)
+    }
 }
 
-/// Copies or pulls each image. Returns those that have lost their digests.
-pub async fn bring<'a>(client: &Client, docker: &Host, images: &'a [Image]) -> Result<Vec<&'a Image>> {
-    let mut renamed: Vec<&Image> = Vec::new();
-    for image in images {
+/// Returns an empty text if Docker has no such image.
+async fn id_of(docker: &Host, name: &str) -> Result<String> {
+    Ok(text(&find(docker, &format!("/images/{name}/json")).await?.unwrap_or_default()["Id"]).to_owned())
+}
+
+/// Lists the images to copy: the version of each service, and the one that has its tag.
+pub async fn complete(plan: &mut Plan, docker: &Docker) -> Result<()> {
+    let spare = std::mem::take(&mut plan.images);
+    for image in plan.versions.values().chain(&spare) {
+        let mut versions = vec![image.clone()];
+        if !image.has_digest() && plan.images.iter().all(|other| !other.has_tag || other.tag() != image.tag()) {
+            let tagged = Image::named(docker, &image.name, &image.docker_name).await?;
+            // If the tag is gone, a later `up` should not need a registry for it.
+            let tagged = if tagged.docker_id.is_empty() { image.clone() } else { tagged };
+            versions.insert(0, Image { has_tag: true, ..tagged });
+        }
+        for version in versions {
+            plan.images.extend(plan.images.iter().all(|other| !other.is_same(&version)).then_some(version));
+        }
+    }
+    for (service, own) in plan.versions.iter().filter(|(_, own)| !own.has_digest()) {
+        if plan.images.iter().any(|image| image.is_same(own) && !image.has_tag) {
+            plan.notes.push(format!(
+                "Service {service} keeps its earlier version of {}. As under Docker, its next deploy updates it.",
+                own.name
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// An image in rswarm's store.
+#[derive(Clone)]
+pub struct Brought {
+    pub exact: Held,
+    /// The name that a swarm's service needs in place of its own, if that no longer means this image.
+    pub other_name: Option<String>,
+}
+
+/// Copies or pulls the plan's images. Returns that of each service, unless it only came from its registry.
+pub async fn bring(client: &Client, docker: &Host, plan: &Plan) -> Result<BTreeMap<String, Brought>> {
+    let mut all = BTreeMap::new();
+    for image in &plan.images {
         note(&format!("Copying image {}\n", image.name));
         if image.docker_id.is_empty() {
             image::pull(client, &image.name, true).await?;
             continue;
         }
-        // An archive does not prove a registry's digest.
-        if image.has_digest() {
-            let Err(error) = image::pull(client, &image.name, true).await else { continue };
-            let is_other = |other: &Image| other.tag() == image.tag() && other.docker_id != image.docker_id;
-            if !image.may_lose_digest || images.iter().any(is_other) {
-                return Err(error);
+        let brought = bring_one(client, docker, image, &plan.images).await?;
+        let users = plan.versions.iter().filter(|(_, own)| own.is_same(image));
+        all.extend(users.map(|(service, _)| (service.clone(), brought.clone())));
+    }
+    Ok(all)
+}
+
+async fn bring_one(client: &Client, docker: &Host, image: &Image, all: &[Image]) -> Result<Brought> {
+    let about = get(docker, &format!("/images/{}/json", image.docker_id)).await?;
+    let platform = Platform { os: text(&about["Os"]).into(), architecture: text(&about["Architecture"]).into() };
+    let mut has_tag = image.has_tag;
+    // An archive does not prove a registry's digest.
+    if image.has_digest() {
+        match image::pull(client, &image.name, true).await {
+            Ok(_) => {
+                return Ok(Brought { exact: Held::built(with_tag(&image.name), vec![platform]), other_name: None });
             }
-            note(&format!("warning: {error}\n         Docker's copy of this image becomes {}\n", image.tag()));
-            renamed.push(image);
+            Err(error) if !image.may_lose_digest => return Err(error),
+            Err(error) => {
+                note(&format!("warning: {error}\n         the service runs Docker's copy of {}\n", image.tag()))
+            }
         }
-        let archive = download(docker, &format!("/images/{}/get", image.docker_id)).await?;
-        let loaded = image::load_archive(client, archive).await?.pop();
-        let source = loaded.ok_or_else(|| Error::Failed(format!("Docker's archive of {} is empty", image.name)))?;
+        has_tag = all.iter().all(|other| other.tag() != image.tag() || other.docker_id == image.docker_id);
+    }
+    let archive = download(docker, &format!("/images/{}/get", image.docker_id)).await?;
+    let loaded = image::load_archive(client, archive).await?.pop();
+    let source = loaded.ok_or_else(|| Error::Failed(format!("Docker's archive of {} is empty", image.name)))?;
+    let manifest = client.node(reference(&source), async |mut c, r| c.inspect_image(r).await).await?.manifest;
+    let exact = format!("{}@{manifest}", image.tag());
+    if has_tag {
         client.node(pb::TagImageRequest { source, target: image.tag() }, async |mut c, r| c.tag_image(r).await).await?;
     }
-    Ok(renamed)
+    let other_name = if has_tag { image.has_digest().then(|| image.tag()) } else { Some(exact.clone()) };
+    Ok(Brought { exact: Held::built(exact, vec![platform]), other_name })
 }

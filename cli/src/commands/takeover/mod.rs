@@ -10,27 +10,33 @@ mod images;
 mod plan;
 mod ports;
 mod projects;
+mod reach;
 mod record;
+mod staying;
 mod swarm;
 mod undo;
 mod undo_checks;
+mod units;
 mod volumes;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rswarm_api::{Wire as _, pb};
+use rswarm_client::deploy::Arriving;
 use rswarm_client::human::duration;
+use rswarm_client::shell;
 use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::spec::ClusterSpec;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::docker::Docker;
+use self::docker::{Container, Docker};
 use self::plan::Plan;
 use self::record::{Record, Records, Step};
 pub use self::volumes::last_change_ns;
-use super::check_nodes;
+use super::docker_project::docker_at;
 use super::stack::home::{PROJECT_LABEL, local_node};
+use super::{check_nodes, compose};
 use crate::args::service_flags::WaitFlags;
 use crate::args::takeover::Takeover;
 use crate::client::Client;
@@ -134,11 +140,17 @@ async fn take_over(client: &Client, records: &mut Records, args: &Takeover) -> R
     }
     let docker = Docker::read(&args.socket).await?;
     let plan = Plan::survey(client, &docker, records, args).await?;
+    out(&plan.text())?;
     if plan.is_empty() {
         return line("Nothing to take over: Docker has no swarm and no compose project that rswarm lacks");
     }
-    out(&plan.text())?;
-    Error::gather(plan.problems.iter().cloned().map(Error::Conflict).collect())?;
+    let mut problems = plan.problems.clone();
+    if let Some(last) = problems.last_mut()
+        && let Some(command) = Plan::way_around(client, &docker, records, args).await?
+    {
+        *last += &format!("\n       the other projects can move: {command}");
+    }
+    Error::gather(problems.into_iter().map(Error::Conflict).collect())?;
     if args.dry_run {
         return Ok(());
     }
@@ -177,17 +189,27 @@ async fn carry_out(
     }
     record.nodes = undo::node_ids(client).await?;
     records.begin(record, Step::Copying)?;
-    let renamed = images::bring(client, &docker.host, &plan.images).await?;
+    let images = images::bring(client, &docker.host, &plan).await?;
     if let Some(swarm) = &mut plan.swarm {
-        renamed.into_iter().for_each(|image| swarm.drop_digest(image));
+        swarm.adapt(&images, &plan.port_allow);
         swarm.read_secrets(docker).await?;
     }
-    for volume in plan.reused {
+    for volume in plan.reused.into_values().flatten() {
         client.node(volume, async |mut c, r| c.create_volume(r).await).await?;
+    }
+    let images = images.into_iter().map(|(service, image)| (service, image.exact)).collect();
+    let mut arriving = Arriving { images, port_allow: plan.port_allow, ailing: record.ailing.clone(), is_early: false };
+    // A swarm has the ports that a cluster needs, so nothing can be created beside it.
+    let (early, late) = plan.projects.split_at(if plan.swarm.is_some() { 0 } else { plan.projects.len() });
+    for project in early {
+        Box::pin(project.create(client, &arriving)).await?;
     }
     note("Copying the volumes while Docker serves\n");
     volumes::draft(record, &records.work()).await?;
-    record.ports = ports::answering(plan.services.iter(), swarm_address.and_then(|own| own.parse().ok())).await;
+    note_restarts(docker, record).await?;
+    arriving.ailing.clone_from(&record.ailing);
+    let sound = plan.services.iter().filter(|spec| !record.ailing.contains(&spec.name));
+    record.ports = ports::answering(sound, swarm_address.and_then(|own| own.parse().ok())).await;
 
     records.begin(record, Step::Stopping)?;
     note("Stopping Docker's containers\n");
@@ -205,12 +227,63 @@ async fn carry_out(
     if let Some(swarm) = plan.swarm {
         swarm.create(client, &copied).await?;
     }
+    for project in late {
+        Box::pin(project.create(client, &arriving)).await?;
+    }
     for project in &plan.projects {
-        Box::pin(project.deploy(client, &copied)).await?;
+        Box::pin(project.start(client, &arriving, &copied)).await?;
     }
     await_services(client, records, record, args).await?;
     note(&format!("The services were healthy again after {}\n", duration(stopped_at.elapsed()).to_lowercase()));
     Ok(())
+}
+
+/// Lets nothing wait for the services whose containers have crashed since the plan.
+async fn note_restarts(planned: &Docker, record: &mut Record) -> Result<()> {
+    for now in Docker::read(&record.socket).await?.containers {
+        let Some(then) = planned.containers.iter().find(|then| then.id() == now.id()) else { continue };
+        if let Some(service) = record.containers.iter().find(|own| own.id == now.id()).map(|own| own.service.clone())
+            && (now.ailment().is_some() || now.json["RestartCount"] != then.json["RestartCount"])
+            && record.ailing.insert(service.clone())
+        {
+            note(&format!("Service {service} has failed under Docker, so nothing waits for it\n"));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if something has started a project in Docker again.
+async fn check_no_copy(client: &Client, record: &Record) -> Result<()> {
+    if record.swarm.is_some() {
+        return Ok(());
+    }
+    let docker = Docker::read(&record.socket).await?;
+    let is_copy = |it: &&Container| it.pid().is_some() && record.has_project(it.label(PROJECT_LABEL));
+    let copies = Vec::from_iter(docker.containers.iter().filter(is_copy).map(|it| it.facts.name.as_str()));
+    if copies.is_empty() {
+        return Ok(());
+    }
+    // The undo may refuse, and two copies must not go on writing meanwhile.
+    for project in record.projects.iter().map(|name| compose::Project::named(name)) {
+        let services = project.services(client).await?;
+        compose::stop_services(client, &project, &Vec::from_iter(&services), &Default::default()).await?;
+    }
+    Err(Error::Conflict(format!(
+        "Docker runs {} again; turn off the unit, cron job or program that starts it",
+        copies.join(", ")
+    )))
+}
+
+/// Returns the commands that remove what Docker still has of the projects. After `compose link`, `docker compose down -v`
+/// would delete the live data instead.
+fn cleaning(record: &Record) -> String {
+    let command = |verb: &str, names: Vec<&String>| {
+        let words = Vec::from_iter(names.into_iter().map(|name| shell::word(name))).join(" ");
+        if words.is_empty() { words } else { format!("\n  {} {verb} {words}", docker_at(&record.socket)) }
+    };
+    let containers = record.containers.iter().filter(|own| !own.is_orphan).map(|own| &own.name);
+    command("rm", containers.collect())
+        + &command("volume rm", record.volumes.iter().map(|own| &own.docker_name).collect())
 }
 
 /// Creates a cluster, unless this node is in one.
@@ -231,11 +304,13 @@ async fn init(client: &Client, address: &str) -> Result<()> {
 /// Waits until the services are healthy and their ports answer, which completes the takeover.
 async fn await_services(client: &Client, records: &mut Records, record: &mut Record, args: &Takeover) -> Result<()> {
     let mut all = undo::members(client, record).await?;
-    all.retain(|view| !view.service.is_stopped());
+    all.retain(|view| !view.service.is_stopped() && !record.ailing.contains(&view.service.spec.name));
     let awaited = all.iter().map(|view| &view.service);
     let awaited = awaited.map(|own| Awaited { id: own.id.to_string(), name: own.spec.name.clone(), version: None });
     let flags = WaitFlags { quiet: true, timeout: Some(args.wait_timeout), ..WaitFlags::default() };
-    wait::converge(client, &Vec::from_iter(awaited), &flags).await?;
+    let started = wait::converge(client, &Vec::from_iter(awaited), &flags).await;
+    // A copy that has the ports also explains why the services do not start.
+    check_no_copy(client, record).await.and(started)?;
     ports::check(&record.ports).await?;
     (record.nodes, record.images) = (undo::node_ids(client).await?, undo::images(client, record).await?);
     let volumes = undo::members(client, record).await?.into_iter().map(|view| view.service.spec);
@@ -261,6 +336,9 @@ async fn finish(
         ))?;
         if !record.projects.is_empty() {
             line("From now on, use rswarm compose. To let docker compose mean the same: rswarm compose link")?;
+        }
+        if record.swarm.is_none() {
+            line(&format!("When you no longer need the way back, remove Docker's copies:{}", cleaning(record)))?;
         }
         return line(
             "Scripts with docker exec or docker run -v would see only the old containers and data. \

@@ -1,27 +1,29 @@
 //! Finds out what a takeover would move, and what stands in its way. It changes nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
 use rswarm_api::pb;
 use rswarm_client::human::size;
+use rswarm_client::shell;
 use rswarm_types::parse::ImageName;
 use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::port_access::{PortRule, parse_port_allow};
 
 use super::docker::{Container, Docker};
-use super::images::Image;
+use super::images::{self, Image};
 use super::record::{Record, Records};
 use super::swarm::Swarm;
 use super::volumes::Volume;
-use super::{is_in_cluster, projects, volumes};
-use crate::args::takeover::Takeover;
+use super::{is_in_cluster, node_info, projects, volumes};
+use crate::args::takeover::{Takeover, USUAL_SOCKET};
 use crate::client::Client;
 use crate::commands::docker_call::get;
 use crate::commands::docker_project::may_have_data;
-use crate::commands::docker_state::{State, items, text};
-use crate::commands::services;
+use crate::commands::docker_state::{items, text};
 use crate::commands::stack::home::PROJECT_LABEL;
+use crate::commands::{default_clients, nodes, services};
 use crate::errors::{Error, Result};
 use crate::local_daemon::folders;
 
@@ -31,38 +33,59 @@ pub struct Plan {
     pub swarm: Option<Swarm>,
     pub projects: Vec<projects::Project>,
     pub services: Vec<ServiceSpec>,
+    /// The version of its image that each service runs.
+    pub versions: BTreeMap<String, Image>,
+    /// These versions, and those that have the services' tags in Docker.
     pub images: Vec<Image>,
-    /// The images of services without a container. They give way to the versions that run.
-    pub spare_images: Vec<Image>,
-    /// Volumes to create whose files stay where they are.
-    pub reused: Vec<pb::Volume>,
+    /// Volumes to create whose files stay where they are, by their names in Docker.
+    pub reused: BTreeMap<String, Vec<pb::Volume>>,
     /// The ids of the containers that rswarm replaces.
     pub replaced: BTreeSet<String>,
-    /// The lines that describe what moves.
+    /// The names of Docker's networks that move.
+    pub networks: BTreeSet<String>,
+    /// The lists of `--port-allow`.
+    pub port_allow: Vec<PortRule>,
+    /// The lines that describe what moves, and what stays.
     pub lines: Vec<String>,
+    pub staying: Vec<String>,
     pub notes: Vec<String>,
     pub problems: Vec<String>,
 }
 
 impl Plan {
     pub async fn survey(client: &Client, docker: &Docker, records: &Records, args: &Takeover) -> Result<Self> {
+        let node = node_info(client).await?;
+        let mut plan = Self::examine(client, (docker, &node), records, args).await?;
+        let is_published = |port| plan.services.iter().any(|spec| spec.endpoint.publishes(port));
+        if let Some(rule) = plan.port_allow.iter().find(|rule| rule.port > 0 && !is_published(rule.port))
+            && plan.problems.is_empty()
+        {
+            plan.problems
+                .push(format!("--port-allow names port {}, which no service of this plan publishes", rule.port));
+        }
+        plan.measure(docker, Path::new(&node.data_dir)).await?;
+        plan.list_staying(docker, records);
+        Ok(plan)
+    }
+
+    async fn examine(
+        client: &Client,
+        (docker, node): (&Docker, &pb::NodeInfo),
+        records: &Records,
+        args: &Takeover,
+    ) -> Result<Self> {
         let id = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S%.3f").to_string();
         let record = Record { id, socket: args.socket.clone(), docker_root: docker.root(), ..Record::default() };
         let mut plan = Self { record, ..Self::default() };
-        let node = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
-        plan.check_hosts(docker, &node, args);
+        for text in &args.port_allow {
+            plan.port_allow
+                .extend(parse_port_allow(text).map_err(|error| Error::Usage(format!("--port-allow: {error}")))?);
+        }
+        plan.check_hosts(docker, node, args);
         if args.project.is_empty() && docker.info["Swarm"]["LocalNodeState"] == "active" && plan.problems.is_empty() {
             plan.add_swarm(docker).await?;
         }
-        let mut names: BTreeSet<&str> = docker.containers.iter().map(|it| it.label(PROJECT_LABEL)).collect();
-        names.retain(|name| !name.is_empty() && records.all.iter().all(|done| !done.has_project(name)));
-        if let Some(name) = args.project.iter().find(|name| !names.contains(name.as_str())) {
-            let advice =
-                format!("it has: {}", if names.is_empty() { "none".into() } else { Vec::from_iter(names).join(", ") });
-            return Err(Error::NotFound(format!("Docker has no compose project {name} to take over; {advice}")));
-        }
-        for name in names.into_iter().filter(|name| args.project.is_empty() || args.project.iter().any(|it| it == name))
-        {
+        for name in chosen_projects(docker, records, args)? {
             if let Err(error) = projects::add(&mut plan, docker, name).await {
                 plan.problems.push(format!("project {name}: {error}"));
             }
@@ -70,15 +93,43 @@ impl Plan {
         // A project that creates a network comes before those that only use it.
         plan.projects.sort_by_key(|project| project.external_networks.len());
         plan.record.projects = plan.projects.iter().map(|project| project.name.clone()).collect();
-        for image in std::mem::take(&mut plan.spare_images) {
-            if !image.has_digest() && plan.images.iter().all(|other| other.tag() != image.tag()) {
-                plan.images.push(image);
+        images::complete(&mut plan, docker).await?;
+        plan.check_others(docker);
+        plan.check_binds(docker);
+        plan.check_units().await?;
+        let (mut default, mut has_other_nodes) = (Vec::new(), false);
+        if is_in_cluster(node) && node.is_manager {
+            (default, has_other_nodes) = (default_clients(client).await?, nodes(client).await?.len() > 1);
+        }
+        plan.check_reach(docker, &default, has_other_nodes);
+        plan.check_cluster(client, node).await?;
+        Ok(plan)
+    }
+
+    /// Returns the command for the projects that can move although the others cannot.
+    pub async fn way_around(
+        client: &Client,
+        docker: &Docker,
+        records: &Records,
+        args: &Takeover,
+    ) -> Result<Option<String>> {
+        let (node, all) = (node_info(client).await?, chosen_projects(docker, records, args)?);
+        let (mut words, mut free, mut ports) = (vec!["takeover".to_owned()], 0, BTreeSet::from([0]));
+        for name in &all {
+            let alone = Takeover { project: vec![(*name).to_owned()], ..args.clone() };
+            let plan = Self::examine(client, (docker, &node), records, &alone).await?;
+            if plan.problems.is_empty() && !plan.is_empty() {
+                words.extend(["--project".to_owned(), (*name).to_owned()]);
+                ports.extend(plan.services.iter().flat_map(|spec| &spec.endpoint.ports).map(|port| port.published));
+                free += 1;
             }
         }
-        plan.check_others(docker);
-        plan.check_cluster(client, &node).await?;
-        plan.measure(docker, Path::new(&node.data_dir)).await?;
-        Ok(plan)
+        let applies =
+            |text: &&String| parse_port_allow(text).is_ok_and(|all| all.iter().all(|own| ports.contains(&own.port)));
+        words.extend(args.port_allow.iter().filter(applies).map(|text| format!("--port-allow={text}")));
+        words.extend(args.advertise_addr.iter().map(|address| format!("--advertise-addr={address}")));
+        words.extend((args.socket != Path::new(USUAL_SOCKET)).then(|| format!("--socket={}", args.socket.display())));
+        Ok((0 < free && free < all.len()).then(|| shell::command(&Vec::from_iter(words.iter().map(String::as_str)))))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -87,21 +138,27 @@ impl Plan {
 
     pub fn text(&self) -> String {
         let mut text = String::new();
-        for line in self.lines.iter().chain(&self.notes) {
+        for line in self.lines.iter().chain(&self.staying).chain(self.notes.iter().filter(|_| !self.is_empty())) {
             let _ = writeln!(text, "{line}");
         }
         text
     }
 
-    pub fn add_image(&mut self, image: Image) {
-        let is_other = |old: &Image| !old.has_digest() && old.tag() == image.tag() && old.docker_id != image.docker_id;
-        if !image.has_digest() && self.images.iter().any(is_other) {
-            self.problems.push(format!(
-                "Docker's containers have several versions of image {}; update the older ones, or give them another tag",
-                image.tag()
-            ));
-        } else if !self.images.contains(&image) {
-            self.images.push(image);
+    /// Lists a service with the containers that it replaces.
+    pub fn list_service(&mut self, spec: &ServiceSpec, remark: &str, containers: &[&Container]) {
+        let names = Vec::from_iter(containers.iter().map(|it| it.facts.name.as_str())).join(", ");
+        let from = if names.is_empty() { names } else { format!(", from container {names}") };
+        self.lines.push(format!("+ service {}{remark}{from}", spec.name));
+        self.replaced.extend(containers.iter().map(|it| it.id().to_owned()));
+        self.note_ailing(&spec.name, containers.iter().copied());
+    }
+
+    /// Lets nothing wait for a service that is unhealthy or crashes under Docker.
+    fn note_ailing<'a>(&mut self, service: &str, mut containers: impl Iterator<Item = &'a Container>) {
+        if let Some(why) = containers.find_map(Container::ailment) {
+            self.notes
+                .push(format!("Service {service} {why} under Docker. It moves as it is, and nothing waits for it."));
+            self.record.ailing.insert(service.to_owned());
         }
     }
 
@@ -109,9 +166,8 @@ impl Plan {
     pub fn add_volume(&mut self, docker: &Docker, docker_name: &str, name: &str, stack: Option<&str>) {
         let Some(found) = docker.volumes.get(docker_name) else { return };
         if let Some(volume) = volumes::reused(found, name) {
-            if !self.reused.contains(&volume) {
-                self.reused.push(volume);
-            }
+            let known = self.reused.entry(docker_name.to_owned()).or_default();
+            known.extend((!known.contains(&volume)).then_some(volume));
             return;
         }
         match self.record.volumes.iter().find(|old| old.name == name || old.docker_name == docker_name) {
@@ -122,7 +178,7 @@ impl Plan {
             )),
             None => {
                 let mut volume = Volume::of(found, name, stack);
-                let writers = users(docker, docker_name).filter(|it| it.pid().is_some() && it.json["State"]["Paused"] != true);
+                let writers = docker.users_of(docker_name).filter(|it| it.pid().is_some() && it.json["State"]["Paused"] != true);
                 volume.writers = writers.map(|writer| writer.id().to_owned()).collect();
                 self.record.volumes.push(volume);
             }
@@ -159,47 +215,6 @@ impl Plan {
         }
     }
 
-    /// Looks at the containers that stay with Docker.
-    fn check_others(&mut self, docker: &Docker) {
-        let is_other = |it: &&Container| it.facts.state != State::Stopped && !self.replaced.contains(it.id());
-        let others: Vec<&Container> = docker.containers.iter().filter(is_other).collect();
-        if self.swarm.is_some() {
-            let names: Vec<&str> = others.iter().map(|other| other.facts.name.as_str()).collect();
-            if !names.is_empty() {
-                self.notes.push(format!("These containers stop with Docker, and do not move: {}", names.join(", ")));
-            }
-            return;
-        }
-        for other in others {
-            let has = |volume: &&Volume| other.facts.mounts.iter().any(|mount| mount.volume == volume.docker_name);
-            for volume in self.record.volumes.iter().filter(has) {
-                let (name, volume) = (&other.facts.name, &volume.docker_name);
-                self.problems
-                    .push(format!("container {name} stays with Docker, and uses volume {volume} too; move or stop it"));
-            }
-            for project in self.projects.iter().filter(|project| project.shares_folder_with(other)) {
-                let (name, project) = (&other.facts.name, &project.name);
-                self.problems.push(format!(
-                    "container {name} stays with Docker, and has the folder of project {project} too; move or stop it"
-                ));
-            }
-            let joined = |it: &Container| -> BTreeSet<String> {
-                let networks = it.json["NetworkSettings"]["Networks"].as_object().into_iter().flatten();
-                networks
-                    .map(|(name, _)| name.clone())
-                    .filter(|name| !["host", "none"].contains(&name.as_str()))
-                    .collect()
-            };
-            let mut moved = docker.containers.iter().filter(|it| self.replaced.contains(it.id()));
-            if let Some(network) = moved.find_map(|it| joined(it).intersection(&joined(other)).next().cloned()) {
-                let name = &other.facts.name;
-                self.notes.push(format!(
-                    "Container {name} stays with Docker, and loses contact with the others on {network}."
-                ));
-            }
-        }
-    }
-
     /// Refuses to replace anything that rswarm has.
     async fn check_cluster(&mut self, client: &Client, node: &pb::NodeInfo) -> Result<()> {
         let mut elsewhere = Vec::new();
@@ -209,9 +224,9 @@ impl Plan {
                 let tag = ImageName::of(&spec.task.container.image).name;
                 if let Some(stack) = spec.stack().filter(|stack| self.record.has_project(stack)) {
                     self.problems.push(format!("rswarm has a stack {stack} already; remove it first"));
-                } else if self.images.iter().any(|image| !image.has_digest() && image.tag() == tag) {
+                } else if self.images.iter().any(|image| image.has_tag && image.tag() == tag) {
                     self.notes
-                        .push(format!("The next deploy of service {} may take Docker's version of {tag}.", spec.name));
+                        .push(format!("The next deploy of service {} takes Docker's version of {tag}.", spec.name));
                 }
             }
             let request = pb::ListClusterVolumesRequest::default();
@@ -239,24 +254,49 @@ impl Plan {
             }
             let bytes =
                 get(&docker.host, &format!("/images/{}/json", image.docker_id)).await?["Size"].as_u64().unwrap_or(0);
-            self.lines.push(format!("+ image {} ({})", image.name, size(bytes)));
+            let version = if image.has_tag || image.has_digest() { "" } else { ", an earlier version" };
+            self.lines.push(format!("+ image {} ({}{version})", image.name, size(bytes)));
             // The store keeps the archive's layers beside their files.
             total += 2 * bytes;
         }
         for volume in &self.record.volumes {
             let bytes =
                 folders::usage(&volume.docker_folder).map_err(super::cannot("measure", &volume.docker_folder))?;
-            self.lines.push(format!("+ volume {} ({})", volume.name, size(bytes)));
+            self.lines.push(format!(
+                "+ volume {} ({}){}",
+                volume.name,
+                size(bytes),
+                origin(&volume.name, &volume.docker_name)
+            ));
             total += bytes;
         }
-        self.lines
-            .extend(self.reused.iter().map(|volume| format!("+ volume {} (the same files, no copy)", volume.name)));
+        for (docker_name, volumes) in &self.reused {
+            let line = |own: &pb::Volume| {
+                format!("+ volume {} (the same files, no copy){}", own.name, origin(&own.name, docker_name))
+            };
+            self.lines.extend(volumes.iter().map(line));
+        }
         self.problems.extend(volumes::lack_of_room(data_dir, total)?);
-        self.notes.push("Other images, and files outside of volumes and bind mounts, stay with Docker.".into());
         Ok(())
     }
 }
 
-fn users<'a>(docker: &'a Docker, volume: &'a str) -> impl Iterator<Item = &'a Container> {
-    docker.containers.iter().filter(move |it| it.facts.mounts.iter().any(|mount| mount.volume == volume))
+fn origin(name: &str, docker_name: &str) -> String {
+    if name == docker_name { String::new() } else { format!(", from volume {docker_name}") }
+}
+
+/// Returns the projects that the command means.
+fn chosen_projects<'a>(docker: &'a Docker, records: &Records, args: &Takeover) -> Result<BTreeSet<&'a str>> {
+    let mut names: BTreeSet<&str> = docker.containers.iter().map(|it| it.label(PROJECT_LABEL)).collect();
+    names.retain(|name| !name.is_empty() && records.all.iter().all(|done| !done.has_project(name)));
+    if let Some(name) = args.project.iter().find(|name| !names.contains(name.as_str())) {
+        let advice = match docker.volumes.values().any(|volume| volume["Labels"][PROJECT_LABEL] == **name) {
+            true => "if it is down, first run Docker's docker compose create in its folder".to_owned(),
+            false if names.is_empty() => "it has: none".to_owned(),
+            false => format!("it has: {}", Vec::from_iter(names).join(", ")),
+        };
+        return Err(Error::NotFound(format!("Docker has no compose project {name} to take over; {advice}")));
+    }
+    names.retain(|name| args.project.is_empty() || args.project.iter().any(|it| it == name));
+    Ok(names)
 }

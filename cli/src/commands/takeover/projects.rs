@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use rswarm_api::{Wire as _, pb};
-use rswarm_client::deploy::with_dependencies;
+use rswarm_client::deploy::{Arriving, with_dependencies};
 use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::spec::{
     DOCKER_SOCKETS, Ipam, MountKind, NetworkSpec, ServiceMode, ServiceSpec, SubnetSpec, path_name,
 };
 use rswarm_types::stack::{CopiedVolume, Starting, TakeoverFacts};
 use rswarm_types::task::Slot;
+use serde_json::Value;
 
 use super::differences::differences;
 use super::docker::{Container, Docker, Stopped};
@@ -20,9 +21,10 @@ use crate::args::build::ProgressFlag;
 use crate::args::service_flags::WaitFlags;
 use crate::args::up::{self as flags, DeployFlags, ProjectFlags};
 use crate::client::Client;
-use crate::commands::docker_call::{find, get};
+use crate::commands::docker_call::get;
 use crate::commands::docker_project::{FOLDER_LABEL, ONE_OFF_LABEL, SERVICE_LABEL, is_same_file, may_have_data};
 use crate::commands::docker_state::{Mounted, items, text};
+use crate::commands::stack::deploy::Deployment;
 use crate::commands::stack::home::PROJECT_LABEL;
 use crate::commands::{compose, networks};
 use crate::errors::{Error, Result};
@@ -34,18 +36,18 @@ const NUMBER_LABEL: &str = "com.docker.compose.container-number";
 #[derive(Default)]
 pub struct Project {
     pub name: String,
-    folder: PathBuf,
-    files: Vec<PathBuf>,
-    env_files: Vec<PathBuf>,
+    pub folder: PathBuf,
+    pub files: Vec<PathBuf>,
+    pub env_files: Vec<PathBuf>,
     /// The services that rswarm creates, and those of them that it starts.
-    created: Vec<String>,
-    started: Vec<String>,
+    pub created: Vec<String>,
+    pub started: Vec<String>,
     /// The services with another number of containers than the files say.
-    scales: Vec<(String, u64)>,
+    pub scales: Vec<(String, u64)>,
     /// The folders that its services write, as pairs of source and target.
-    written: Vec<(PathBuf, PathBuf)>,
+    pub written: Vec<(PathBuf, PathBuf)>,
     /// The paths at which its stopped services have data, as `SERVICE:/PATH`.
-    stopped_data: Vec<String>,
+    pub stopped_data: Vec<String>,
     pub external_networks: Vec<NetworkSpec>,
 }
 
@@ -61,37 +63,55 @@ impl Project {
         compose::Project::open(&flags, &self.created)
     }
 
-    /// Creates the services, and starts those that ran under Docker. Does not wait for their tasks.
-    pub async fn deploy(&self, client: &Client, copied: &[CopiedVolume]) -> Result<()> {
+    /// Creates the services stopped, and checks that they could start. Docker may still run the project.
+    pub async fn create(&self, client: &Client, arriving: &Arriving) -> Result<()> {
         let present = networks(client).await?;
         for spec in self.external_networks.iter().filter(|spec| present.values().all(|own| own.spec.name != spec.name))
         {
             client.change::<pb::NetworkSpec, _, _>(spec.to_pb(), async |mut c, r| c.create_network(r).await).await?;
         }
-        let project = self.open()?;
-        let only_created = (self.created.len() > self.started.len()).then_some((&self.created, true));
-        for (services, is_only_created) in only_created.into_iter().chain([(&self.started, false)]) {
-            if services.is_empty() {
-                continue;
-            }
-            let flags = DeployFlags {
-                flags: ProjectFlags { pull: Some("never".into()), ..ProjectFlags::default() },
-                no_build: true,
-                scale: self.scales.iter().filter(|(key, _)| services.contains(key)).cloned().collect(),
-                services: services.clone(),
-                ..DeployFlags::default()
-            };
-            let wait = WaitFlags { detach: true, quiet: true, ..WaitFlags::default() };
-            let mut deployment = project.deployment(&flags, &ProgressFlag { progress: None }, wait)?;
-            let mut facts = TakeoverFacts { stopped_data: Vec::new(), copied_volumes: copied.to_vec() };
-            if is_only_created {
-                deployment.options.starting = Starting::None;
-                facts.stopped_data.clone_from(&self.stopped_data);
-            }
-            deployment.options.takeover = Some(facts);
-            compose::deploy(client, &project, &flags, deployment).await?;
+        let (project, arriving) = (self.open()?, &Arriving { is_early: true, ..arriving.clone() });
+        let (flags, deployment) = self.deployment(&project, (&self.created, Starting::None), arriving)?;
+        compose::deploy(client, &project, &flags, deployment).await?;
+        if !self.started.is_empty() {
+            self.deployment(&project, (&self.started, Starting::All), arriving)?.1.check(client).await?;
         }
         Ok(())
+    }
+
+    /// Tells the cluster about the copied data, and starts the services that ran under Docker. Does not wait for their
+    /// tasks.
+    pub async fn start(&self, client: &Client, arriving: &Arriving, copied: &[CopiedVolume]) -> Result<()> {
+        let project = self.open()?;
+        let only_created = (self.created.len() > self.started.len()).then_some((&self.created, Starting::None));
+        for (services, starting) in only_created.into_iter().chain([(&self.started, Starting::All)]) {
+            if !services.is_empty() {
+                let (flags, mut deployment) = self.deployment(&project, (services, starting), arriving)?;
+                let stopped_data = if starting == Starting::None { self.stopped_data.clone() } else { Vec::new() };
+                deployment.options.takeover = Some(TakeoverFacts { stopped_data, copied_volumes: copied.to_vec() });
+                compose::deploy(client, &project, &flags, deployment).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn deployment(
+        &self,
+        project: &compose::Project,
+        (services, starting): (&[String], Starting),
+        arriving: &Arriving,
+    ) -> Result<(DeployFlags, Deployment)> {
+        let flags = DeployFlags {
+            flags: ProjectFlags { pull: Some("never".into()), ..ProjectFlags::default() },
+            no_build: true,
+            scale: self.scales.iter().filter(|(key, _)| services.contains(key)).cloned().collect(),
+            services: services.to_vec(),
+            ..DeployFlags::default()
+        };
+        let wait = WaitFlags { detach: true, quiet: true, ..WaitFlags::default() };
+        let mut deployment = project.deployment(&flags, &ProgressFlag { progress: None }, wait)?;
+        (deployment.options.starting, deployment.options.arriving) = (starting, Some(arriving.clone()));
+        Ok((flags, deployment))
     }
 
     /// Returns whether `up` would take another container for a copy of this project.
@@ -141,13 +161,13 @@ pub async fn add(plan: &mut Plan, docker: &Docker, name: &str) -> Result<()> {
 
     for orphan in containers.iter().filter(|it| stack.services.iter().all(|spec| spec.key() != it.label(SERVICE_LABEL)))
     {
-        let said = format!("container {} has no service in the files of project {name}", orphan.facts.name);
-        match orphan.pid() {
-            Some(_) => plan.problems.push(format!("{said}; add its service, or stop it")),
-            None => plan.notes.push(format!("The stopped {said}, and stays with Docker.")),
+        if orphan.pid().is_some() {
+            let orphan = &orphan.facts.name;
+            plan.problems.push(format!(
+                "container {orphan} has no service in the files of project {name}; add its service, or stop it"
+            ));
         }
-        plan.replaced.insert(orphan.id().into());
-        plan.record.containers.push(Stopped::of(orphan, 0));
+        plan.record.containers.push(Stopped::of(orphan, None, 0));
     }
     let of_service = |spec: &ServiceSpec| {
         Vec::from_iter(containers.iter().copied().filter(|container| container.label(SERVICE_LABEL) == spec.key()))
@@ -177,22 +197,36 @@ pub async fn add(plan: &mut Plan, docker: &Docker, name: &str) -> Result<()> {
         let in_docker =
             if service.image.is_empty() { format!("{name}-{}", service.key) } else { service.image.clone() };
         // The image of an unused profile may lack its variables.
-        if rswarm_image::Reference::parse(&in_docker).is_ok()
-            && let Some(found) = find(&docker.host, &format!("/images/{in_docker}/json")).await?
-        {
-            let docker_id = text(&found["Id"]).into();
-            plan.spare_images.push(Image { name: compose::image_of(service), docker_id, may_lose_digest: false });
+        if rswarm_image::Reference::parse(&in_docker).is_ok() {
+            let image = Image::named(docker, &compose::image_of(service), &in_docker).await?;
+            plan.images.extend((!image.docker_id.is_empty() && !image.has_digest()).then_some(image));
         }
     }
     plan.record.parts.insert(name.to_owned(), parts);
     for network in &stack.networks {
-        if matches!(network, StackNetwork::External { name } if !["host", "none", "bridge"].contains(&name.as_str())) {
-            project.external_networks.push(external_network(docker, network.name()).await?);
-            plan.lines.push(format!("+ network {} (external)", network.name()));
+        let name = network.name();
+        let remark = match network {
+            StackNetwork::External { .. } if ["host", "none", "bridge"].contains(&name) => continue,
+            StackNetwork::External { .. } => {
+                project.external_networks.push(external_network(docker, name).await?);
+                " (external)".to_owned()
+            }
+            StackNetwork::Own(spec) => changed_subnets(spec, docker.networks.get(name)),
+        };
+        if plan.networks.insert(name.to_owned()) {
+            plan.lines.push(format!("+ network {name}{remark}"));
         }
     }
     plan.projects.push(project);
     Ok(())
+}
+
+/// Returns a remark if a network loses Docker's subnets. Applications may trust their proxy by these addresses.
+fn changed_subnets(spec: &NetworkSpec, of_docker: Option<&Value>) -> String {
+    let subnets =
+        of_docker.into_iter().flat_map(|found| items(&found["IPAM"]["Config"])).map(|own| text(&own["Subnet"]));
+    let lost = Vec::from_iter(subnets.filter(|old| spec.ipam.subnets.iter().all(|own| own.subnet.to_string() != *old)));
+    if lost.is_empty() { String::new() } else { format!(" (gets another subnet than {})", lost.join(" and ")) }
 }
 
 /// Returns the overlay network that stands for one of Docker's.
@@ -234,7 +268,7 @@ async fn add_service(
         (0, false) => " (stopped)",
         _ => "",
     };
-    plan.lines.push(format!("+ service {}{remark}", spec.name));
+    plan.list_service(spec, remark, &containers);
     plan.record.services.insert(spec.name.clone(), is_started);
     plan.services.push(spec.clone());
     project.started.extend(is_started.then(|| key.clone()));
@@ -244,7 +278,7 @@ async fn add_service(
     if plan.swarm.is_none() && own.mounts.iter().any(|mount| DOCKER_SOCKETS.contains(&mount.source.as_str())) {
         plan.problems.push(format!(
             "service {} has Docker's socket, and would no longer see the containers that move; in its file, make \
-             /run/rswarm/docker.sock the mount's source",
+             /run/rswarm/docker.sock the mount's source. Dockge and Portainer cannot manage projects that have moved",
             spec.name
         ));
     }
@@ -254,9 +288,10 @@ async fn add_service(
             spec.name
         ));
     }
+    let is_built = stack.builds.iter().any(|build| build.service == spec.name && !build.has_own_image);
+    let docker_name = if is_built { format!("{}-{key}", stack.name).to_lowercase() } else { own.image.clone() };
     if containers.is_empty() {
-        let found = find(&docker.host, &format!("/images/{}/json", own.image)).await?.unwrap_or_default();
-        plan.add_image(Image { name: own.image.clone(), docker_id: text(&found["Id"]).into(), may_lose_digest: false });
+        plan.versions.insert(spec.name.clone(), Image::named(docker, &own.image, &docker_name).await?);
         return Ok(());
     }
     if !is_started {
@@ -268,6 +303,9 @@ async fn add_service(
     }
     // Compose's numbers can have gaps, and slots have none.
     containers.sort_by_key(|it| (it.pid().is_none(), it.label(NUMBER_LABEL).parse::<u64>().ok()));
+    let docker_id = containers[0].image_id().into();
+    plan.versions
+        .insert(spec.name.clone(), Image { name: own.image.clone(), docker_name, docker_id, ..Image::default() });
     for (container, number) in containers.into_iter().zip(1..) {
         add_container(plan, docker, (stack, spec), container, Slot::Number(number)).await?;
     }
@@ -297,19 +335,16 @@ async fn add_container(
     slot: Slot,
 ) -> Result<()> {
     let image = get(&docker.host, &format!("/images/{}/json", container.image_id())).await?;
-    let differences = differences(stack, spec, container, items(&image["Config"]["Env"]).iter().map(text).collect());
+    let differences = differences(docker, (stack, spec), container, &image["Config"]);
     if !differences.is_empty() {
         plan.problems.push(format!(
-            "the files do not describe container {}, which has another {}; set the variables that it was started with, or run \
-             docker compose up -d first",
+            "the files do not describe container {}:\n         {}\n       \
+             set the variables that it was started with, such as HOME or PWD, or write its settings into the files",
             container.facts.name,
-            differences.join(", ")
+            differences.join("\n         ")
         ));
     }
-    let name = spec.task.container.image.clone();
-    plan.add_image(Image { name, docker_id: container.image_id().into(), may_lose_digest: false });
-    plan.replaced.insert(container.id().into());
-    plan.record.containers.push(Stopped::of(container, depth(stack, spec, stack.services.len())));
+    plan.record.containers.push(Stopped::of(container, Some(&spec.name), depth(stack, spec, stack.services.len())));
 
     for mount in container.facts.mounts.iter().filter(|mount| !mount.volume.is_empty()) {
         let own = spec.task.container.mounts.iter().find(|own| Path::new(&own.target) == mount.target);

@@ -8,17 +8,18 @@ use rswarm_docker_api::swarm_import;
 use rswarm_types::PayloadId;
 use rswarm_types::command::NewPayload;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::spec::port_access::PortRule;
 use rswarm_types::spec::{Mount, MountKind, ServiceMode, ServiceSpec, path_name};
 use rswarm_types::stack::{CopiedVolume, Starting, TakeoverFacts};
 use serde_json::{Value, json};
 
 use super::docker::{Container, Docker};
 use super::dockerd::Dockerd;
-use super::images::Image;
+use super::images::{Brought, Image};
 use super::plan::Plan;
 use super::until;
 use crate::client::Client;
-use crate::commands::docker_call::{ANSWER_WAIT, call, find, get, post};
+use crate::commands::docker_call::{ANSWER_WAIT, call, get, post};
 use crate::commands::docker_project::may_have_data;
 use crate::commands::docker_state::{items, text};
 use crate::commands::stack::swarm_import::{change_of, give_way, objects};
@@ -51,6 +52,7 @@ impl Plan {
         objects.services.retain(|spec| spec.name != READER);
         self.problems.append(&mut objects.problems);
         self.lines.extend(objects.networks.iter().map(|network| format!("+ network {}", network.name)));
+        self.networks.extend(objects.networks.iter().map(|network| network.name.clone()));
         self.lines.extend(objects.configs.iter().map(|config| format!("+ config {}", config.spec.name)));
         self.lines.extend(objects.secrets.iter().map(|name| format!("+ secret {name}")));
         for secret in items(&read.secrets).iter().map(|secret| &secret["Spec"]) {
@@ -67,19 +69,6 @@ impl Plan {
                 self.add_volume(docker, name, name, None);
             }
         }
-        let moved = |name: &&String| self.record.volumes.iter().any(|volume| volume.docker_name == **name);
-        let is_named =
-            |name: &&String| name.len() != 64 && docker.volumes[*name]["Labels"][super::PROJECT_LABEL].is_null();
-        let is_reused = |name: &&String| self.reused.iter().any(|volume| volume.name == **name);
-        let left: Vec<&str> = docker
-            .volumes
-            .keys()
-            .filter(|name| !moved(name) && !is_reused(name) && is_named(name))
-            .map(String::as_str)
-            .collect();
-        if !left.is_empty() {
-            self.notes.push(format!("No service has these volumes, so they stay with Docker: {}", left.join(", ")));
-        }
         if read.swarm["Spec"]["EncryptionConfig"]["AutoLockManagers"] == true {
             self.notes.push("The new cluster is not locked. An undo needs Docker's unlock key.".into());
         }
@@ -94,24 +83,16 @@ impl Plan {
     }
 
     async fn add_service(&mut self, docker: &Docker, spec: &mut ServiceSpec) -> Result<()> {
-        self.lines.push(format!(
-            "+ service {}{}",
-            spec.name,
-            if spec.mode.is_job() { " (a job; it does not run again)" } else { "" }
-        ));
         let (name, service) = (spec.task.container.image.clone(), spec.name.clone());
+        let remark = if spec.mode.is_job() { " (a job; it does not run again)" } else { "" };
+        self.list_service(spec, remark, &Vec::from_iter(tasks(docker, &service)));
         let running: Vec<&Container> = tasks(docker, &service).filter(|task| task.pid().is_some()).collect();
         if running.iter().any(|task| task.image_id() != running[0].image_id()) {
             self.problems.push(format!("service {service} runs several versions; finish or roll back its update"));
         }
-        let docker_id = match running.first() {
-            Some(task) => task.image_id().to_owned(),
-            None => find(&docker.host, &format!("/images/{name}/json"))
-                .await?
-                .map(|it| text(&it["Id"]).into())
-                .unwrap_or_default(),
-        };
-        self.add_image(Image { name, docker_id, may_lose_digest: true });
+        let mut image = Image { may_lose_digest: true, ..Image::named(docker, &name, &name).await? };
+        running.first().into_iter().for_each(|task| task.image_id().clone_into(&mut image.docker_id));
+        self.versions.insert(service.clone(), image);
         if spec.named_volumes().any(|mount| {
             ["ID", ".Task.Name"].iter().any(|word| mount.source.contains("{{") && mount.source.contains(word))
         }) {
@@ -119,7 +100,6 @@ impl Plan {
                 .push(format!("service {service} names a volume after an id, which changes; give it another name"));
         }
         for task in tasks(docker, &service) {
-            self.replaced.insert(task.id().into());
             for mount in task.facts.mounts.iter().filter(|mount| !mount.volume.is_empty()) {
                 let mounts = &spec.task.container.mounts;
                 if mounts.iter().any(|own| Path::new(&own.target) == mount.target && !own.is_anonymous()) {
@@ -163,10 +143,14 @@ impl Plan {
 }
 
 impl Swarm {
-    /// Lets the services name an image by its tag.
-    pub fn drop_digest(&mut self, image: &Image) {
-        let containers = self.objects.services.iter_mut().map(|spec| &mut spec.task.container);
-        containers.filter(|own| own.image == image.name).for_each(|own| own.image = image.tag());
+    /// Gives the services their images and lists.
+    pub fn adapt(&mut self, images: &BTreeMap<String, Brought>, port_allow: &[PortRule]) {
+        for spec in &mut self.objects.services {
+            if let Some(name) = images.get(&spec.name).and_then(|own| own.other_name.as_ref()) {
+                spec.task.container.image.clone_from(name);
+            }
+            spec.endpoint.access.overrule(port_allow, &spec.endpoint.ports);
+        }
     }
 
     /// Reads each secret from a task that has it, because Docker's API never shows one.

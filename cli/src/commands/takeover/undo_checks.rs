@@ -82,7 +82,7 @@ async fn check_services(client: &Client, record: &Record, is_forced: bool) -> Re
     }
     let is_known = |name: &&String| match record.images.get(*name) {
         Some(then) => images.get(*name).map_or(record.step != Step::Done, |now| now == then),
-        None => record.step >= Step::Starting && record.services.contains_key(*name),
+        None => record.services.contains_key(*name),
     };
     let changed: BTreeSet<&String> = images.keys().chain(record.images.keys()).filter(|name| !is_known(name)).collect();
     Ok((!changed.is_empty() && !is_forced).then(|| {

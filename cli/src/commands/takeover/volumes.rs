@@ -54,7 +54,8 @@ pub fn reused(docker_volume: &Value, name: &str) -> Option<pb::Volume> {
 impl Volume {
     pub fn of(docker_volume: &Value, name: &str, stack: Option<&str>) -> Self {
         let mut labels = texts(&docker_volume["Labels"]);
-        labels.remove(ANONYMOUS_LABEL);
+        // rswarm derives Compose's labels, and refuses them for a project that it has.
+        labels.retain(|key, _| key != ANONYMOUS_LABEL && !key.starts_with("com.docker.compose."));
         labels.extend(stack.map(|stack| (STACK_LABEL.to_owned(), stack.to_owned())));
         let folder = PathBuf::from(text(&docker_volume["Mountpoint"]));
         Self {

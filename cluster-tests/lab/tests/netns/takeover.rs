@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster};
-use rswarm_lab::docker;
+use rswarm_lab::{Host, docker};
 
 use super::prepare::Project;
 
@@ -61,6 +61,77 @@ fn projects_and_a_swarm_move_in_and_back_with_their_data() {
     shop.says(&format!("{}compose down", stock()), "");
 
     a_swarm_moves(&cluster, &shop);
+}
+
+#[test]
+fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
+    let cluster = Cluster::new(1, 0);
+    cluster.manager().start_docker().unwrap();
+    let (host, up) = (cluster.manager(), format!("{}compose up -d", stock()));
+    let server = "image: 'localhost:1/app:1', pull_policy: never, command: 'httpd -f -p 80 -h /www'";
+    let old = Project::new(&cluster, "old", &format!("{server}, ports: ['8081:80']"), "");
+    let import = |version: u8| {
+        let files = format!(
+            "docker create --name seed {BUSYBOX}; mkdir -p www; echo v{version} > www/index.html; docker cp www seed:/"
+        );
+        format!("{files}; docker commit seed localhost:1/app:1; docker rm seed")
+    };
+    old.says(&format!("rswarm save {BUSYBOX} | docker load; {}; {up}; {}", import(1), import(2)), "");
+    let sick = "healthcheck: {test: [CMD, nope], interval: 100ms, retries: 1}";
+    let new = Project::new(&cluster, "new", &format!("{server}, ports: ['8082:80'], {sick}"), "");
+    new.says(&format!("{up}; until docker ps | grep unhealthy; do sleep 0.2; done"), "");
+    let taxes = Project::new(&cluster, "taxes", "volumes: ['rows:/rows']", "volumes: {rows: {}}");
+    taxes.says(&format!("{up}; compose exec web touch /rows/a; compose down"), "");
+    taxes.refuses("rswarm up -q", "docker compose create");
+    let spy = "volumes: ['own:/own', '/var/lib/rswarm/docker/volumes/spy_own/_data:/source:ro']";
+    let spy = Project::new(&cluster, "spy", spy, "volumes: {own: {}}");
+    spy.says(&format!("mount -n --make-rshared /var/lib/rswarm; docker volume create spy_own; {up}"), "");
+    old.says(&format!("docker run -d --name vault -v vault:/d --stop-signal KILL {BUSYBOX} sleep 999"), "");
+
+    let plan = old.says("rswarm takeover --dry-run 2>&1 || true", "only the old files of volume spy_own");
+    assert!(plan.contains("the other projects can move: rswarm takeover --project new --project old\n"), "{plan}");
+    spy.says(&format!("{}compose down -v", stock()), "");
+    let plan = old.says("rswarm takeover --dry-run", "project taxes is down");
+    let all = "docker ps -a --format 'container {{.Names}}'; docker volume ls --format 'volume {{.Name}}'";
+    for object in
+        old.says(&format!("{all}; docker network ls -f type=custom --format 'network {{{{.Name}}}}'"), "").lines()
+    {
+        let is_named = |line: &&str| {
+            line.starts_with(&format!("+ {object} "))
+                || line.starts_with(&format!("- {object} "))
+                || line.ends_with(&format!("from {object}"))
+        };
+        assert_eq!(plan.lines().filter(is_named).count(), 1, "{object} in {plan}");
+    }
+
+    old.says("iptables -I DOCKER-USER -i eth0 -p tcp --dport 5432 -j DROP", "");
+    old.refuses("rswarm takeover --yes --port-allow 8081=any", "open to everyone: 8082 of new_web");
+    let lists = "--port-allow 8081=any --port-allow 8082=none";
+    old.says(&format!("rswarm takeover --yes --wait-timeout 2m {lists}"), "docker.sock rm new-web-1 old-web-1");
+    let page = |from: &Host, port: u16| {
+        let address = format!("http://{}:{port}", host.address());
+        from.exec(&["curl", "-sf", "-m", "2", &address]).and_then(|output| output.text()).unwrap_or_default()
+    };
+    let client = cluster.lab.client();
+    cluster.until("both versions serve", || page(client, 8_081) == "v1\n" && page(host, 8_082) == "v2\n");
+    assert_eq!(page(client, 8_082), "");
+    old.says("rswarm up -q", "");
+    cluster.until("the next deploy takes the tag's version", || page(client, 8_081) == "v2\n");
+
+    // Findings appear later, and change no exit code.
+    assert!(!old.says("rswarm status", "").contains("Docker"));
+    old.says(
+        "rswarm service update -q --port-allow-rm all old_web; rswarm status",
+        "old_web has no list for port 8081",
+    );
+    let ban = format!("iptables -I DOCKER-USER -s {} -j REJECT", client.address());
+    old.says(&format!("{ban}; iptables -I FORWARD -o rswarm_+ -j DOCKER-USER"), "");
+    assert_eq!(page(client, 8_081), "");
+    assert!(!old.says("rswarm doctor", "").contains("port-unfiltered"));
+    old.says(
+        &format!("sed -i s/8081/8083/ compose.yml; {up}; rswarm doctor"),
+        "docker-copy: Docker runs a copy of old",
+    );
 }
 
 fn a_swarm_moves(cluster: &Cluster, shell: &Project<'_>) {

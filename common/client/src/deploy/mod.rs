@@ -1,5 +1,6 @@
 //! Turns a project into the request that deploys it. Every client calls [`prepare`], and only shows the result.
 
+mod arriving;
 mod checkout;
 mod checks;
 mod edits;
@@ -31,6 +32,7 @@ use crate::project_files::pack_uploads;
 use crate::source::Opened;
 use crate::view::ServiceView;
 
+pub use arriving::Arriving;
 pub use checkout::lfs_refusal;
 pub use hidden::Hidden;
 use images::Settling;
@@ -268,7 +270,10 @@ impl<C: Caller> Preparation<'_, C> {
         if !others.is_empty() || options.starting == Starting::None {
             daemon.check_levels(&[COMMANDS_LEVEL]).await?;
         }
-        let built = self.caller.build(&mut stack, &present).await.map_err(Reason::Caller)?;
+        let built = match &options.arriving {
+            Some(arriving) => Some(arriving.versions(&stack)),
+            None => self.caller.build(&mut stack, &present).await.map_err(Reason::Caller)?,
+        };
         // A typed `--pull always` also overrides `auto_update`, which `pull_policy: always` does not.
         let (is_unattended, mut refreshed) = (options.is_unattended, options.refreshed.clone());
         if options.pull == Some(Pull::Always) && self.lookup(meaning) == Lookup::Policy {
@@ -278,7 +283,9 @@ impl<C: Caller> Preparation<'_, C> {
             Settling { present: &present, lookup: self.lookup(meaning), is_unattended, refreshed: &refreshed };
         let settled = daemon.settle_images(&mut stack, &settling, built, C::login, &mut self.notes).await?;
         let mut late_tags = Vec::new();
-        if is_on_home && self.caller.pulls() && daemon.check_levels(&[HOME_LEVEL]).await.is_ok() {
+        if let Some(arriving) = &options.arriving {
+            arriving.apply(&mut stack);
+        } else if is_on_home && self.caller.pulls() && daemon.check_levels(&[HOME_LEVEL]).await.is_ok() {
             late_tags =
                 home_images::bring(daemon, self.caller, (&mut stack, &settled), &present, &mut self.notes).await;
         }

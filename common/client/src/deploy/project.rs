@@ -100,6 +100,7 @@ pub struct Options {
     /// `None` = the whole project.
     pub selection: Option<super::Selection>,
     pub takeover: Option<rswarm_types::stack::TakeoverFacts>,
+    pub arriving: Option<super::Arriving>,
 }
 
 /// The steps of a deploy that depend on the caller's machine. By default, a caller has no files and no logins, is not

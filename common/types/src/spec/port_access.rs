@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use ipnet::IpNet;
@@ -17,7 +18,7 @@ pub const SERVICE_ENTRIES_MAX: usize = 1_024;
 /// The name that stands for every site.
 pub const ALL_SITES: &str = "*";
 
-const FORMAT: &str = "[PORT=]CLIENT[,CLIENT…], where CLIENT is an IP address, a CIDR, private, any or none";
+const FORMAT: &str = "[PORT[-PORT]=]CLIENT[,CLIENT…], where CLIENT is an IP address, a CIDR, private, any or none";
 
 /// An entry of a list of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,19 +100,33 @@ pub struct PortRule {
     pub clients: Clients,
 }
 
-/// Parses a value of `--port-allow`.
+/// Parses a port, or a range such as `8010-8012`.
+#[must_use]
+pub fn parse_ports(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(first.parse().ok()?..=last.parse().ok()?).filter(|ports| *ports.start() > 0 && !ports.is_empty())
+}
+
+/// Parses a value of `--port-allow`. Each port of a range gets its own list.
 ///
 /// # Errors
 /// If the port or an entry is invalid.
 pub fn parse_port_allow(text: &str) -> Result<Vec<PortRule>, ParseError> {
-    let (port, clients) = match text.split_once('=') {
-        Some((port, clients)) => {
-            let port = port.parse().ok().filter(|port| *port > 0);
-            (port.ok_or_else(|| ParseError::new(text, "the port must be a number from 1 to 65535", FORMAT))?, clients)
+    let wrong = |problem: &str| ParseError::new(text, problem, FORMAT);
+    let (ports, clients) = match text.split_once('=') {
+        Some((ports, clients)) => {
+            (parse_ports(ports).ok_or_else(|| wrong("the port must be a number from 1 to 65535, or a range"))?, clients)
         }
-        None => (0, text),
+        None => (0..=0, text),
     };
-    Ok(parse_clients(clients)?.into_iter().map(|clients| PortRule { port, clients }).collect())
+    let list = parse_clients(clients)?;
+    if ports.len() > 1 && ports.len() * list.len() > SERVICE_ENTRIES_MAX {
+        return Err(wrong(&format!(
+            "the lists of these ports would have more than {SERVICE_ENTRIES_MAX} entries; leave out the range, and give \
+             the other ports their own lists"
+        )));
+    }
+    Ok(ports.flat_map(|port| list.iter().map(move |&clients| PortRule { port, clients })).collect())
 }
 
 /// Parses a value of `--port-site`.
@@ -175,6 +190,15 @@ impl PortAccess {
             if rule.clients != Clients::None || self.entries(rule.port).next().is_none() {
                 self.allow.insert(self.allow.partition_point(|old| *old < rule), rule);
             }
+        }
+    }
+
+    /// Replaces the lists of those ports in `rules` that are among `ports`.
+    pub fn overrule(&mut self, rules: &[PortRule], ports: &[PortConfig]) {
+        if !ports.is_empty() {
+            self.allow.retain(|old| rules.iter().all(|new| new.port != old.port));
+            let is_own = |rule: &&PortRule| rule.port == 0 || ports.iter().any(|port| port.published == rule.port);
+            self.add(rules.iter().filter(is_own).copied());
         }
     }
 
@@ -343,6 +367,17 @@ mod tests {
         let access = endpoint(&[], &["80=10.1.2.3/8, ::ffff:1.2.3.4,private", "2001:db8::1", "80=private"]).access;
         assert_eq!(shown(&access), "2001:db8::1, 80=private, 80=1.2.3.4, 80=10.0.0.0/8");
         for text in ["", "80=", "0=any", "65536=any", "80/tcp=any", "example.org", "0.0.0.0", "10.0.0.0/33", "any,"] {
+            assert!(parse_port_allow(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn each_port_of_a_range_gets_the_list() {
+        assert_eq!(
+            shown(&endpoint(&[], &["80-81=private,1.2.3.4"]).access),
+            "80=private, 80=1.2.3.4, 81=private, 81=1.2.3.4"
+        );
+        for text in ["81-80=any", "0-1=any", "80-=any", "1-65535=any"] {
             assert!(parse_port_allow(text).is_err(), "{text}");
         }
     }

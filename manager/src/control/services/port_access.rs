@@ -177,7 +177,7 @@ pub(in crate::control) fn warnings(before: &State, after: &State, service: &Serv
             all.push(format!("service {name}: {now}; before, it was {}", was.audience()));
         } else if is_new && now.is_public_without_list() && !service.spec.is_one_off() {
             all.push(format!("service {name}: {now}\n         to limit that: {}", now.remedy(service)));
-        } else if !now.unknown_sites.is_empty() || is_new && !now.public.is_empty() {
+        } else if !now.unknown_sites.is_empty() || is_new && now.is_public_without_list() {
             all.push(format!("service {name}: {now}"));
         }
     }
