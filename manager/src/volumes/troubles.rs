@@ -6,8 +6,9 @@ use rswarm_store::State;
 use rswarm_types::finding::Code;
 use rswarm_types::parse::format_duration;
 use rswarm_types::sort::SortExt;
+use rswarm_types::stack::SavePoint;
 use rswarm_types::volume::Origin;
-use rswarm_types::volume::{BackupStatus, KeptCopy, Phase, Purpose, StandbySettings, VolumeGroup};
+use rswarm_types::volume::{BackupResult, BackupStatus, KeptCopy, Phase, Purpose, StandbySettings, VolumeGroup};
 use rswarm_types::{NodeId, TimestampMs};
 
 use super::requests::{age, time};
@@ -147,7 +148,8 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
         }
     }
     let again = format!("remove the cause, and try again: rswarm volume backup {name}");
-    if let Some(last) = group.backup.last.as_ref().filter(|last| !last.error.is_empty() && settings.backup.is_some()) {
+    let is_failure = |last: &&BackupResult| !last.error.is_empty() && !had_nothing_to_save(state, group, last);
+    if let Some(last) = group.backup.last.as_ref().filter(|_| settings.backup.is_some()).filter(is_failure) {
         let what = if last.snapshot.is_empty() { "failed" } else { "was stored, but had an error" };
         let problem = format!("the backup of {} {what}: {}", time(last.wall), last.error);
         add(Code::BackupFailed, last.snapshot.is_empty(), problem, again.clone());
@@ -179,6 +181,19 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
     }
     found.extend(kept_copies(state, group));
     found
+}
+
+/// Returns whether a save point has found only missing folders, and has taken their last backup. The next attempt counts
+/// as a failure.
+fn had_nothing_to_save(state: &State, group: &VolumeGroup, last: &BackupResult) -> bool {
+    let Some(success) = group.backup.last_success.as_ref().filter(|_| !group.backup.keeps_failing) else {
+        return false;
+    };
+    let mut points = state.stacks_near(&group.volumes).into_iter().flat_map(|stack| &stack.save_points);
+    let is_its_point = |point: &SavePoint| (success.entry.index..last.entry.index).contains(&point.asked);
+    last.snapshot.is_empty()
+        && !last.missing.is_empty()
+        && points.any(|own| is_its_point(own) && !own.backups.is_empty())
 }
 
 fn kept_copies(state: &State, group: &VolumeGroup) -> Vec<Finding> {

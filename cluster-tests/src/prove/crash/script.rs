@@ -285,7 +285,7 @@ const FOLDER: Scene = Scene {
         r#"ln -s "$restic" /run/lab/bin/restic
            rswarm load -qi "$archive"; rswarm init --advertise-addr eth0 --task-history-limit 0
            mkdir -p target disk/album/photos/year; rswarm backup-target create --node m1 spare "$PWD/target"
-           cd disk/album; echo saved | tee photos/one photos/year/two
+           mount -n --bind disk /srv; cd /srv/album; echo saved | tee photos/one photos/year/two
            echo "services: {app: {image: 'busybox:1.35', command: sleep 1000, pull_policy: never, stop_signal: KILL,
                network_mode: none, volumes: ['./photos:/photos']}}" > compose.yaml
            rswarm up -q --backup spare; rswarm compose stop
@@ -294,7 +294,7 @@ const FOLDER: Scene = Scene {
     view: r#"
         rswarm volume ls --cluster --format '{{.State}}'
         if rswarm volume ls --cluster | grep -q kept; then echo kept; fi
-        cd disk; find album/photos -type f -exec cat {} +; find . -path './.rswarm-*' -type f -printf '%f\n' | sort"#,
+        cd /srv; find album/photos -type f -exec cat {} +; find . -path './.rswarm-*' -type f -printf '%f\n' | sort"#,
     first: "ready later later later",
     steps: &[
         step("rswarm stack restore -q album", "ready kept saved saved one three two"),

@@ -15,8 +15,8 @@ use rswarm_lab::{self as lab, Host, Lab, Output, until};
 const DATA_DIR: &str = "/var/lib/rswarm";
 /// Folder for the script's own files.
 const WORK_DIR: &str = "/run/lab/crash";
-/// Folder with the script's projects, on another file system than the data folder.
-const USERS_DISK: &str = "/run/lab/crash/disk";
+/// Folder with the script's projects, on another file system than the data folder. Nothing below `/run` counts as data.
+const USERS_DISK: &str = "/srv";
 /// Limit for each wait.
 const DEADLINE: Duration = Duration::from_secs(45);
 /// A command's work in the background counts as finished after this time without a change.

@@ -297,6 +297,20 @@ fn a_missing_folder_does_not_spare_the_rest_of_its_group_the_save_point() {
 }
 
 #[test]
+fn missing_data_is_a_failure_only_after_the_save_point_that_has_passed_it_over() {
+    let mut world = protected_shop();
+    back_up(&mut world, GROUP, "abc");
+    deploy(&mut world.lab, up("db:2", ""));
+    for is_reported in [false, true] {
+        let result =
+            BackupResult { error: "it does not exist".into(), missing: vec![ROWS.into()], ..Default::default() };
+        end_backup(&mut world, GROUP, result);
+        let found = crate::volumes::troubles::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
+        assert_eq!(found.iter().any(|one| one.problem.ends_with("it does not exist")), is_reported);
+    }
+}
+
+#[test]
 fn a_failed_group_repeats_its_round_once_and_then_retries_alone() {
     let (mut world, other) = (protected_shop(), GroupId(9));
     let mut both = up("db:1", "none");
