@@ -18,9 +18,9 @@ pub struct Table {
 /// The rules that drop or reject the packets of a chain.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Drops {
-    /// These close ports to all but some clients.
+    /// Rules that close ports to all but some clients.
     pub closing: Vec<String>,
-    /// These concern only listed sources, as fail2ban's do, or outgoing packets.
+    /// Rules that drop only outgoing packets, or only listed sources, as fail2ban does.
     pub others: Vec<String>,
 }
 

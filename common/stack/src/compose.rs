@@ -32,7 +32,7 @@ pub struct Home {
     pub folders: BTreeMap<String, String>,
     /// Volumes that stand for paths of the project.
     pub volumes: BTreeSet<String>,
-    /// Those of them whose data may return to its path.
+    /// The volumes of folders that have moved away, and whose data may return to its path.
     pub away: BTreeSet<String>,
     pub secrets: BTreeSet<String>,
     /// The client is a deployer.

@@ -308,7 +308,7 @@ pub struct Routes {
     /// Destinations of routes through our interfaces. `by_others` contains those of all other routes.
     pub by_ours: Vec<IpNet>,
     pub by_others: Vec<IpNet>,
-    /// Those of `by_others` that lead to a bridge without ports, such as an unused network of Docker.
+    /// The destinations in `by_others` that lead to a bridge without ports, such as an unused network of Docker.
     pub to_nobody: Vec<IpNet>,
     /// Next hops of the routes in `by_others`.
     pub gateways: Vec<IpAddr>,

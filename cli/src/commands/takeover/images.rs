@@ -21,13 +21,13 @@ use crate::output::note;
 pub struct Image {
     /// The image's name in the service's spec.
     pub name: String,
-    /// Its name in Docker, which differs if Compose has built it.
+    /// The image's name in Docker. Compose gives the images that it builds other names than rswarm.
     pub docker_name: String,
     /// Empty if Docker does not have the image.
     pub docker_id: String,
     /// If no registry has the digest, the service may run Docker's copy.
     pub may_lose_digest: bool,
-    /// This version gets the tag in its name.
+    /// The tag in `name` will point to this version in rswarm, as it does in Docker.
     pub has_tag: bool,
 }
 

@@ -35,7 +35,7 @@ pub struct Plan {
     pub services: Vec<ServiceSpec>,
     /// The version of its image that each service runs.
     pub versions: BTreeMap<String, Image>,
-    /// These versions, and those that have the services' tags in Docker.
+    /// The images to copy: each service's version, and the version to which its tag points in Docker.
     pub images: Vec<Image>,
     /// Volumes to create whose files stay where they are, by their names in Docker.
     pub reused: BTreeMap<String, Vec<pb::Volume>>,

@@ -54,7 +54,7 @@ pub struct Record {
     pub projects: Vec<String>,
     /// The services that rswarm gets, and whether each must run.
     pub services: BTreeMap<String, bool>,
-    /// Those of them that are unhealthy or crash under Docker. Nothing waits for them.
+    /// The services that are unhealthy or crash under Docker. The takeover does not wait for them.
     #[serde(default)]
     pub ailing: BTreeSet<String>,
     /// For each project, the names of its services and of Docker's volumes, and the ids of its containers.

@@ -13,7 +13,7 @@ use crate::resolve::{Held, Resolution};
 pub struct Arriving {
     /// The image of each service's container, by the service's name.
     pub images: BTreeMap<String, Held>,
-    /// These lists replace those in the files.
+    /// The lists of clients from `--port-allow`, which replace the files' lists for the same ports.
     pub port_allow: Vec<PortRule>,
     /// The services that are unhealthy or crash under Docker. Their dependents run there all the same.
     pub ailing: BTreeSet<String>,

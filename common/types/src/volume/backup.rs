@@ -67,7 +67,7 @@ pub struct BackupStatus {
     pub folders: Vec<FolderIdentity>,
     /// The last snapshots from before a folder was replaced. The retention keeps them.
     pub pinned: Vec<String>,
-    /// The last two runs have failed.
+    /// The group's last two backups have failed.
     pub keeps_failing: bool,
 }
 

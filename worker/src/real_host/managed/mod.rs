@@ -347,7 +347,7 @@ impl VolumeHost for RealHost {
     fn remove_restore(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             self.managed.work(move |all| all.remove_restore(group).and_then(|()| all.remove_placed(group))).await?;
-            // This opens the volumes that the restore has closed.
+            // The restore has closed these volumes, so open them again.
             self.managed.change(group, |_| Ok(())).await
         })
     }

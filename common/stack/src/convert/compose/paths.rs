@@ -249,7 +249,7 @@ impl Paths<'_> {
                     Source::Folder(old) if *old != full => {
                         warn(format!("stays {} on {node}; this copy is not used", old.display()))
                     }
-                    // This deploy calls the data back, and the managers say if it stays away.
+                    // A deploy on the home returns the data to its path, and warns later if it cannot.
                     Source::Volume { name, .. } if home.is_here && home.away.contains(name) => {}
                     Source::Volume { name, .. } if used.found != Found::Nothing => {
                         warn(format!("is volume {name}; later changes here do not reach it"))

@@ -38,7 +38,7 @@ pub struct Chosen {
     pub content: Content,
     /// The work folder on the path's own file system; `None` = the data waits among the volumes.
     pub outside: Option<PathBuf>,
-    /// That work folder is inside the path, which is a mount point.
+    /// The work folder is inside the path, because the path is a mount point.
     pub is_inside: bool,
     /// The former content is renamed into its kept copy. Otherwise, it is copied there before the switch.
     pub renames: bool,
@@ -91,7 +91,7 @@ impl Chosen {
     }
 }
 
-/// What a node knows about a restore when it chooses a path's work folder.
+/// The facts about a restore by which a node chooses a path's work folder.
 #[derive(Clone, Copy)]
 pub struct Circumstances {
     /// No container has the folder, and none can start before the choice is stored.
