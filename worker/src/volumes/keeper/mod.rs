@@ -26,10 +26,15 @@ use super::group::{Group, at_level, facts};
 use super::jobs::{self, Achieved, Attempt, Ending, Run, Start};
 use super::plan::{self, Change, Job, LeaseWish, Plan};
 use super::round::Round;
-use super::{Holding, Offer, TransferError, VolumeHost};
+use super::{Holding, TransferError, VolumeHost};
 use crate::host::Host;
 use crate::limits::{DISK_PERIOD, PROGRESS_PERIOD, STOP_TIMEOUT, USERS_PERIOD, VOLUME_RETRY};
 use crate::shared::Shared;
+
+mod offers;
+
+/// A change of the disk. See [`Ended::Changed`].
+type Changing = BoxFuture<'static, Result<bool, String>>;
 
 /// The end of a call of the host.
 enum Ended {
@@ -71,6 +76,9 @@ pub(crate) struct Keeper {
     /// The last value for [`VolumeHost::set_claimed`].
     claimed: Option<BTreeMap<GroupId, Vec<String>>>,
     calls: JoinSet<Ended>,
+    /// The volumes of the changes that are running. The host may finish two changes in any order, so a volume's new group
+    /// waits for its former one.
+    changing: BTreeMap<GroupId, Vec<String>>,
     ask_at: Instant,
     look_at: Instant,
     /// Time of the next round, unless something happens earlier.
@@ -101,6 +109,7 @@ impl Keeper {
             open: BTreeMap::new(),
             claimed: None,
             calls: JoinSet::new(),
+            changing: BTreeMap::new(),
             ask_at: now,
             look_at: now,
             wake_at: now,
@@ -425,11 +434,14 @@ impl Keeper {
                 }
                 Ok(false)
             };
-            self.begin_change(id, state, killing.boxed());
+            self.begin_change(id, state, &[], killing.boxed());
             return Progression::Working;
         }
         let Some(change) = plan.change.clone().filter(|_| !state.is_working()) else { return Progression::Working };
         let volumes = record.map_or(&[][..], |record| &record.volumes[..]);
+        if self.changing.values().flatten().any(|name| volumes.contains(name)) {
+            return Progression::Working;
+        }
         if let Some(user) = change.needs_rest().then(|| self.host.users(volumes)).and_then(|all| all.first().copied()) {
             self.awaits_users = true;
             self.wake(now + USERS_PERIOD);
@@ -455,12 +467,13 @@ impl Keeper {
             }
             Ok(matches!(change, Change::Seal(_)))
         };
-        self.begin_change(id, state, changing.boxed());
+        self.begin_change(id, state, volumes, changing.boxed());
         Progression::Working
     }
 
-    fn begin_change(&mut self, id: GroupId, state: &mut Group, call: BoxFuture<'static, Result<bool, String>>) {
+    fn begin_change(&mut self, id: GroupId, state: &mut Group, volumes: &[String], call: Changing) {
         state.is_changing = true;
+        self.changing.insert(id, volumes.to_vec());
         self.calls.spawn(async move { Ended::Changed(id, caught(call).await.and_then(|result| result)) }.boxed());
     }
 
@@ -535,7 +548,8 @@ impl Keeper {
                 if state.failure.as_ref().is_none_or(|(_, retry_at)| *retry_at <= Instant::now()) {
                     let host = Arc::clone(&self.host);
                     let next = Mark { sent: CopyId { number: mark.sent.number + 1, ..mark.sent }, ..mark };
-                    self.begin_change(id, state, async move { host.write_mark(&next).await.map(|()| true) }.boxed());
+                    let writing = async move { host.write_mark(&next).await.map(|()| true) };
+                    self.begin_change(id, state, &volume.group.volumes, writing.boxed());
                 }
                 return;
             }
@@ -567,73 +581,6 @@ impl Keeper {
             Ended::Job(id, job, ending.map(|ending| ending.unwrap_or_else(|why| Err(TransferError::Failed(why)))))
         };
         self.calls.spawn(running.boxed());
-    }
-
-    /// Accepts or refuses a transfer to this node.
-    fn answer(&mut self, offer: Box<dyn Offer>) {
-        let id = offer.group();
-        match (self.receiving(&*offer), self.groups.remove(&id)) {
-            (Ok(job), Some(mut state)) => {
-                let call = async move { offer.accept().await.map(|()| Achieved::Done) };
-                self.run_job(id, &mut state, job, call.boxed(), watch::channel(Progress::default()).1);
-                self.active.insert(id);
-                self.groups.insert(id, state);
-            }
-            (verdict, state) => {
-                self.groups.extend(state.map(|state| (id, state)));
-                let reason = verdict.err().unwrap_or_default().to_owned();
-                let refusing = async move {
-                    // The sender tries again, whether or not it hears the reason.
-                    let _ = timeout(VOLUME_RETRY, offer.refuse(reason)).await;
-                    Ended::Refused
-                };
-                self.calls.spawn(refusing.boxed());
-            }
-        }
-    }
-
-    /// Returns the job that receives an offer, or why this node refuses it.
-    fn receiving(&self, offer: &dyn Offer) -> Result<Job, &'static str> {
-        let (id, not_yet) = (offer.group(), "the receiver does not expect a copy yet");
-        let orders = self.orders.as_ref().ok_or(not_yet)?;
-        let group = &orders.volumes.get(id).ok_or(not_yet)?.group;
-        let state = self.groups.get(&id).filter(|state| self.is_known(state)).ok_or("the receiver is busy")?;
-        let holding = self.holdings.get(&id);
-        let holding = holding.filter(|holding| self.unreadable.is_none() && holding.stuck.is_none()).ok_or(not_yet)?;
-        let job = match offer.restore() {
-            Some(began) => Job::ReceiveRestore { began },
-            None => Job::Receive { owned_since: group.owned_since },
-        };
-        let is_foreign = plan::plan_arrival(orders.cluster, group, holding).is_some();
-        if is_foreign || !plan::plan(self.node, group, holding).jobs.contains(&job) {
-            return Err(not_yet);
-        }
-        let refusal = match offer.restore() {
-            Some(_) => (group.restore_sender() != Some(offer.from())).then_some("the receiver expects another sender"),
-            None => plan::refusal(group, holding, offer.from(), offer.copy()),
-        };
-        if let Some(reason) = refusal {
-            return Err(reason);
-        }
-        for (other, attempt) in state.runs.iter().filter_map(|(job, run)| Some((job, run.attempt.as_ref()?))) {
-            match (job, other) {
-                (Job::Receive { .. }, Job::Receive { .. })
-                | (Job::ReceiveRestore { .. }, Job::ReceiveRestore { .. }) => {
-                    // The sender makes one attempt at a time, so it has given up that one.
-                    attempt.cancel.cancel();
-                    return Err("the receiver is ending an earlier transfer");
-                }
-                (Job::Receive { .. }, Job::BackUp { .. }) if attempt.progress.borrow().pass == 0 => {
-                    return Err("a backup is starting");
-                }
-                (Job::Receive { .. }, Job::RemoveCopy) => return Err("the receiver is deleting an earlier copy"),
-                (Job::ReceiveRestore { .. }, Job::Restore { .. } | Job::Deliver { .. } | Job::RemoveRestore) => {
-                    return Err("the receiver is ending an earlier restore");
-                }
-                _ => {}
-            }
-        }
-        Ok(job)
     }
 
     /// Passes a new lease to the host, or ends the lease.
@@ -711,6 +658,7 @@ impl Keeper {
                 }
             }
             Ended::Changed(id, result) => {
+                self.changing.remove(&id);
                 let Some(state) = self.groups.get_mut(&id) else { return };
                 if let Err(error) = &result {
                     tracing::warn!(group = %id, error, "cannot change a group of volumes; retrying");
@@ -785,3 +733,6 @@ enum Progression {
 async fn caught<T>(call: BoxFuture<'static, T>) -> Result<T, String> {
     AssertUnwindSafe(call).catch_unwind().await.map_err(|_| "internal error; see the node's log".to_owned())
 }
+
+#[cfg(test)]
+mod tests;
