@@ -28,7 +28,7 @@ pub fn table() -> Arc<Table> {
         rules.push(rule().is_dnat().note(&ANYBODY, OTHERS).rule());
         let chain = base(ChainKind::Nat, HOOK_POSTROUTING, PRIORITY_SNAT, rules);
         let set = |key_type, key_bytes| {
-            let shape = SetShape { key_type, key_bytes, value: None, is_filled_by_kernel: true };
+            let shape = SetShape { key_type, key_bytes, is_filled_by_kernel: true, ..SetShape::default() };
             Set { shape, elements: Elements::new() }
         };
         let of_version = |version: Version| (set_of(version), set(kind::address(version), version.octets()));

@@ -127,8 +127,7 @@ impl Nodes {
             return;
         }
         let Some(kind) = self.kind.as_ref().filter(|_| peer.number > 0) else { return };
-        // When the kernel loads a zone into a register, it extends the zone to 32 bits with zeros.
-        let zone = u32::from(peer.number).to_le_bytes().to_vec();
+        let zone = peer.number.to_ne_bytes().to_vec();
         put(&mut self.zones, mac.0.to_vec(), Value::Bytes(zone.clone()), adds);
         put(&mut self.marks, zone, Value::Bytes(mark(peer.number)), adds);
         put(&mut self.macs, mark(peer.number), Value::Bytes(mac.0.to_vec()), adds);

@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::rules::{
-    HOOK_OUTPUT, PRIORITY_DNAT, TCP, VERDICT, asked_again, base, key, kind, map, number, of, plain, protocol, rule,
+    HOOK_OUTPUT, PRIORITY_DNAT, TCP, VERDICT, asked_again, base, key, kind, map, noted, number, of, plain, protocol,
+    rule,
 };
 use crate::model::ruleset::{Chain, ChainKind, RulesetChange, Set, Table, Value};
 use crate::model::{Version, from_octets, octets};
 use crate::nfnl::expression::{Draw, Expressions, Front};
+use crate::nfnl::notation::Part;
 use rswarm_netd::{LOOPBACK_STAND_IN, PublishedPort};
 
 /// Address and port of a server behind a virtual address or a published port.
@@ -228,10 +230,12 @@ fn drawn(size: u32, to_one_of: impl Fn(u32) -> Expressions) -> Chain {
 
 /// Returns the empty maps of ports and of their backends.
 pub(super) fn port_maps(version: Version, front: Front) -> (Set, Set) {
-    let mut kinds = vec![kind::address(version), kind::PROTOCOL, kind::SERVICE, kind::MARK];
+    let mut kinds = vec![kind::address(version), kind::PROTOCOL, kind::SERVICE, kind::INTEGER];
+    let mut parts = vec![Part::Address(version), Part::Protocol, Part::Port, Part::Slot];
     let mut bytes = version.octets() + 12;
     if front == Front::Port {
         kinds.remove(0);
+        parts.remove(0);
         bytes = 12;
     }
     let backend_type = kind::concatenation(&[kind::address(version), kind::SERVICE]);
@@ -239,7 +243,7 @@ pub(super) fn port_maps(version: Version, front: Front) -> (Set, Set) {
     let backends = map(kind::concatenation(&kinds), bytes, value, Default::default());
     kinds.pop();
     let ports = map(kind::concatenation(&kinds), bytes - 4, VERDICT, Default::default());
-    (ports, backends)
+    (ports, noted(&parts, &[Part::Address(version), Part::Port], backends))
 }
 
 /// Returns the addresses to which a table of virtual addresses or of published ports sends new connections.

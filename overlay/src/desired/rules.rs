@@ -16,6 +16,7 @@ use crate::model::ruleset::{Chain, ChainKind, Elements, Hook, Rule, Set, SetShap
 use crate::model::{ChainPosition, Mac, Version, names, octets};
 use crate::nfnl::expression::{Expressions, Front};
 use crate::nfnl::foreign_rule::Sides;
+use crate::nfnl::notation::{self, Part};
 
 /// Upper 16 bits of our packet marks. The lower 16 bits are the number of a node.
 pub const MARK: u32 = 0x1_0000;
@@ -148,11 +149,17 @@ pub(super) fn key(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 pub(super) fn set(key_type: u32, key_bytes: u32, elements: Elements) -> Set {
-    Set { shape: SetShape { key_type, key_bytes, value: None, is_filled_by_kernel: false }, elements }
+    Set { shape: SetShape { key_type, key_bytes, ..SetShape::default() }, elements }
 }
 
 pub(super) fn map(key_type: u32, key_bytes: u32, value: (u32, u32), elements: Elements) -> Set {
-    Set { shape: SetShape { key_type, key_bytes, value: Some(value), is_filled_by_kernel: false }, elements }
+    Set { shape: SetShape { key_type, key_bytes, value: Some(value), ..SetShape::default() }, elements }
+}
+
+/// Tells `nft` what a set of the host contains, if the numbers of its types are not enough.
+pub(super) fn noted(key: &[Part], value: &[Part], mut set: Set) -> Set {
+    set.shape.notes = notation::notes(key, value);
+    set
 }
 
 pub(super) const VERDICT: (u32, u32) = (SetShape::VERDICT, SetShape::VERDICT_BYTES);
@@ -323,18 +330,21 @@ fn vni_word(vni: u32) -> Vec<u8> {
 }
 
 fn host_maps(sets: &HostSets) -> BTreeMap<String, Set> {
-    let vnis =
-        |all: &BTreeSet<u32>| set(kind::INTEGER, 4, all.iter().map(|vni| (vni_word(*vni), Value::None)).collect());
+    let vnis = |all: &BTreeSet<u32>| {
+        noted(&[Part::Vni], &[], set(kind::INTEGER, 4, all.iter().map(|vni| (vni_word(*vni), Value::None)).collect()))
+    };
+    let zones = map(kind::ETHER, 6, (kind::INTEGER, 2), sets.zones.clone());
+    let marks = map(kind::INTEGER, 2, (kind::MARK, 4), sets.marks.clone());
     let outside = sets.outside.iter().map(|name| (interface(name), Value::None));
     let shared = sets.shared_ports.iter().map(|(protocol, port)| key(&[&[number(*protocol)], &port.to_be_bytes()]));
     let shared = shared.map(|port| (port, Value::None)).collect();
     let mut found = BTreeMap::from([
-        ("node_id".to_owned(), map(kind::ETHER, 6, (kind::MARK, 4), sets.zones.clone())),
-        ("zone_mark".to_owned(), map(kind::MARK, 4, (kind::MARK, 4), sets.marks.clone())),
+        ("node_id".to_owned(), noted(&[Part::Mac], &[Part::Zone], zones)),
+        ("zone_mark".to_owned(), noted(&[Part::Zone], &[Part::Mark], marks)),
         ("encrypted".to_owned(), vnis(&sets.encrypted)),
         ("plain".to_owned(), vnis(&sets.plain)),
         ("shared".to_owned(), set(kind::concatenation(&[kind::PROTOCOL, kind::SERVICE]), 8, shared)),
-        ("outside".to_owned(), set(kind::INTERFACE, 16, outside.collect())),
+        ("outside".to_owned(), noted(&[Part::Interface], &[], set(kind::INTERFACE, 16, outside.collect()))),
     ]);
     for version in Version::BOTH {
         found.extend(versioned_maps(version, sets).map(|(name, set)| (of(version, name), set)));

@@ -1,8 +1,8 @@
 //! Sends replies of connections that arrived through another node back to that node.
 //!
-//! The mark of a reply contains the number of the node. If the kernel can modify outgoing frames (Linux 5.16 or newer),
-//! a single route is enough, and the destination of the frame is replaced with the node. Otherwise, there is a routing
-//! rule and a route for each node.
+//! The mark of a reply contains the number of the node. There is a routing rule and a route for each node. In a large
+//! cluster, a single route is enough if the kernel can modify outgoing frames (Linux 5.16 or newer): an egress chain then
+//! replaces the destination of the frame with the node.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,15 +14,24 @@ use rswarm_types::network::{Addresses, SubnetBlock};
 use super::View;
 use super::host::{reachable, route};
 use super::nodes::Nodes;
-use super::rules::{HOOK_POSTROUTING, MARK, MARK_MASK, PRIORITY_FILTER, base, kind, map, rule};
+use super::rules::{HOOK_POSTROUTING, MARK, MARK_MASK, PRIORITY_FILTER, base, kind, map, noted, rule};
 use crate::model::ruleset::{ChainKind, Elements, Table};
 use crate::model::{Mac, Namespace, RoutingRule, Version, names};
+use crate::nfnl::notation::Part;
 
 /// Routing table for replies without a rule for their node.
 const TABLE: u32 = 4096;
 const HOOK_NETDEV_EGRESS: u32 = 1;
 /// A priority after those of other programs, so that the chain runs last.
 const PRIORITY_LAST: i32 = i32::MAX - 1;
+
+/// Maximum number of nodes that get a routing rule although the kernel has an egress hook. Each lookup of a route passes
+/// all rules. But an egress chain names our device, so before Linux 6.16, a saved firewall with it fails at boot.
+const RULED_NODES_MAX: usize = 16;
+
+fn uses_egress_chain(view: &View<'_>) -> bool {
+    view.facts.has_egress_hook && view.assignments.peers.len() > RULED_NODES_MAX
+}
 
 /// Priorities of our routing rules, which must come before those of all other programs. If a program adds a rule
 /// without a priority, the kernel inserts it before all existing ones, and our rules then get lower numbers.
@@ -44,7 +53,7 @@ impl Priorities {
     }
 }
 
-/// Adds the routing rules and routes for replies. If the kernel can modify outgoing frames, this includes the table
+/// Adds the routing rules and routes for replies. This may include the table
 /// that selects the node for each frame. `own` is the address of this node on the ingress network.
 pub(super) fn add(view: &View<'_>, nodes: &Nodes, network: &AssignedNetwork, own: Addresses, host: &mut Namespace) {
     let priorities = Priorities::of(view);
@@ -69,12 +78,12 @@ pub(super) fn add(view: &View<'_>, nodes: &Nodes, network: &AssignedNetwork, own
             }
         }
     }
-    if view.facts.has_egress_hook {
+    if uses_egress_chain(view) {
         host.tables.insert(names::return_table(), Arc::new(egress(nodes.macs.clone())));
     }
     // Nodes at other sites are behind another device, so they always need their own rule.
     let near =
-        view.assignments.peers.iter().take_while(|_| !view.facts.has_egress_hook).filter(|peer| view.is_other(peer));
+        view.assignments.peers.iter().take_while(|_| !uses_egress_chain(view)).filter(|peer| view.is_other(peer));
     for peer in near.chain(view.assignments.far_peers()).filter(|peer| view.is_on_mesh(peer)) {
         let mark = MARK | u32::from(peer.number);
         for address in reachable(view, peer.ingress).iter() {
@@ -112,12 +121,12 @@ fn return_address(network: &AssignedNetwork, version: Version) -> Option<IpAddr>
 
 /// Adds a rule to the host's table that runs last, because other programs may have changed the mark of a reply.
 ///
-/// If the kernel can modify outgoing frames, our mark selects the node, so the rule sets it again. Otherwise, the rule
+/// With an egress chain, our mark selects the node, so the rule sets it again. Otherwise, the rule
 /// removes the mark, which could affect the routing of the VXLAN packets that carry the replies.
 pub(super) fn add_to_table(view: &View<'_>, table: &mut Table) {
     let back = rule().output_is(names::INGRESS);
     let far = view.assignments.node.has_sites.then(|| rule().output_is(names::SITE_LINK).set_mark(0).rule());
-    let rule = match view.facts.has_egress_hook {
+    let rule = match uses_egress_chain(view) {
         true => back.is_reply().has_zone().set_mark_by_zone("zone_mark").rule(),
         false => back.set_mark(0).rule(),
     };
@@ -130,7 +139,7 @@ pub(super) fn add_to_table(view: &View<'_>, table: &mut Table) {
 /// Returns the netdev table that sends the frames of replies to the node through which the connection arrived. `macs` maps
 /// the marks to the nodes' MAC addresses.
 pub fn egress(macs: Elements) -> Table {
-    let node_mac = map(kind::MARK, 4, (kind::ETHER, 6), macs);
+    let node_mac = noted(&[Part::Mark], &[Part::Mac], map(kind::MARK, 4, (kind::ETHER, 6), macs));
     // Remove the mark, which could affect the routing of the VXLAN packets that carry the replies, or the rules of
     // other programs.
     let rules = vec![

@@ -103,7 +103,7 @@ pub fn has_same_frame(want: &Table, is: &Table) -> bool {
     let shapes = |table: &Table| -> BTreeMap<String, _> {
         let stays = |name: &String| want.sets.contains_key(name) && is.sets.contains_key(name);
         let fixed = table.sets.iter().filter(|(name, _)| !name.starts_with(names::CLIENTS_PREFIX) || stays(name));
-        fixed.map(|(name, set)| (name.clone(), set.shape)).collect()
+        fixed.map(|(name, set)| (name.clone(), set.shape.clone())).collect()
     };
     let hooks = |table: &Table| -> BTreeMap<String, _> {
         let based = table.chains.iter().filter(|(_, c)| c.hook.is_some());

@@ -142,7 +142,7 @@ pub enum Value {
 pub type Elements = OrdMap<Vec<u8>, Value>;
 
 /// Key and value types of a set. The type numbers are only used by `nft` for its output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SetShape {
     pub key_type: u32,
     pub key_bytes: u32,
@@ -151,6 +151,8 @@ pub struct SetShape {
     /// Whether rules add the elements while packets are processed. Such elements have no desired state and are not
     /// read.
     pub is_filled_by_kernel: bool,
+    /// See [`crate::nfnl::notation`]; empty = none.
+    pub notes: Vec<u8>,
 }
 
 impl SetShape {

@@ -124,6 +124,7 @@ fn set_shape(attributes: &[u8]) -> SetShape {
         key_bytes: number(attributes, 5).unwrap_or(0),
         value: value.filter(|_| flags & SetShape::IS_MAP != 0),
         is_filled_by_kernel: flags & SetShape::IS_FILLED_BY_RULES != 0,
+        notes: attribute(attributes, 13).unwrap_or_default().to_vec(),
     }
 }
 

@@ -41,12 +41,12 @@ const BASE_NETWORK: u32 = 1;
 const BASE_TRANSPORT: u32 = 2;
 
 const META_PROTOCOL: u32 = 1;
-const META_MARK: u32 = 3;
-const META_IIFNAME: u32 = 6;
+pub(super) const META_MARK: u32 = 3;
+pub(super) const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const META_IIFTYPE: u32 = 8;
 const META_NFPROTO: u32 = 15;
-const META_L4PROTO: u32 = 16;
+pub(super) const META_L4PROTO: u32 = 16;
 const META_PKTTYPE: u32 = 19;
 
 const PACKET_HOST: u8 = 0;
@@ -55,10 +55,10 @@ const PACKET_OTHERHOST: u8 = 3;
 const CT_STATE: u32 = 0;
 const CT_DIRECTION: u32 = 1;
 const CT_STATUS: u32 = 2;
-const CT_ZONE: u32 = 17;
+pub(super) const CT_ZONE: u32 = 17;
 const CT_DST_IP: u32 = 20;
 const CT_DST_IP6: u32 = 22;
-const CT_ORIGINAL: u8 = 0;
+pub(super) const CT_ORIGINAL: u8 = 0;
 const CT_REPLY: u8 = 1;
 
 const CMP_EQUAL: u32 = 0;
@@ -259,6 +259,11 @@ impl Expressions {
         self.meta(META_NFPROTO, 0).equals(&[protocol_number(version)])
     }
 
+    /// Without this condition, `nft` prints a MAC address as raw bits, and cannot read the rule back.
+    fn is_ethernet(self) -> Self {
+        self.meta(META_IIFTYPE, 0).equals(&ARPHRD_ETHER.to_ne_bytes())
+    }
+
     /// Matches the protocol of an Ethernet frame, for bridges.
     pub fn holds(self, protocol: u16) -> Self {
         self.meta(META_PROTOCOL, 0).equals(&protocol.to_be_bytes())
@@ -352,7 +357,7 @@ impl Expressions {
 
     /// Matches if the combination of source MAC and IP address is not in the set.
     pub fn sender_not_in_set(self, version: Version, set: &str) -> Self {
-        self.is_version(version).payload(BASE_LINK, 6, 6, 0).source(version, 2).look_up_missing(set)
+        self.is_version(version).is_ethernet().payload(BASE_LINK, 6, 6, 0).source(version, 2).look_up_missing(set)
     }
 
     /// Matches if the combination of input interface, source MAC and IP address is in the set, for bridges.
@@ -586,13 +591,9 @@ impl Expressions {
 
     /// Sets the zone of the original direction to map(source MAC).
     pub fn set_zone_by_source_mac(self, map: &str) -> Self {
-        self.meta(META_IIFTYPE, 0)
-            .equals(&ARPHRD_ETHER.to_ne_bytes())
-            .payload(BASE_LINK, 6, 6, 0)
-            .look_up(map, Some(register(0)))
-            .add("ct", |a| {
-                a.be32(2, CT_ZONE).bytes(3, &[CT_ORIGINAL]).be32(4, register(0));
-            })
+        self.is_ethernet().payload(BASE_LINK, 6, 6, 0).look_up(map, Some(register(0))).add("ct", |a| {
+            a.be32(2, CT_ZONE).bytes(3, &[CT_ORIGINAL]).be32(4, register(0));
+        })
     }
 
     /// Sets the destination MAC to map(mark).

@@ -7,6 +7,7 @@ pub mod dump;
 pub mod expression;
 pub mod foreign;
 pub mod foreign_rule;
+pub mod notation;
 pub mod transaction;
 
 use crate::netlink::Message;

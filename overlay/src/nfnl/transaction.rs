@@ -238,6 +238,9 @@ fn add_set(table: &TableName, name: &str, set: &Set, number: u32, to: &mut Vec<M
             });
         }
         w.be32(10, number);
+        if !shape.notes.is_empty() {
+            w.bytes(13, &shape.notes);
+        }
     }));
 }
 

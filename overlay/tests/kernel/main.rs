@@ -20,6 +20,7 @@ mod local;
 mod narrow;
 mod older;
 mod routing;
+mod saved;
 mod sctp;
 mod self_managed;
 #[path = "../../netd/tests/tunnel/sniffer.rs"]
@@ -48,6 +49,17 @@ fn hosts_with_fast_path(has_it: &[bool]) -> (Vec<Host>, Cluster) {
     let hosts: Vec<_> = has_it.iter().enumerate().map(|(index, has_it)| Host::new(index, *has_it)).collect();
     let addresses: Vec<_> = hosts.iter().map(|host| host.address().into()).collect();
     (hosts, Cluster::new(&addresses))
+}
+
+/// Returns hosts in a cluster that is large enough for an egress chain. Its other nodes do not exist.
+fn hosts_among_many(count: usize) -> (Vec<Host>, Cluster) {
+    let (hosts, _) = hosts(count);
+    let absent = (200..217).map(|last| {
+        let [a, b, c, _] = hosts[0].address().octets();
+        IpAddr::from([a, b, c, last])
+    });
+    let cluster = Cluster::new(&Vec::from_iter(hosts.iter().map(|host| host.address().into()).chain(absent)));
+    (hosts, cluster)
 }
 
 /// Adds a service on one network, with port 80 published as 8080 and a task on each of these nodes.

@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
-use crate::lab::{CLIENT, CLIENT_V6, Server, alone, checked, connect_from, converge_all, echoes, get, sh_in};
-use crate::{hosts, web};
+use crate::lab::{
+    CLIENT, CLIENT_V6, Server, alone, checked, connect_from, converge_all, echoes, get, has_kernel, sh_in,
+};
+use crate::{hosts_among_many, web};
 
 #[test]
 fn replies_find_their_way_back_without_an_egress_hook() {
@@ -19,12 +21,22 @@ fn replies_find_their_way_back_without_an_egress_hook() {
         assert!(status.success());
         return;
     }
-    alone(NAME, || {
-        let (hosts, mut cluster) = hosts(3);
+    replies_in_a_large_cluster(NAME, "");
+}
+
+#[test]
+fn replies_find_their_way_back_through_an_egress_chain() {
+    let tables = if has_kernel(5, 16) { "table netdev rswarm\n" } else { "" };
+    replies_in_a_large_cluster("older::replies_find_their_way_back_through_an_egress_chain", tables);
+}
+
+fn replies_in_a_large_cluster(name: &str, netdev_tables: &str) {
+    alone(name, || {
+        let (hosts, mut cluster) = hosts_among_many(3);
         let (_, _, tasks) = web(&mut cluster, &[0]);
         converge_all(&hosts, &cluster);
         let _one = Server::start(&hosts[0].sandbox(tasks[0]), "one", 80);
-        assert_eq!(sh_in(&hosts[0].namespace, "nft list tables netdev"), "", "there is an egress hook");
+        assert_eq!(sh_in(&hosts[0].namespace, "nft list tables netdev"), netdev_tables);
         for host in &hosts {
             assert_eq!(get(None, &format!("{}:8080", host.address())), format!("one {CLIENT}"));
             assert_eq!(get(None, &format!("[{}]:8080", host.address_v6())), format!("one {CLIENT_V6}"));
@@ -36,6 +48,11 @@ fn replies_find_their_way_back_without_an_egress_hook() {
         for _ in 0..2 {
             assert!(both.iter_mut().all(|stream| echoes(stream).unwrap()));
         }
+        // Connections continue when the cluster becomes small.
+        cluster.peers.truncate(4);
+        converge_all(&hosts, &cluster);
+        assert_eq!(sh_in(&hosts[0].namespace, "nft list tables netdev"), "");
+        assert!(both.iter_mut().all(|stream| echoes(stream).unwrap()));
         // The rule of a removed node is deleted.
         let rules = || sh_in(&hosts[0].namespace, "ip rule; ip -6 rule").matches("rswarm_gw").count();
         let before = rules();
@@ -49,7 +66,7 @@ fn replies_find_their_way_back_without_an_egress_hook() {
 #[test]
 fn replies_find_their_way_back_when_the_mesh_gets_another_interface() {
     alone("older::replies_find_their_way_back_when_the_mesh_gets_another_interface", || {
-        let (hosts, mut cluster) = hosts(2);
+        let (hosts, mut cluster) = hosts_among_many(2);
         let (_, _, tasks) = web(&mut cluster, &[0]);
         converge_all(&hosts, &cluster);
         let _one = Server::start(&hosts[0].sandbox(tasks[0]), "one", 80);
