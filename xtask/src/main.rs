@@ -117,7 +117,7 @@ cargo xtask COMMAND
                       processor [default: this machine's], and their checksums; --program
                       packages an existing binary [default folder: target/packages]
   vagrant             check the folder vagrant/ without starting a machine
-  release-check [--program FILE] [rustdoc|arm64|macos|install|upgrade|lab]…
+  release-check [--program FILE] [rustdoc|arm64|macos|install|upgrade|takeover|lab]…
                       check the libraries' documentation, run check-arm64 and check-macos,
                       build the packages, install and upgrade the .deb in a Debian 13 machine
                       with systemd and Docker, and run all tests of the lab with its program

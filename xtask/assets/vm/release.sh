@@ -97,13 +97,17 @@ ports_have_their_owners() {
 # The first `docker` command then starts it through its socket.
 let_docker_start_late() { systemctl disable docker.service; }
 
-dockers_containers_are_closed() {
-    local address
-    address=$(docker inspect --format '{{.NetworkSettings.IPAddress}}' private)
+add_a_neighbour() {
     ip netns add neighbour
     ip link add lan up type veth peer eth0 netns neighbour
     ip address add 192.0.2.1/24 dev lan
     printf 'address add 192.0.2.2/24 dev eth0\nlink set eth0 up\nroute add default via 192.0.2.1\n' | ip -n neighbour -batch -
+}
+
+dockers_containers_are_closed() {
+    local address
+    address=$(docker inspect --format '{{.NetworkSettings.IPAddress}}' private)
+    add_a_neighbour
     soon get "$address"
     soon prints hello ip netns exec neighbour curl --silent --max-time 10 192.0.2.1:8081
     prints "" ip netns exec neighbour curl --silent --max-time 10 "$address"
@@ -194,6 +198,125 @@ purge_the_package() {
     soon only_data_is_left
     test ! -e /etc/rswarm
 }
+
+# A unit starts the project, and takes it down at shutdown. The writer notes each row that PostgreSQL has confirmed.
+run_a_project_under_docker() {
+    docker load --input "$images/busybox.tar"
+    local postgres
+    postgres=$(docker load --quiet --input "$images/postgres.tar" | sed -n 's/^Loaded image: //p' | head -n 1)
+    mkdir -p /srv/shop/notes
+    cd /srv/shop
+    cat > compose.yml <<FILE
+services:
+  db:
+    image: $postgres
+    restart: unless-stopped
+    environment: {POSTGRES_HOST_AUTH_METHOD: trust}
+    volumes: ["rows:/var/lib/postgresql/data"]
+    ports: ["5432:5432"]
+  writer:
+    image: $postgres
+    restart: unless-stopped
+    stop_signal: SIGKILL
+    entrypoint: [sh, -c, 'while sleep 2; do psql -qtA -h db -U postgres -f /notes/add.sql >> /notes/confirmed; done']
+    volumes: ["./notes:/notes"]
+  web:
+    image: busybox:1.35
+    restart: unless-stopped
+    stop_signal: SIGKILL
+    hostname: web
+    command: httpd -f -p 80 -h /www
+    ports: ["8080:80"]
+volumes: {rows: {}}
+FILE
+    echo 'create table if not exists rows (n serial); insert into rows default values returning n;' > notes/add.sql
+    cat > /etc/systemd/system/shop.service <<'UNIT'
+[Unit]
+Wants=docker.service
+After=docker.service
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+WorkingDirectory=/srv/shop
+ExecStart=/usr/bin/docker compose up -d
+ExecStop=/usr/bin/docker compose down
+[Install]
+WantedBy=multi-user.target
+UNIT
+    systemctl enable --now shop
+    add_a_neighbour
+    soon test -s notes/confirmed
+    neighbour_reaches 5432
+    iptables -I DOCKER-USER -i lan -p tcp --dport 5432 -j DROP
+    only_the_web_port_is_open
+}
+
+neighbour_reaches() { ip netns exec neighbour timeout 10 bash -c ": < /dev/tcp/192.0.2.1/$1"; }
+
+only_the_web_port_is_open() {
+    soon neighbour_reaches 8080
+    soon bash -c ': < /dev/tcp/127.0.0.1/5432'
+    if neighbour_reaches 5432; then false; fi
+}
+
+# refuses TEXT COMMAND...: the command must fail, and say this text.
+refuses() {
+    if "${@:2}" > /root/said 2>&1; then false; fi
+    grep "$1" /root/said || { cat /root/said; false; }
+}
+
+the_takeover_names_its_obstacles() {
+    systemd-run --unit attached --working-directory /srv/shop --property Restart=always --property KillSignal=KILL \
+        /usr/bin/docker compose up
+    refuses 'unit attached.service would start project shop in Docker again' rswarm takeover --yes
+    systemctl stop attached
+    refuses 'open to everyone: 5432 of shop_db' rswarm takeover --yes
+    grep "Unit shop.service calls Docker's Compose" /root/said
+}
+
+take_over_and_remove_docker() {
+    rswarm takeover --yes --port-allow 8080=any --port-allow 5432=none
+    rswarm compose link
+    every_row_is_there
+    only_the_web_port_is_open
+    apt-get purge --yes docker.io docker-compose
+    rm -rf /var/lib/docker
+    # At shutdown, the unit takes the project down. At boot, it starts before the daemon.
+    mkdir -p /etc/systemd/system/{shop,rswarm}.service.d
+    printf '[Unit]\nAfter=rswarm.service\n' > /etc/systemd/system/shop.service.d/order.conf
+    printf '[Service]\nExecStartPre=sleep 15\n' > /etc/systemd/system/rswarm.service.d/late.conf
+    systemctl daemon-reload
+    rm /etc/systemd/system/shop.service.d/order.conf
+}
+
+has_more_rows_than() { [ "$(wc -l < /srv/shop/notes/confirmed)" -gt "$1" ]; }
+
+every_row_is_there() {
+    soon has_more_rows_than "$(wc -l < /srv/shop/notes/confirmed)"
+    sort /srv/shop/notes/confirmed > /root/confirmed
+    rswarm exec shop_db psql -tA -U postgres -c 'select n from rows' | sort > /root/stored
+    prints "" comm -23 /root/confirmed /root/stored
+}
+
+the_project_is_back() {
+    prints active systemctl is-active shop
+    every_row_is_there
+    add_a_neighbour
+    only_the_web_port_is_open
+}
+
+save_the_firewall_and_stop_the_unit_last() {
+    nft 'add table inet office; add chain inet office input { type filter hook input priority 0; }'
+    nft add rule inet office input tcp dport 9999 drop
+    nft list ruleset > /etc/nftables.conf
+    systemctl enable nftables
+    prints 0 grep -c firewall-unloadable <(rswarm doctor 2>&1)
+    printf '[Unit]\nBefore=rswarm.service rswarm-shutdown.service\n' > /etc/systemd/system/shop.service.d/order.conf
+    systemctl daemon-reload
+    rm /etc/systemd/system/shop.service.d/order.conf
+}
+
+the_saved_firewall_is_loaded() { nft list table inet office | grep 'tcp dport 9999 drop'; }
 
 # The caller shows only the standard error of a failed step, and commands such as `doctor` print their reasons as output.
 "$step" >&2

@@ -48,11 +48,24 @@ pub const UPGRADE: Story = &[
     "purge_the_package",
 ];
 
+pub const TAKEOVER: Story = &[
+    "install_the_package",
+    "run_a_project_under_docker",
+    "the_takeover_names_its_obstacles",
+    "take_over_and_remove_docker",
+    REBOOT,
+    "the_project_is_back",
+    "save_the_firewall_and_stop_the_unit_last",
+    REBOOT,
+    "the_project_is_back",
+    "the_saved_firewall_is_loaded",
+];
+
 const SIZE: Size = Size { memory_mib: 2048, cpus: 1, counts_instructions: false };
 const RELEASE: &str = "trixie";
 const KERNEL: &str = "6.12";
 const PACKAGES: &str = "apt,systemd,systemd-sysv,dbus,kmod,mount,apparmor,linux-sysctl-defaults,docker.io,docker-cli,\
-                        iptables,nftables,iproute2,procps,curl,ca-certificates";
+                        docker-compose,iptables,nftables,iproute2,procps,curl,ca-certificates";
 /// Maximum time for one step, in seconds.
 const STEP_TIMEOUT_S: &str = "900";
 

@@ -15,7 +15,7 @@ use crate::prove::release;
 use crate::rights::Rights;
 use crate::{Result, client, cross, docs, package, sh, test};
 
-const PARTS: [&str; 6] = ["rustdoc", "arm64", "macos", "install", "upgrade", "lab"];
+const PARTS: [&str; 7] = ["rustdoc", "arm64", "macos", "install", "upgrade", "takeover", "lab"];
 
 /// The files of one version for this machine's processor.
 struct Packages {
@@ -73,6 +73,7 @@ fn check_packages(parts: &[&str], package_options: &[&str]) -> Result<ExitCode> 
         match *part {
             "install" => in_machine(part, machine::INSTALL, &new, &new)?,
             "upgrade" => in_machine(part, machine::UPGRADE, &new, &old()?)?,
+            "takeover" => in_machine(part, machine::TAKEOVER, &new, &new)?,
             _ => in_lab(&new, &old()?)?,
         }
     }
