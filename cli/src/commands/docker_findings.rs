@@ -13,16 +13,17 @@ use super::docker_state::{Container, Docker, State};
 use super::stack::home::{PROJECT_LABEL, local_node};
 use super::{default_clients, services};
 use crate::client::Client;
-use crate::errors::Result;
+use crate::errors::{Error, Result};
 use crate::output::note;
 use crate::view::ServiceView;
 
 /// Returns warnings, and never fails its command. `known` are all services, if the caller has them.
 pub async fn all(client: &Client, known: Option<&[ServiceView]>) -> Vec<pb::Finding> {
-    let found = find(client, known).await;
-    found
-        .inspect_err(|error| note(&format!("warning: cannot compare this host's Docker: {error}\n")))
-        .unwrap_or_default()
+    find(client, known).await.inspect_err(warn).unwrap_or_default()
+}
+
+fn warn(error: &Error) {
+    note(&format!("warning: cannot compare this host's Docker: {error}\n"));
 }
 
 async fn find(client: &Client, known: Option<&[ServiceView]>) -> Result<Vec<pb::Finding>> {
@@ -30,7 +31,7 @@ async fn find(client: &Client, known: Option<&[ServiceView]>) -> Result<Vec<pb::
     let read = if known.is_none() { services(client).await? } else { Vec::new() };
     let running = Vec::from_iter(known.unwrap_or(&read).iter().filter(|view| !view.service.is_stopped()));
     let mut found = copies(&running).await;
-    found.extend(unfiltered_ports(client, &running).await?);
+    found.extend(unfiltered_ports(client, &running).await.inspect_err(warn).unwrap_or_default());
     Ok(found.into_iter().map(|finding| pb::Finding { nodes: vec![node.hostname.clone()], ..finding }).collect())
 }
 
@@ -68,11 +69,11 @@ async fn unfiltered_ports(client: &Client, running: &[&ServiceView]) -> Result<V
             .filter(|port| view.service.spec.endpoint.access.list(*port, &[]).is_empty())
             .collect()
     };
-    if running.iter().all(|view| without_list(view).is_empty()) {
+    // Only root can read the rules.
+    if !rustix::process::geteuid().is_root() || running.iter().all(|view| without_list(view).is_empty()) {
         return Ok(Vec::new());
     }
-    // Only root can read the rules.
-    let tables = Table::read_both().await.unwrap_or_default();
+    let tables = Table::read_both().await?;
     let mut rules =
         tables.iter().filter(|table| !table.filters_ours()).flat_map(|table| table.drops(USER_CHAIN, &[]).closing);
     let Some(rule) = rules.next() else { return Ok(Vec::new()) };

@@ -30,7 +30,8 @@ pub async fn systemctl(verb: &[&str], units: &[String]) -> Result<String> {
     }
 }
 
-/// Returns whether systemd is starting rswarm's daemon, or is about to.
+/// Returns whether systemd is starting rswarm's daemon, or is about to. If systemd does not answer, the caller reports
+/// the missing daemon at once.
 pub async fn starts_rswarm() -> bool {
     let jobs = systemctl(&["list-jobs", "--no-legend"], &["rswarm.service".into()]).await.unwrap_or_default();
     jobs.split_whitespace().any(|word| word == "start" || word == "restart")

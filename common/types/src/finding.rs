@@ -108,6 +108,9 @@ codes! {
     PortUnfiltered = "port-unfiltered":
         "a port has no list, and the host has rules in `DOCKER-USER` that it can bypass; only root on that host \
          sees this";
+    FirewallUnloadable = "firewall-unloadable":
+        "a [saved firewall](../guides/networks.md#ports-between-nodes) has tables of rswarm that `nft` cannot load; only root on \
+         that host sees this";
     PortSiteUnknown = "port-site-unknown":
         "no node is at the sites that a service's `--port-site` names";
     PortTaken = "port-taken":

@@ -5,12 +5,13 @@ use std::io::IsTerminal as _;
 use rswarm_api::pb;
 use rswarm_api::pb::diagnose_progress::Progress;
 
+use super::saved_firewall;
 use crate::args::Doctor;
 use crate::client::{Client, reference};
 use crate::commands::docker_findings;
 use crate::errors::{Error, Result};
 use crate::inspect;
-use crate::output::{draw, out};
+use crate::output::{draw, note, out};
 use crate::patience::waits_for;
 use crate::render;
 use crate::view::NodeView;
@@ -32,7 +33,8 @@ pub async fn run(client: &Client, args: &Doctor) -> Result<()> {
         draw(render::doctor::PROGRESS_END);
     }
     let mut diagnosis = diagnosis?;
-    for finding in docker_findings::all(client, None).await {
+    let saved = saved_firewall::findings(client).await.inspect_err(|error| note(&format!("warning: {error}\n")));
+    for finding in docker_findings::all(client, None).await.into_iter().chain(saved.unwrap_or_default()) {
         diagnosis.checks.iter_mut().filter(|check| check.name == finding.check).for_each(|check| check.warnings += 1);
         diagnosis.findings.push(finding);
     }

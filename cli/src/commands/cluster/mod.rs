@@ -4,6 +4,7 @@ pub(super) mod autolock;
 pub(super) mod backup;
 pub(super) mod doctor;
 pub(super) mod root;
+mod saved_firewall;
 pub(super) mod status;
 
 use std::io::IsTerminal as _;

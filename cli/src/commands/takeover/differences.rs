@@ -10,6 +10,7 @@ use rswarm_types::spec::{DOCKER_SOCKETS, Mount, MountKind, PortConfig, ServiceSp
 use serde_json::Value;
 
 use super::docker::{Container, Docker};
+use super::projects::is_named_by_build;
 use crate::commands::docker_project::is_same_file;
 use crate::commands::docker_state::{Mounted, items, text};
 
@@ -36,9 +37,11 @@ fn settings(stack: &Stack, spec: &ServiceSpec, container: &Container, of_image: 
     let (own, config) = (&spec.task.container, &container.json["Config"]);
     let mut all = BTreeSet::new();
     // Compose gives an image that it builds another name, and may record an image's id in place of its name.
-    let is_built = stack.builds.iter().any(|build| build.service == spec.name && !build.has_own_image);
     let image = text(&config["Image"]);
-    if !is_built && !image.starts_with("sha256:") && ImageName::of(image) != ImageName::of(&own.image) {
+    if !is_named_by_build(stack, spec)
+        && !image.starts_with("sha256:")
+        && ImageName::of(image) != ImageName::of(&own.image)
+    {
         all.insert(format!("image ({image})"));
     }
 

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::commands::docker_call::{ANSWER_WAIT, call, get, post};
-use crate::commands::docker_firewall::Table;
 use crate::commands::docker_state::{self, Origin, State, items, text};
 use crate::errors::{Error, Result};
 use crate::host::Host;
@@ -17,6 +16,8 @@ use crate::patience::waits_for;
 
 /// Docker's grace period for a container that names none, in seconds.
 const DEFAULT_GRACE_S: u64 = 10;
+/// Docker takes a container that it has restarted for a crashing one, until it has run for this time.
+const RECOVERS_AFTER: jiff::SignedDuration = jiff::SignedDuration::from_secs(10);
 
 /// The containers, volumes and settings of this host's Docker.
 pub struct Docker {
@@ -26,9 +27,6 @@ pub struct Docker {
     /// The answers of `volume inspect`, by name.
     pub volumes: BTreeMap<String, Value>,
     pub networks: BTreeMap<String, Value>,
-    pub firewall: Vec<Table>,
-    /// Docker forwards its ports with iptables. Otherwise, a proxy on the host accepts their connections.
-    pub has_iptables: bool,
 }
 
 pub struct Container {
@@ -60,8 +58,11 @@ impl Container {
     /// Says what is wrong with a container that should run.
     pub fn ailment(&self) -> Option<&'static str> {
         let state = &self.json["State"];
+        let started = text(&state["StartedAt"]).parse::<jiff::Timestamp>();
+        let is_young = started.is_ok_and(|at| jiff::Timestamp::now().duration_since(at) < RECOVERS_AFTER);
+        let has_just_crashed = is_young && self.json["RestartCount"].as_u64() > Some(0);
         match self.pid() {
-            Some(_) if state["Restarting"] == true => Some("keeps restarting"),
+            Some(_) if state["Restarting"] == true || has_just_crashed => Some("keeps restarting"),
             Some(_) if state["Health"]["Status"] == "unhealthy" => Some("is unhealthy"),
             _ => None,
         }
@@ -90,8 +91,7 @@ impl Docker {
         let listed = get(&host, "/volumes").await?;
         let by_name = |all: &Value| items(all).iter().map(|own| (text(&own["Name"]).to_owned(), own.clone())).collect();
         let (volumes, networks) = (by_name(&listed["Volumes"]), by_name(&get(&host, "/networks").await?));
-        let (firewall, has_iptables) = (Table::read_both().await?, !docker_state::leaves_iptables_alone());
-        Ok(Self { info: get(&host, "/info").await?, containers, volumes, networks, firewall, has_iptables, host })
+        Ok(Self { info: get(&host, "/info").await?, containers, volumes, networks, host })
     }
 
     pub fn users_of<'a>(&'a self, volume: &'a str) -> impl Iterator<Item = &'a Container> {

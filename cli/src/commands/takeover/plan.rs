@@ -101,7 +101,7 @@ impl Plan {
         if is_in_cluster(node) && node.is_manager {
             (default, has_other_nodes) = (default_clients(client).await?, nodes(client).await?.len() > 1);
         }
-        plan.check_reach(docker, &default, has_other_nodes);
+        plan.check_reach(docker, &default, has_other_nodes).await?;
         plan.check_cluster(client, node).await?;
         Ok(plan)
     }

@@ -288,8 +288,8 @@ async fn add_service(
             spec.name
         ));
     }
-    let is_built = stack.builds.iter().any(|build| build.service == spec.name && !build.has_own_image);
-    let docker_name = if is_built { format!("{}-{key}", stack.name).to_lowercase() } else { own.image.clone() };
+    let docker_name =
+        if is_named_by_build(stack, spec) { format!("{}-{key}", stack.name).to_lowercase() } else { own.image.clone() };
     if containers.is_empty() {
         plan.versions.insert(spec.name.clone(), Image::named(docker, &own.image, &docker_name).await?);
         return Ok(());
@@ -310,6 +310,11 @@ async fn add_service(
         add_container(plan, docker, (stack, spec), container, Slot::Number(number)).await?;
     }
     Ok(())
+}
+
+/// Returns whether a service builds its image, and leaves the image's name to Compose.
+pub fn is_named_by_build(stack: &Stack, spec: &ServiceSpec) -> bool {
+    stack.builds.iter().any(|build| build.service == spec.name && !build.has_own_image)
 }
 
 /// Returns a container's writable volumes and project folders as `SERVICE:/PATH`, unless all of them are empty. Leaves

@@ -4,12 +4,18 @@ use rswarm_types::spec::Clients;
 
 use super::docker::Docker;
 use super::plan::Plan;
-use crate::commands::docker_firewall::USER_CHAIN;
-use crate::commands::docker_state::text;
+use crate::commands::docker_firewall::{Table, USER_CHAIN};
+use crate::commands::docker_state::{leaves_iptables_alone, text};
+use crate::errors::Result;
 
 impl Plan {
     /// `default` is the cluster's list.
-    pub(super) fn check_reach(&mut self, docker: &Docker, default: &[Clients], has_other_nodes: bool) {
+    pub(super) async fn check_reach(
+        &mut self,
+        docker: &Docker,
+        default: &[Clients],
+        has_other_nodes: bool,
+    ) -> Result<()> {
         let mut open = Vec::new();
         for spec in &self.services {
             let mut access = spec.endpoint.access.clone();
@@ -21,9 +27,10 @@ impl Plan {
         }
         let named = docker.networks.values().map(|network| &network["Options"]["com.docker.network.bridge.name"]);
         let bridges: Vec<String> = named.map(|name| text(name).to_owned()).collect();
-        let chain = if docker.has_iptables { USER_CHAIN } else { "INPUT" };
+        // Without iptables, a proxy on the host accepts the connections to Docker's ports.
+        let chain = if leaves_iptables_alone() { "INPUT" } else { USER_CHAIN };
         let mut closing = Vec::new();
-        for drops in docker.firewall.iter().map(|table| table.drops(chain, &bridges)) {
+        for drops in Table::read_both().await?.iter().map(|table| table.drops(chain, &bridges)) {
             let all = drops.closing.iter().chain(&drops.others);
             self.staying.extend(all.map(|rule| format!("- rule \"{rule}\" stays: rswarm's containers can bypass it")));
             closing.extend(drops.closing);
@@ -43,6 +50,7 @@ impl Plan {
                 closing.join("\n         ")
             )),
         }
+        Ok(())
     }
 }
 

@@ -13,6 +13,14 @@ fn stock() -> String {
     format!("compose() {{ {} \"$@\"; }}\n", program.display())
 }
 
+/// Returns a script that runs `command` with a file in `/etc` that only this command sees. `content` prints that file.
+fn with_etc_file(name: &str, content: &str, command: &str) -> String {
+    format!(
+        "own=$(mktemp -d -p /run); mkdir -p $(dirname $own/{name}); {content} >$own/{name}
+         unshare --mount sh -ec \"mount -n -t overlay -o lowerdir=$own:/etc etc /etc; {command}\""
+    )
+}
+
 #[test]
 fn projects_and_a_swarm_move_in_and_back_with_their_data() {
     let cluster = Cluster::new(1, 0);
@@ -32,6 +40,16 @@ fn projects_and_a_swarm_move_in_and_back_with_their_data() {
     shop.refuses("echo n | rswarm takeover", "nothing was changed");
     let failing = "cp compose.yml good.yml; sed -i 's/restart: always/&, healthcheck: {test: [CMD, nope], interval: 100ms}/' compose.yml";
     shop.refuses(&format!("{failing}; rswarm takeover --yes --wait-timeout 2s"), "the takeover was undone");
+    shop.says(&format!("docker exec shop-web-1 {read}"), "one\none\none");
+    // The service becomes healthy only after a job has started Docker's container again.
+    let waiting = "sed -i 's/CMD, nope/CMD, ls, \\/files\\/again/; s/100ms/&, start_period: 1h/' compose.yml";
+    let job = "until rswarm exec shop_web true; do sleep 0.2; done; docker start shop-web-1; touch files/again";
+    shop.refuses(
+        &format!("{waiting}; ({job}) >/dev/null 2>&1 & rswarm takeover --yes"),
+        "Docker runs shop-web-1 again",
+    );
+    assert_eq!(shop.says("rswarm compose ps -q; docker stop shop-web-1 >/dev/null", ""), "");
+    shop.says("rswarm takeover --undo --yes", "Docker runs project shop again");
     shop.says(&format!("mv good.yml compose.yml; docker exec shop-web-1 {read}"), "one\none\none");
 
     let blog = Project::new(&cluster, "blog", "volumes: ['posts:/posts']", "volumes: {posts: {}}");
@@ -104,6 +122,10 @@ fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
         assert_eq!(plan.lines().filter(is_named).count(), 1, "{object} in {plan}");
     }
 
+    // Without Docker's own rules, its ports pass the chain INPUT.
+    old.says("iptables -I INPUT -p tcp --dport 5432 -j DROP; rswarm takeover --dry-run", "");
+    let alone = with_etc_file("docker/daemon.json", "echo '{\"iptables\": false}'", "rswarm takeover --dry-run");
+    old.refuses(&alone, "iptables -A INPUT");
     old.says("iptables -I DOCKER-USER -i eth0 -p tcp --dport 5432 -j DROP", "");
     old.refuses("rswarm takeover --yes --port-allow 8081=any", "open to everyone: 8082 of new_web");
     let lists = "--port-allow 8081=any --port-allow 8082=none";
@@ -127,7 +149,11 @@ fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
     let ban = format!("iptables -I DOCKER-USER -s {} -j REJECT", client.address());
     old.says(&format!("{ban}; iptables -I FORWARD -o rswarm_+ -j DOCKER-USER"), "");
     assert_eq!(page(client, 8_081), "");
-    assert!(!old.says("rswarm doctor", "").contains("port-unfiltered"));
+    let saved = "nft list table inet rswarm";
+    let said = old.says(&with_etc_file("nftables.conf", saved, "rswarm doctor"), "");
+    assert!(!said.contains("port-unfiltered") && !said.contains("firewall-unloadable"), "{said}");
+    let older = format!("{saved} | sed 's/typeof @th.*/type 0/'");
+    old.says(&with_etc_file("nftables.conf", &older, "rswarm doctor"), "firewall-unloadable");
     old.says(
         &format!("sed -i s/8081/8083/ compose.yml; {up}; rswarm doctor"),
         "docker-copy: Docker runs a copy of old",
