@@ -339,12 +339,18 @@ fn state_words(standing: &Standing, now: TimestampMs) -> Option<(String, String)
     Some((words.0.into(), words.1))
 }
 
-/// Returns the names of a task's networks: those in its spec, and the routing mesh if the task has an address in it.
+/// Returns whether a network is the routing mesh, and the task's container shows it. As in Compose, a project's container
+/// shows only the networks of its file. A proxy such as Traefik takes any of them, and cannot reach the mesh.
+pub(crate) fn shows_as_mesh(task: &AssignedTask, network: &AssignedNetwork) -> bool {
+    network.ingress && !task.ingress.is_empty() && !task.spec.is_compose()
+}
+
+/// Returns the names of a task's networks: those in its spec, and the routing mesh.
 fn network_names(task: &AssignedTask, networks: &Table<AssignedNetwork>) -> Vec<String> {
     let wanted = |network: &&AssignedNetwork| {
         let id = network.id.to_string();
         let is_named = task.spec.task.networks.iter().any(|wanted| wanted.target == id || is_bridge(wanted, network));
-        is_named || (network.ingress && !task.ingress.is_empty())
+        is_named || shows_as_mesh(task, network)
     };
     let mut names: Vec<String> = networks.iter().filter(wanted).map(|network| network.name.clone()).collect();
     names.order();
@@ -364,7 +370,7 @@ fn places(task: &AssignedTask, networks: &Table<AssignedNetwork>, runs: bool) ->
         addresses: if runs { addresses } else { Addresses::default() },
         wanted,
     };
-    let mesh = networks.iter().find(|network| network.ingress && !task.ingress.is_empty());
+    let mesh = networks.iter().find(|network| shows_as_mesh(task, network));
     let mesh = mesh.map(|network| place(network, task.ingress, NetworkAttachment::default()));
     let named = task.spec.task.networks.iter().filter_map(|wanted| {
         let network = networks.iter().find(|n| wanted.target == n.id.to_string() || is_bridge(wanted, n))?;

@@ -118,7 +118,7 @@ impl Agent {
             Arc::make_mut(&mut host).exposed.clone_from(&task.exposed);
         }
         let mut attachments = task.attachments.clone();
-        let is_mesh = |network: &&AssignedNetwork| network.ingress && !task.ingress.is_empty();
+        let is_mesh = |network: &&AssignedNetwork| crate::view::shows_as_mesh(task, network);
         let networks = self.merged.as_ref().map(|table| &table.networks);
         if let Some(mesh) = networks.and_then(|all| all.iter().find(is_mesh)) {
             let target = mesh.id.to_string();

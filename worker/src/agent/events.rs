@@ -44,8 +44,9 @@ impl Agent {
             (mount.source.clone(), mount.target.clone(), driver.to_owned())
         });
         let wanted = task.spec.task.networks.iter().filter_map(|network| network.target.parse().ok());
-        let mesh = self.merged.iter().flat_map(|table| table.networks.iter()).filter(|network| network.ingress);
-        let networks = wanted.chain(mesh.filter(|_| !task.ingress.is_empty()).map(|mesh| mesh.id)).collect();
+        let mesh = self.merged.iter().flat_map(|table| table.networks.iter());
+        let networks =
+            wanted.chain(mesh.filter(|own| crate::view::shows_as_mesh(task, own)).map(|mesh| mesh.id)).collect();
         ContainerFacts { attributes, volumes: volumes.collect(), networks, ..facts }
     }
 
