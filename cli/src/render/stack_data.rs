@@ -21,11 +21,12 @@ fn record(row: &StackDataRow) -> Object {
         _ if !row.no_backup.is_empty() => format!("no: {}", row.no_backup),
         0 => "none yet".to_owned(),
         _ if row.is_gone => "none: the target has lost its backups".to_owned(),
-        at if row.has_failed => format!("{} (a later one has failed)", ago(TimestampMs(at), now())),
-        at if !row.changed.is_empty() => {
-            format!("{} (inexact: {})", ago(TimestampMs(at), now()), row.changed.join(", "))
+        at => {
+            let inexact =
+                if row.changed.is_empty() { String::new() } else { format!(" (inexact: {})", row.changed.join(", ")) };
+            let failed = if row.has_failed { " (a later one has failed)" } else { "" };
+            format!("{}{inexact}{failed}", ago(TimestampMs(at), now()))
         }
-        at => ago(TimestampMs(at), now()),
     };
     let moves = match row.no_move.as_str() {
         "" => "yes".to_owned(),

@@ -157,7 +157,9 @@ impl List<'_> {
         pb::StackDataRow {
             changed: changed.cloned().collect(),
             is_gone: attempt.is_some_and(|last| last.is_gone),
-            has_failed: attempt.is_some_and(|last| last.snapshot.is_empty()),
+            has_failed: group.zip(attempt).is_some_and(|(group, last)| {
+                last.snapshot.is_empty() && !super::troubles::had_nothing_to_save(state, group, last)
+            }),
             name: self.name(data, path, &volume),
             group: group.map(|group| group.name.clone()).unwrap_or_default(),
             backed_up: last.map_or(0, |last| last.wall.0),

@@ -185,7 +185,7 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
 
 /// Returns whether a save point has found only missing folders, and has taken their last backup. The next attempt counts
 /// as a failure.
-fn had_nothing_to_save(state: &State, group: &VolumeGroup, last: &BackupResult) -> bool {
+pub(super) fn had_nothing_to_save(state: &State, group: &VolumeGroup, last: &BackupResult) -> bool {
     let Some(success) = group.backup.last_success.as_ref().filter(|_| !group.backup.keeps_failing) else {
         return false;
     };
