@@ -7,12 +7,30 @@ use super::docker_call::ANSWER_WAIT;
 use crate::errors::{Error, Result};
 
 /// The chain for an administrator's rules, which forwarded packets pass before those of Docker.
-pub const USER_CHAIN: &str = "DOCKER-USER";
+const USER_CHAIN: &str = "DOCKER-USER";
+/// The comment that `iptables-save` prints in place of a table with rules that only `nft` can show.
+const UNREADABLE: &str = "`filter' is incompatible";
+
+/// Returns the chain in which an administrator closes Docker's ports. Without Docker's own rules, a proxy on the host
+/// accepts their connections.
+pub fn filtering_chain() -> &'static str {
+    if super::docker_state::leaves_iptables_alone() { "INPUT" } else { USER_CHAIN }
+}
+
+/// Returns whether a name, or a pattern that ends with `+`, means a bridge whose name Docker has chosen.
+pub fn is_dockers_bridge(name: &str) -> bool {
+    let is_id = |id: &str| {
+        let digits = id.trim_end_matches('+');
+        (digits.len() == 12 || digits != id) && digits.bytes().all(|c| c.is_ascii_hexdigit())
+    };
+    name.starts_with("docker") || name.strip_prefix("br-").is_some_and(is_id)
+}
 
 /// The table `filter` of one IP version, as `iptables-save` prints it.
 pub struct Table {
     pub program: &'static str,
     lines: Vec<String>,
+    is_unreadable: bool,
 }
 
 /// The rules that drop or reject the packets of a chain.
@@ -35,7 +53,12 @@ impl Table {
             let output = command.env("PATH", path).kill_on_drop(true).output();
             match tokio::time::timeout(ANSWER_WAIT, output).await.map_err(|_| failed("it does not end"))? {
                 Ok(output) if output.status.success() => {
-                    all.push(Self::parse(program, &String::from_utf8_lossy(&output.stdout)));
+                    let saved = String::from_utf8_lossy(&output.stdout);
+                    if saved.lines().any(|line| line.starts_with('#') && line.contains(UNREADABLE)) {
+                        all.push(Self { program, lines: Vec::new(), is_unreadable: true });
+                    } else {
+                        all.push(Self::parse(program, &saved));
+                    }
                 }
                 // The kernel may lack IPv6.
                 Ok(_) if program == "ip6tables" && !std::path::Path::new("/proc/net/if_inet6").exists() => {}
@@ -49,13 +72,16 @@ impl Table {
 
     fn parse(program: &'static str, saved: &str) -> Self {
         let lines = saved.lines().skip_while(|line| *line != "*filter").take_while(|line| *line != "COMMIT");
-        Self { program, lines: lines.map(str::to_owned).collect() }
+        Self { program, lines: lines.map(str::to_owned).collect(), is_unreadable: false }
     }
 
     /// Returns the drops of a chain, and of the chains to which it leads. `bridges` are those of Docker's networks that
     /// have names of their own.
     pub fn drops(&self, chain: &str, bridges: &[String]) -> Drops {
         let mut drops = Drops::default();
+        if self.is_unreadable {
+            drops.closing.push(format!("the table filter of {}, which only nft can show", self.program));
+        }
         if self.lines.iter().any(|line| line.starts_with(&format!(":{chain} DROP "))) {
             drops.closing.push(format!("{} -P {chain} DROP", self.program));
         }
@@ -120,13 +146,7 @@ impl<'a> Rule<'a> {
     }
 
     fn is_outgoing(&self, bridges: &[String]) -> bool {
-        let is_named = |name: &str| bridges.iter().any(|bridge| bridge == name);
-        let is_dockers = |name: &str| {
-            let id = name.strip_prefix("br-").map(|id| id.trim_end_matches('+'));
-            is_named(name)
-                || name.starts_with("docker")
-                || id.is_some_and(|id| id.bytes().all(|c| c.is_ascii_hexdigit()))
-        };
+        let is_dockers = |name: &str| bridges.iter().any(|bridge| bridge == name) || is_dockers_bridge(name);
         self.value(&["-i"]).is_some_and(is_dockers)
             || self.value(&["-o"]).is_some_and(|name| !is_dockers(name) && !name.ends_with('+'))
     }
@@ -147,6 +167,7 @@ mod tests {
     fn a_drop_closes_ports_unless_it_lists_sources_or_is_outgoing() {
         for rule in [
             "-i eth0 -p tcp -m tcp --dport 81 -j DROP",
+            "-i br-100 -p tcp -m tcp --dport 81 -j DROP",
             "! -s 10.0.0.0/8 -i eth0 -j REJECT --reject-with icmp-port-unreachable",
             "-m set ! --match-set office src -j DROP",
             "-i br0 -o dmz0 -j DROP",

@@ -69,7 +69,7 @@ pub async fn objections(client: &Client, arrival: &Arrival<'_>) -> Result<Vec<St
     for spec in arrival.services {
         for volume in arrival.new_volumes(spec, &docker.containers) {
             let data = docker.volumes.get(volume.of_docker).filter(|folder| may_have_data(folder));
-            if data.is_none() && docker.gaps.is_empty()
+            if data.is_none() && (docker.gaps.is_empty() || arrival.is_only_created(spec))
                 || arrival.accepts(spec, volume.target)
                 || !seen.insert(volume.name.clone())
             {
@@ -120,6 +120,12 @@ impl Arrival<'_> {
         self.present.iter().map(|view| &*view.service.spec).find(|old| old.name == spec.name)
     }
 
+    /// Returns whether a service may never have run, as after an interrupted takeover. Its volumes then count as new.
+    fn is_only_created(&self, spec: &ServiceSpec) -> bool {
+        let mut all = self.present.iter().map(|view| &view.service);
+        all.any(|old| old.spec.name == spec.name && old.is_stopped() && old.run_state.restarted.0 == 0)
+    }
+
     fn is_of_service(&self, container: &Container, spec: &ServiceSpec) -> bool {
         container.labels.get(SERVICE_LABEL).is_some_and(|key| key.replace('.', "-") == self.key(spec))
     }
@@ -147,7 +153,8 @@ impl Arrival<'_> {
             self.is_of_service(container, spec) && container.labels.get(ONE_OFF_LABEL).is_none_or(|word| word != "True")
         });
         let of_docker: Vec<_> = twins.flat_map(|twin| &twin.mounts).filter(|mount| !mount.volume.is_empty()).collect();
-        let (deployed, mounts) = (self.deployed(spec), &spec.task.container.mounts);
+        let (deployed, mounts) =
+            (self.deployed(spec).filter(|_| !self.is_only_created(spec)), &spec.task.container.mounts);
         let mut all = Vec::new();
         for mount in mounts.iter().filter(|mount| mount.is_plain_volume()) {
             if deployed.is_none_or(|old| old.named_volumes().all(|old| old.source != mount.source)) {

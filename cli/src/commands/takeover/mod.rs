@@ -19,6 +19,7 @@ mod undo_checks;
 mod units;
 mod volumes;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -30,11 +31,12 @@ use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::spec::ClusterSpec;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::docker::{Container, Docker};
+use self::docker::Docker;
 use self::plan::Plan;
 use self::record::{Record, Records, Step};
 pub use self::volumes::last_change_ns;
 use super::docker_project::docker_at;
+use super::docker_state::{self, State};
 use super::stack::home::{PROJECT_LABEL, local_node};
 use super::{check_nodes, compose};
 use crate::args::service_flags::WaitFlags;
@@ -126,9 +128,13 @@ async fn take_over(client: &Client, records: &mut Records, args: &Takeover) -> R
     }
     // The interrupted takeover says what moves, whatever the flags of this command are.
     let args = &match has_agreed_to {
-        Some(Record { swarm, projects, socket, .. }) => {
-            Takeover { project: if swarm.is_some() { Vec::new() } else { projects }, socket, yes: true, ..args.clone() }
-        }
+        Some(Record { swarm, projects, socket, port_allow, .. }) => Takeover {
+            project: if swarm.is_some() { Vec::new() } else { projects },
+            port_allow: if args.port_allow.is_empty() { port_allow } else { args.port_allow.clone() },
+            socket,
+            yes: true,
+            ..args.clone()
+        },
         None => args.clone(),
     };
     if let Some(done) = records.all.iter().find(|record| record.swarm.is_some()) {
@@ -230,7 +236,9 @@ async fn carry_out(
     for project in late {
         Box::pin(project.create(client, &arriving)).await?;
     }
-    for project in &plan.projects {
+    // A later command takes running services for the sign that all projects have reported their data.
+    let (stopped, running): (Vec<_>, Vec<_>) = plan.projects.iter().partition(|project| project.started.is_empty());
+    for project in stopped.into_iter().chain(running) {
         Box::pin(project.start(client, &arriving, &copied)).await?;
     }
     await_services(client, records, record, args).await?;
@@ -257,20 +265,25 @@ async fn check_no_copy(client: &Client, record: &Record) -> Result<()> {
     if record.swarm.is_some() {
         return Ok(());
     }
-    let docker = Docker::read(&record.socket).await?;
-    let is_copy = |it: &&Container| it.pid().is_some() && record.has_project(it.label(PROJECT_LABEL));
-    let copies = Vec::from_iter(docker.containers.iter().filter(is_copy).map(|it| it.facts.name.as_str()));
+    let mut copies = match Docker::read(&record.socket).await {
+        Ok(docker) => Vec::from_iter(docker.containers.into_iter().map(|it| it.facts)),
+        // dockerd may not have returned after a reboot. Its data folder still shows what runs.
+        Err(_) => docker_state::Docker::on_this_host().await.containers,
+    };
+    let project_of = |it: &docker_state::Container| it.labels.get(PROJECT_LABEL).cloned().unwrap_or_default();
+    copies.retain(|it| matches!(it.state, State::Running { .. }) && record.has_project(&project_of(it)));
     if copies.is_empty() {
         return Ok(());
     }
     // The undo may refuse, and two copies must not go on writing meanwhile.
-    for project in record.projects.iter().map(|name| compose::Project::named(name)) {
+    for name in BTreeSet::from_iter(copies.iter().map(project_of)) {
+        let project = compose::Project::named(&name);
         let services = project.services(client).await?;
         compose::stop_services(client, &project, &Vec::from_iter(&services), &Default::default()).await?;
     }
     Err(Error::Conflict(format!(
         "Docker runs {} again; turn off the unit, cron job or program that starts it",
-        copies.join(", ")
+        Vec::from_iter(copies.into_iter().map(|it| it.name)).join(", ")
     )))
 }
 

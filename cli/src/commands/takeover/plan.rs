@@ -57,11 +57,11 @@ impl Plan {
         let node = node_info(client).await?;
         let mut plan = Self::examine(client, (docker, &node), records, args).await?;
         let is_published = |port| plan.services.iter().any(|spec| spec.endpoint.publishes(port));
-        if let Some(rule) = plan.port_allow.iter().find(|rule| rule.port > 0 && !is_published(rule.port))
-            && plan.problems.is_empty()
-        {
-            plan.problems
-                .push(format!("--port-allow names port {}, which no service of this plan publishes", rule.port));
+        let unused =
+            Vec::from_iter(plan.port_allow.iter().map(|rule| rule.port).filter(|n| *n > 0 && !is_published(*n)));
+        if !unused.is_empty() {
+            plan.notes
+                .push(format!("--port-allow names {}, which no service here publishes.", super::reach::ranges(unused)));
         }
         plan.measure(docker, Path::new(&node.data_dir)).await?;
         plan.list_staying(docker, records);
@@ -76,7 +76,7 @@ impl Plan {
     ) -> Result<Self> {
         let id = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S%.3f").to_string();
         let record = Record { id, socket: args.socket.clone(), docker_root: docker.root(), ..Record::default() };
-        let mut plan = Self { record, ..Self::default() };
+        let mut plan = Self { record: Record { port_allow: args.port_allow.clone(), ..record }, ..Self::default() };
         for text in &args.port_allow {
             plan.port_allow
                 .extend(parse_port_allow(text).map_err(|error| Error::Usage(format!("--port-allow: {error}")))?);
@@ -150,15 +150,16 @@ impl Plan {
         let from = if names.is_empty() { names } else { format!(", from container {names}") };
         self.lines.push(format!("+ service {}{remark}{from}", spec.name));
         self.replaced.extend(containers.iter().map(|it| it.id().to_owned()));
-        self.note_ailing(&spec.name, containers.iter().copied());
+        if let Some(why) = containers.iter().find_map(|it| it.ailment()) {
+            self.note_ailing(&spec.name, why);
+        }
     }
 
     /// Lets nothing wait for a service that is unhealthy or crashes under Docker.
-    fn note_ailing<'a>(&mut self, service: &str, mut containers: impl Iterator<Item = &'a Container>) {
-        if let Some(why) = containers.find_map(Container::ailment) {
+    pub fn note_ailing(&mut self, service: &str, why: &str) {
+        if self.record.ailing.insert(service.to_owned()) {
             self.notes
                 .push(format!("Service {service} {why} under Docker. It moves as it is, and nothing waits for it."));
-            self.record.ailing.insert(service.to_owned());
         }
     }
 

@@ -1,11 +1,11 @@
 //! Keeps a takeover from opening a port that Docker's firewall has closed. It translates no rule.
 
-use rswarm_types::spec::Clients;
+use rswarm_types::spec::{Clients, PortAccess, PortConfig, ServiceSpec};
 
 use super::docker::Docker;
 use super::plan::Plan;
-use crate::commands::docker_firewall::{Table, USER_CHAIN};
-use crate::commands::docker_state::{leaves_iptables_alone, text};
+use crate::commands::docker_firewall::{Table, filtering_chain, is_dockers_bridge};
+use crate::commands::docker_state::text;
 use crate::errors::Result;
 
 impl Plan {
@@ -16,26 +16,23 @@ impl Plan {
         default: &[Clients],
         has_other_nodes: bool,
     ) -> Result<()> {
-        let mut open = Vec::new();
-        for spec in &self.services {
-            let mut access = spec.endpoint.access.clone();
-            access.overrule(&self.port_allow, &spec.endpoint.ports);
-            let ports = spec.endpoint.ports.iter().filter(|port| port.address.is_none_or(|own| !own.is_loopback()));
-            let numbers = ports.map(|port| port.published).filter(|port| access.list(*port, default).is_empty());
-            let numbers = ranges(numbers.collect());
-            open.extend((!numbers.is_empty()).then(|| format!("{numbers} of {}", spec.name)));
-        }
+        self.check_lists_stay(default);
         let named = docker.networks.values().map(|network| &network["Options"]["com.docker.network.bridge.name"]);
         let bridges: Vec<String> = named.map(|name| text(name).to_owned()).collect();
-        // Without iptables, a proxy on the host accepts the connections to Docker's ports.
-        let chain = if leaves_iptables_alone() { "INPUT" } else { USER_CHAIN };
-        let mut closing = Vec::new();
-        for drops in Table::read_both().await?.iter().map(|table| table.drops(chain, &bridges)) {
+        let (tables, mut closing) = (Table::read_both().await?, Vec::new());
+        for drops in tables.iter().map(|table| table.drops(filtering_chain(), &bridges)) {
             let all = drops.closing.iter().chain(&drops.others);
             self.staying.extend(all.map(|rule| format!("- rule \"{rule}\" stays: rswarm's containers can bypass it")));
             closing.extend(drops.closing);
         }
-        let open = open.join("; ");
+        let mut open = self.without_list(default, |_| true);
+        // For a container without IPv6, a proxy on the host accepts Docker's IPv6 clients.
+        let on_ipv6 = self.without_list(default, |port| port.address.is_none_or(|own| own.is_ipv6()));
+        if closing.is_empty() && !on_ipv6.is_empty() && has_ipv6_clients() {
+            let of_ipv6 = tables.iter().filter(|table| table.program == "ip6tables");
+            closing.extend(of_ipv6.flat_map(|table| table.drops("INPUT", &bridges).closing));
+            open = if closing.is_empty() { open } else { format!("{on_ipv6}, over IPv6") };
+        }
         match (open.is_empty(), closing.is_empty()) {
             (true, _) => {}
             (false, true) => self.notes.push(format!(
@@ -52,10 +49,59 @@ impl Plan {
         }
         Ok(())
     }
+
+    /// Names those of the chosen ports that would have no list.
+    fn without_list(&self, default: &[Clients], is_chosen: impl Fn(&&PortConfig) -> bool) -> String {
+        let of_service = |spec: &ServiceSpec| {
+            let access = self.access(spec);
+            let ports = spec.endpoint.ports.iter().filter(|port| port.address.is_none_or(|own| !own.is_loopback()));
+            let numbers = ports.filter(&is_chosen).map(|port| port.published);
+            let numbers = ranges(numbers.filter(|port| access.list(*port, default).is_empty()).collect());
+            (!numbers.is_empty()).then(|| format!("{numbers} of {}", spec.name))
+        };
+        Vec::from_iter(self.services.iter().filter_map(of_service)).join("; ")
+    }
+
+    fn access(&self, spec: &ServiceSpec) -> PortAccess {
+        let mut access = spec.endpoint.access.clone();
+        access.overrule(&self.port_allow, &spec.endpoint.ports);
+        access
+    }
+
+    /// Refuses a list that the next `up` would remove: a file with one list for a service decides about all its lists.
+    fn check_lists_stay(&mut self, default: &[Clients]) {
+        let lost = |spec: &ServiceSpec| {
+            let (of_file, access) = (&spec.endpoint.access, self.access(spec));
+            let is_lost = |port: &u16| {
+                let list = access.list(*port, default);
+                list != of_file.list(*port, default) && !list.contains(&Clients::Any)
+            };
+            let numbers = ranges(spec.endpoint.ports.iter().map(|port| port.published).filter(is_lost).collect());
+            (!of_file.allow.is_empty() && !numbers.is_empty()).then(|| {
+                format!(
+                    "the file of service {} has port_allow, which the next deploy would put in place of --port-allow; \
+                     write the list of {numbers} there too",
+                    spec.name
+                )
+            })
+        };
+        self.problems.extend(Vec::from_iter(self.services.iter().filter_map(lost)));
+    }
+}
+
+/// Returns whether this host has an IPv6 address that is neither link-local nor that of a container network.
+fn has_ipv6_clients() -> bool {
+    const GLOBAL_SCOPE: &str = "00";
+    // A kernel without IPv6 lacks the file.
+    let addresses = std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
+    addresses.lines().any(|line| {
+        let words = Vec::from_iter(line.split_whitespace());
+        matches!(words[..], [_, _, _, GLOBAL_SCOPE, _, name] if !name.starts_with("rswarm_") && !is_dockers_bridge(name))
+    })
 }
 
 /// Returns a text such as `80, 8010-8012`. Port 0 gets its number when its service starts.
-fn ranges(mut ports: Vec<u16>) -> String {
+pub fn ranges(mut ports: Vec<u16>) -> String {
     ports.sort_unstable();
     ports.dedup();
     let texts = ports.chunk_by(|one, next| *one > 0 && one + 1 == *next).map(|run| match run {

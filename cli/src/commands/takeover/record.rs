@@ -57,6 +57,9 @@ pub struct Record {
     /// The services that are unhealthy or crash under Docker. The takeover does not wait for them.
     #[serde(default)]
     pub ailing: BTreeSet<String>,
+    /// The values of `--port-allow`, for a command that continues the takeover.
+    #[serde(default)]
+    pub port_allow: Vec<String>,
     /// For each project, the names of its services and of Docker's volumes, and the ids of its containers.
     pub parts: BTreeMap<String, BTreeSet<String>>,
     /// The projects' containers.

@@ -87,6 +87,14 @@ impl Plan {
         let remark = if spec.mode.is_job() { " (a job; it does not run again)" } else { "" };
         self.list_service(spec, remark, &Vec::from_iter(tasks(docker, &service)));
         let running: Vec<&Container> = tasks(docker, &service).filter(|task| task.pid().is_some()).collect();
+        // A swarm replaces a container that crashes, so no container shows the restarts.
+        let wanted = match spec.mode {
+            ServiceMode::Replicated { replicas } => replicas,
+            _ => u64::from(!spec.mode.is_job()),
+        };
+        if (running.len() as u64) < wanted {
+            self.note_ailing(&service, "lacks tasks");
+        }
         if running.iter().any(|task| task.image_id() != running[0].image_id()) {
             self.problems.push(format!("service {service} runs several versions; finish or roll back its update"));
         }

@@ -52,6 +52,19 @@ fn projects_and_a_swarm_move_in_and_back_with_their_data() {
     shop.says("rswarm takeover --undo --yes", "Docker runs project shop again");
     shop.says(&format!("mv good.yml compose.yml; docker exec shop-web-1 {read}"), "one\none\none");
 
+    // SIGKILL while Docker waits for a container leaves services that have never run.
+    let slow = r#"command: [sh, -c, 'trap "ls /flags/go && exit" TERM; while :; do sleep 0.1; done'], stop_signal: TERM,
+        stop_grace_period: 1h, ports: ['8083:80'], volumes: ['pages:/pages', './flags:/flags']"#;
+    let wiki = Project::new(&cluster, "wiki", slow, "volumes: {pages: {}}");
+    wiki.says(&format!("{}compose up -d; compose exec web touch /pages/a", stock()), "");
+    let killed = "rswarm takeover --yes -p wiki --port-allow 8083=none >said 2>&1 &
+        until grep Stopping said; do sleep 0.1; done; kill -9 $!; wait || true; docker kill wiki-web-1";
+    wiki.refuses(&format!("{killed}; rswarm up -q"), "Docker has its data in volume wiki_pages");
+    wiki.says("touch flags/go; rswarm takeover --yes; rswarm compose exec web ls /pages/a", "");
+    wiki.says("rswarm service inspect --pretty wiki_web | grep Reach", "8083/tcp is closed");
+    wiki.says("rswarm takeover --undo --yes", "");
+    wiki.says(&format!("{}compose down -t 0", stock()), "");
+
     let blog = Project::new(&cluster, "blog", "volumes: ['posts:/posts']", "volumes: {posts: {}}");
     blog.says(&format!("{}compose up -d", stock()), "");
     shop.says("rswarm takeover --yes", "rswarm now runs project blog, project shop");
@@ -126,10 +139,18 @@ fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
     old.says("iptables -I INPUT -p tcp --dport 5432 -j DROP; rswarm takeover --dry-run", "");
     let alone = with_etc_file("docker/daemon.json", "echo '{\"iptables\": false}'", "rswarm takeover --dry-run");
     old.refuses(&alone, "iptables -A INPUT");
+    old.refuses("ip6tables -I INPUT -p tcp --dport 8082 -j DROP; rswarm takeover --dry-run", "over IPv6");
+    let listed = "cp compose.yml plain.yml; sed -i \"s/ports: [^]]*]/&, x-rswarm: {port_allow: [any]}/\" compose.yml";
+    old.refuses(&format!("{listed}; rswarm takeover --dry-run --port-allow 8081=none"), "write the list of 8081 there");
+    old.says("mv plain.yml compose.yml", "");
     old.says("iptables -I DOCKER-USER -i eth0 -p tcp --dport 5432 -j DROP", "");
     old.refuses("rswarm takeover --yes --port-allow 8081=any", "open to everyone: 8082 of new_web");
     let lists = "--port-allow 8081=any --port-allow 8082=none";
     old.says(&format!("rswarm takeover --yes --wait-timeout 2m {lists}"), "docker.sock rm new-web-1 old-web-1");
+    assert!(
+        !old.says("rswarm inspect -f '{{json .NetworkSettings.Networks}}' old-web-1", "old_default")
+            .contains("ingress")
+    );
     let page = |from: &Host, port: u16| {
         let address = format!("http://{}:{port}", host.address());
         from.exec(&["curl", "-sf", "-m", "2", &address]).and_then(|output| output.text()).unwrap_or_default()
