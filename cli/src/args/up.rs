@@ -52,7 +52,7 @@ pub struct ProjectFlags {
     /// Pull policy for all services of a compose project: always or never; missing keeps their own
     #[arg(long, value_name = "WHEN", value_parser = PULL_POLICIES, hide_possible_values = true)]
     pub pull: Option<String>,
-    /// Turn a folder of a compose project into a managed volume; its services stop during the copy
+    /// Turn a folder of a compose project into a managed volume; its services stop for the last changes
     #[arg(long, value_name = "FOLDER")]
     pub to_volume: Vec<PathBuf>,
 }

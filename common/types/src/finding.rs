@@ -203,7 +203,7 @@ codes! {
     GitCommitFailed = "git-commit-failed", GitDrift = "git-drift", GitPaused = "git-paused",
     GitFilesUnused = "git-files-unused", GitServiceLeftOut = "git-service-left-out", GitUnreachable = "git-unreachable",
     ImageCheckFailed = "image-check-failed", ImageOutdated = "image-outdated":
-        "see [following Git and images](../guides/following.md)";
+        "see [following Git and images](refusals.md#findings-about-git-and-images)";
     NotifyFailed = "notify-failed":
         "[alerts](../operations/alerts.md) are not delivered";
     Unseen = "unseen":
