@@ -63,7 +63,10 @@ impl Container {
         let has_just_crashed = is_young && self.json["RestartCount"].as_u64() > Some(0);
         match self.pid() {
             Some(_) if state["Restarting"] == true || has_just_crashed => Some("keeps restarting"),
-            Some(_) if state["Health"]["Status"] == "unhealthy" => Some("is unhealthy"),
+            // Docker also calls a container unhealthy after a pause, such as ours, until its next check.
+            Some(_) if state["Health"]["Status"] == "unhealthy" && state["Health"]["FailingStreak"] != 0 => {
+                Some("is unhealthy")
+            }
             _ => None,
         }
     }

@@ -251,7 +251,7 @@ async fn note_restarts(planned: &Docker, record: &mut Record) -> Result<()> {
     for now in Docker::read(&record.socket).await?.containers {
         let Some(then) = planned.containers.iter().find(|then| then.id() == now.id()) else { continue };
         if let Some(service) = record.containers.iter().find(|own| own.id == now.id()).map(|own| own.service.clone())
-            && (now.ailment().is_some() || now.json["RestartCount"] != then.json["RestartCount"])
+            && now.json["RestartCount"] != then.json["RestartCount"]
             && record.ailing.insert(service.clone())
         {
             note(&format!("Service {service} has failed under Docker, so nothing waits for it\n"));

@@ -23,6 +23,7 @@ use crate::commands::docker_call::get;
 use crate::commands::docker_project::may_have_data;
 use crate::commands::docker_state::{items, text};
 use crate::commands::stack::home::PROJECT_LABEL;
+use crate::commands::volume::backup_target;
 use crate::commands::{default_clients, nodes, services};
 use crate::errors::{Error, Result};
 use crate::local_daemon::folders;
@@ -43,6 +44,8 @@ pub struct Plan {
     pub replaced: BTreeSet<String>,
     /// The names of Docker's networks that move.
     pub networks: BTreeSet<String>,
+    /// The backup targets that the projects' files name, each with its project.
+    pub targets: BTreeSet<(String, String)>,
     /// The lists of `--port-allow`.
     pub port_allow: Vec<PortRule>,
     /// The lines that describe what moves, and what stays.
@@ -218,8 +221,9 @@ impl Plan {
 
     /// Refuses to replace anything that rswarm has.
     async fn check_cluster(&mut self, client: &Client, node: &pb::NodeInfo) -> Result<()> {
-        let mut elsewhere = Vec::new();
+        let (mut elsewhere, mut known) = (Vec::new(), Vec::new());
         if is_in_cluster(node) && node.is_manager {
+            known = backup_target::targets(client).await?;
             for view in services(client).await? {
                 let spec = &view.service.spec;
                 let tag = ImageName::of(&spec.task.container.image).name;
@@ -233,6 +237,13 @@ impl Plan {
             let request = pb::ListClusterVolumesRequest::default();
             elsewhere = client.read(request, async |mut c, r| c.list_cluster_volumes(r).await).await?.volumes;
             elsewhere.retain(|view| !view.is_here && !view.node.is_empty());
+        }
+        let is_known = |name: &String| known.iter().any(|own| own.name == *name);
+        for (target, project) in self.targets.iter().filter(|(target, _)| !is_known(target)) {
+            let init = if is_in_cluster(node) { "" } else { "rswarm init, and then " };
+            self.problems.push(format!(
+                "project {project} names the backup target {target}, which does not exist; first run {init}rswarm backup-target create"
+            ));
         }
         for volume in &self.record.volumes {
             let is_here = volume.folder(client).await?.is_some_and(|folder| may_have_data(&folder));

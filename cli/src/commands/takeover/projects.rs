@@ -158,6 +158,9 @@ pub async fn add(plan: &mut Plan, docker: &Docker, name: &str) -> Result<()> {
     let opened = project.open()?;
     let stack = opened.load(rswarm_stack::load)?;
     plan.lines.push(format!("+ project {name} ({})", project.folder.display()));
+    let of_volumes = stack.volumes.iter().filter_map(|volume| Some(&volume.settings.backup.as_ref()?.target));
+    let targets = of_volumes.chain([&stack.backup]).filter(|target| !["", "none"].contains(&target.as_str()));
+    plan.targets.extend(targets.map(|target| (target.clone(), name.to_owned())));
 
     for orphan in containers.iter().filter(|it| stack.services.iter().all(|spec| spec.key() != it.label(SERVICE_LABEL)))
     {

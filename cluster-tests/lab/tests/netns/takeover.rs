@@ -65,9 +65,12 @@ fn projects_and_a_swarm_move_in_and_back_with_their_data() {
     wiki.says("rswarm takeover --undo --yes", "");
     wiki.says(&format!("{}compose down -t 0", stock()), "");
 
-    let blog = Project::new(&cluster, "blog", "volumes: ['posts:/posts']", "volumes: {posts: {}}");
-    blog.says(&format!("{}compose up -d", stock()), "");
-    shop.says("rswarm takeover --yes", "rswarm now runs project blog, project shop");
+    // The pause for the copy makes Docker call this container unhealthy. Its name is that of its service.
+    let keys = "volumes: ['posts:/posts'], container_name: blog_web, healthcheck: {test: [CMD, ls], interval: 2s}";
+    let blog = Project::new(&cluster, "blog", keys, "volumes: {posts: {}}");
+    blog.says(&format!("{}compose up -d --wait", stock()), "");
+    let said = shop.says("rswarm takeover --yes; rswarm doctor", "rswarm now runs project blog, project shop");
+    assert!(!said.contains("nothing waits"), "{said}");
     blog.says(&format!("rswarm compose exec web touch /posts/new; rswarm takeover --undo --yes -p blog\n{}compose exec web ls /posts/new; compose down", stock()), "");
     assert_eq!(shop.says("docker ps -q; rswarm compose ps --services", ""), "web\n");
     shop.says("rswarm stack data --format '{{.Name}} {{.Node}}' shop | LC_ALL=C sort", "./notes m1\noff:/old m1\n");
@@ -142,6 +145,8 @@ fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
     old.refuses("ip6tables -I INPUT -p tcp --dport 8082 -j DROP; rswarm takeover --dry-run", "over IPv6");
     let listed = "cp compose.yml plain.yml; sed -i \"s/ports: [^]]*]/&, x-rswarm: {port_allow: [any]}/\" compose.yml";
     old.refuses(&format!("{listed}; rswarm takeover --dry-run --port-allow 8081=none"), "write the list of 8081 there");
+    let protected = "cp plain.yml compose.yml; echo 'x-rswarm: {backup: spare}' >>compose.yml";
+    old.refuses(&format!("{protected}; rswarm takeover --dry-run"), "names the backup target spare");
     old.says("mv plain.yml compose.yml", "");
     old.says("iptables -I DOCKER-USER -i eth0 -p tcp --dport 5432 -j DROP", "");
     old.refuses("rswarm takeover --yes --port-allow 8081=any", "open to everyone: 8082 of new_web");
@@ -160,6 +165,9 @@ fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
     assert_eq!(page(client, 8_082), "");
     old.says("rswarm up -q", "");
     cluster.until("the next deploy takes the tag's version", || page(client, 8_081) == "v2\n");
+
+    let moved = "cp compose.yml first.yml; sed -i s/8081:80/8084:81/ compose.yml; rswarm up --dry-run; mv first.yml compose.yml";
+    old.says(moved, "loses its list of clients");
 
     // Findings appear later, and change no exit code.
     assert!(!old.says("rswarm status", "").contains("Docker"));

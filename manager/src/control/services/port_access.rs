@@ -114,21 +114,23 @@ pub(in crate::control) fn violation(spec: &ServiceSpec, driver: Option<NetworkDr
     Some(Violation { field: "port-allow".into(), message })
 }
 
-/// Returns a warning for each service whose list stays although its file has none.
+/// Returns a warning for each service that has a list although its file has none.
 pub(in crate::control) fn kept(state: &State, change: &StackChange) -> Vec<String> {
-    let silent = change.services.iter().filter(|new| new.spec.endpoint.access.allow.is_empty());
-    let present = silent.filter_map(|new| state.service_named(&new.spec.name));
-    let warning = |old: &Arc<Service>| {
-        let (name, PortAccess { allow, .. }) = (&old.spec.name, &old.spec.endpoint.access);
-        (!allow.is_empty()).then(|| {
-            format!(
+    let warning = |new: &ServiceSpec| {
+        let old = &state.service_named(&new.name)?.spec.endpoint;
+        let (name, allow) = (&new.name, former_access(state, &change.name, new, &|_, _| false).allow);
+        match (old.access.allow.is_empty(), allow.is_empty()) {
+            (true, _) => None,
+            (false, true) => Some(format!("service {name} loses its list of clients, which was for other ports")),
+            (false, false) => Some(format!(
                 "service {name} keeps its list of clients, which its file lacks: {}\n         \
-                 to remove it: rswarm service update --port-allow-rm all {name}",
-                joined(allow)
-            )
-        })
+                 write it into the file as x-rswarm.port_allow, or remove it: rswarm service update --port-allow-rm all {name}",
+                joined(&allow)
+            )),
+        }
     };
-    present.filter_map(warning).collect()
+    let silent = change.services.iter().filter(|new| new.spec.endpoint.access.allow.is_empty());
+    silent.filter_map(|new| warning(&new.spec)).collect()
 }
 
 /// Warns if a change leaves public names on a public address outside the sites of their service.
