@@ -9,6 +9,7 @@ export DEBIAN_FRONTEND=noninteractive
 unset TMPDIR
 
 password="correct horse battery"
+psql="/usr/lib/postgresql/15/bin/psql -tA -U nobody -d postgres"
 httpd=(busybox:1.35 httpd -f -p 80 -h /www)
 
 # prints TEXT COMMAND...: the command must print exactly this text.
@@ -202,23 +203,21 @@ purge_the_package() {
 # A unit starts the project, and takes it down at shutdown. The writer notes each row that PostgreSQL has confirmed.
 run_a_project_under_docker() {
     docker load --input "$images/busybox.tar"
-    local postgres
-    postgres=$(docker load --quiet --input "$images/postgres.tar" | sed -n 's/^Loaded image: //p' | head -n 1)
+    docker load --input "$images/postgres.tar"
     mkdir -p /srv/shop/notes
     cd /srv/shop
     cat > compose.yml <<FILE
 services:
   db:
-    image: $postgres
+    image: postgres:15
     restart: unless-stopped
-    environment: {POSTGRES_HOST_AUTH_METHOD: trust}
-    volumes: ["rows:/var/lib/postgresql/data"]
+    volumes: ["rows:/data"]
     ports: ["5432:5432"]
   writer:
-    image: $postgres
+    image: postgres:15
     restart: unless-stopped
     stop_signal: SIGKILL
-    entrypoint: [sh, -c, 'while sleep 2; do psql -qtA -h db -U postgres -f /notes/add.sql >> /notes/confirmed; done']
+    entrypoint: [sh, -c, 'while sleep 2; do $psql -q -h db -f /notes/add.sql >> /notes/confirmed; done']
     volumes: ["./notes:/notes"]
   web:
     image: busybox:1.35
@@ -275,7 +274,7 @@ the_takeover_names_its_obstacles() {
 }
 
 take_over_and_remove_docker() {
-    rswarm takeover --yes --port-allow 8080=any --port-allow 5432=none
+    rswarm takeover --yes --advertise-addr eth0 --port-allow 8080=any --port-allow 5432=none
     rswarm compose link
     every_row_is_there
     only_the_web_port_is_open
@@ -294,7 +293,8 @@ has_more_rows_than() { [ "$(wc -l < /srv/shop/notes/confirmed)" -gt "$1" ]; }
 every_row_is_there() {
     soon has_more_rows_than "$(wc -l < /srv/shop/notes/confirmed)"
     sort /srv/shop/notes/confirmed > /root/confirmed
-    rswarm exec shop_db psql -tA -U postgres -c 'select n from rows' | sort > /root/stored
+    # shellcheck disable=SC2086 # the variable has several words
+    rswarm exec shop_db $psql -h localhost -c 'select n from rows' | sort > /root/stored
     prints "" comm -23 /root/confirmed /root/stored
 }
 
