@@ -2,7 +2,7 @@
 #![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
 
 use std::collections::{BTreeMap, VecDeque};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use clap::Parser;
 use rswarm_cluster_tests::sequences::{Failure, Script, in_lab};
@@ -12,6 +12,8 @@ use rswarm_cluster_tests::sim::{
 
 /// Number of lines to show from a failed run without --verbose.
 const LINES_SHOWN: usize = 30;
+/// Number of sequences in a part of `--backups`. Their losses make about twenty times as many.
+const SEQUENCES_PER_PART: usize = 13;
 
 /// Simulate clusters with random faults, one for each seed
 #[derive(Parser)]
@@ -53,6 +55,9 @@ struct Arguments {
     /// Play all sequences of this many commands on a project with backups, and lose the leader or a node at each entry of their last restore or move
     #[arg(long, value_name = "LENGTH", conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes", "boots", "sequences"])]
     backups: Option<usize>,
+    /// Play only this part of those sequences, from 0
+    #[arg(long, requires = "backups")]
+    part: Option<usize>,
     /// Play one of those sequences, such as 'UpNew RollBackWithData Leader@3'
     #[arg(long, conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes", "boots", "sequences", "backups"])]
     orders: Option<Sequence>,
@@ -83,6 +88,9 @@ fn main() -> ExitCode {
     }
     if arguments.sequences {
         return sequences(&arguments);
+    }
+    if let (Some(length), None) = (arguments.backups, arguments.part) {
+        return enumerate_in_parts(length);
     }
     if arguments.backups.is_some() || arguments.orders.is_some() {
         return enumerate(&arguments);
@@ -146,10 +154,27 @@ fn sequences(arguments: &Arguments) -> ExitCode {
     if kinds.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// Plays each part in a process of its own, because a simulated cluster's memory is freed only when its process ends.
+fn enumerate_in_parts(length: usize) -> ExitCode {
+    let (parts, mut failed) = (Sequence::all(length).len().div_ceil(SEQUENCES_PER_PART), Vec::new());
+    for part in 0..parts {
+        println!("part {part} of {parts}");
+        let ended = std::env::current_exe()
+            .and_then(|own| Command::new(own).args(std::env::args_os().skip(1)).arg(format!("--part={part}")).status());
+        if !ended.inspect_err(|error| println!("cannot start that part: {error}")).is_ok_and(|status| status.success())
+        {
+            failed.push(part);
+        }
+    }
+    println!("{parts} parts, these failed: {failed:?}");
+    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
 /// Plays the sequences of commands on a project with backups, first without losses, and prints those that fail.
 fn enumerate(arguments: &Arguments) -> ExitCode {
     let all = arguments.backups.map(Sequence::all).unwrap_or_default();
-    let (mut open, mut played, mut failed) = (VecDeque::from(all), 0, 0);
+    let part = all.chunks(SEQUENCES_PER_PART).nth(arguments.part.unwrap_or_default()).unwrap_or_default();
+    let (mut open, mut played, mut failed) = (VecDeque::from(part.to_vec()), 0, 0);
     open.extend(arguments.orders.clone());
     while let Some(sequence) = open.pop_front() {
         let verdict = backups(arguments.seed, &sequence, None);
