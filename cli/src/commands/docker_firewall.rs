@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
+use rswarm_types::spec::PortConfig;
+
 use super::docker_call::ANSWER_WAIT;
 use crate::errors::{Error, Result};
 
@@ -104,6 +106,21 @@ impl Table {
         drops
     }
 
+    /// Returns whether a chain, or one to which it leads, accepts a port from all clients, as after `ufw allow`.
+    pub fn accepts(&self, chain: &str, port: &PortConfig) -> bool {
+        let (mut open, mut seen) = (vec![chain], BTreeSet::from([chain]));
+        while let Some(chain) = open.pop() {
+            for rule in self.rules(chain).map(Rule::of).filter(Rule::is_for_all_clients) {
+                match rule.value(&["-j", "-g"]) {
+                    Some("ACCEPT") if rule.names(port) => return true,
+                    Some(target) if seen.insert(target) => open.push(target),
+                    _ => {}
+                }
+            }
+        }
+        false
+    }
+
     /// Returns whether a rule sends the packets for rswarm's containers through Docker's chain for administrators.
     pub fn filters_ours(&self) -> bool {
         self.rules("FORWARD").map(Rule::of).any(|rule| {
@@ -145,6 +162,23 @@ impl<'a> Rule<'a> {
             || self.after(&["--match-set"]).is_some_and(|words| words.get(1) == Some(&"src"))
     }
 
+    fn is_for_all_clients(&self) -> bool {
+        !self.has_listed_sources() && !self.0.iter().any(|word| ["!", "-i", "-d"].contains(word))
+    }
+
+    fn names(&self, port: &PortConfig) -> bool {
+        let has_port = |range: &str| {
+            let (first, last) = range.split_once(':').unwrap_or((range, range));
+            first
+                .parse()
+                .ok()
+                .zip(last.parse().ok())
+                .is_some_and(|(first, last)| (first..=last).contains(&port.published))
+        };
+        self.value(&["-p"]) == Some(&port.protocol.to_string())
+            && self.value(&["--dport", "--dports"]).is_some_and(|ports| ports.split(',').any(has_port))
+    }
+
     fn is_outgoing(&self, bridges: &[String]) -> bool {
         let is_dockers = |name: &str| bridges.iter().any(|bridge| bridge == name) || is_dockers_bridge(name);
         self.value(&["-i"]).is_some_and(is_dockers)
@@ -161,6 +195,17 @@ mod tests {
         let saved = format!("*nat\n-A DOCKER-USER -j DROP\nCOMMIT\n*filter\n{}\nCOMMIT\n", rules.join("\n"));
         let found = Table::parse("iptables", &saved).drops(USER_CHAIN, &["dmz0".into()]);
         (found.closing.len(), found.others.len())
+    }
+
+    #[test]
+    fn a_port_is_accepted_if_a_rule_names_it_for_all_clients() {
+        let rules = "*filter\n-A INPUT -j user\n-A user -p tcp -m multiport --dports 80,90:92 -j ACCEPT\n\
+            -A user -s fd00::/8 -p tcp -m tcp --dport 81 -j ACCEPT\n-A user -p udp -m udp --dport 82 -j ACCEPT\n\
+            -A FORWARD -p tcp -m tcp --dport 83 -j ACCEPT\nCOMMIT\n";
+        let table = Table::parse("ip6tables", rules);
+        let is_open =
+            |published: &u16| table.accepts("INPUT", &PortConfig { published: *published, ..PortConfig::default() });
+        assert_eq!(Vec::from_iter((80..100).filter(is_open)), [80, 90, 91, 92]);
     }
 
     #[test]

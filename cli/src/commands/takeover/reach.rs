@@ -27,11 +27,19 @@ impl Plan {
         }
         let mut open = self.without_list(default, |_| true);
         // For a container without IPv6, a proxy on the host accepts Docker's IPv6 clients.
-        let on_ipv6 = self.without_list(default, |port| port.address.is_none_or(|own| own.is_ipv6()));
-        if closing.is_empty() && !on_ipv6.is_empty() && has_ipv6_clients() {
-            let of_ipv6 = tables.iter().filter(|table| table.program == "ip6tables");
-            closing.extend(of_ipv6.flat_map(|table| table.drops("INPUT", &bridges).closing));
-            open = if closing.is_empty() { open } else { format!("{on_ipv6}, over IPv6") };
+        let of_ipv6 = tables.iter().find(|table| table.program == "ip6tables").filter(|_| has_ipv6_clients());
+        if let Some(table) = of_ipv6.filter(|_| closing.is_empty()) {
+            let is_closed =
+                |port: &&PortConfig| port.address.is_none_or(|own| own.is_ipv6()) && !table.accepts("INPUT", port);
+            let (closed, drops) = (self.without_list(default, is_closed), table.drops("INPUT", &bridges).closing);
+            if !closed.is_empty() && !drops.is_empty() {
+                (open, closing) = (format!("{closed}, over IPv6"), drops);
+            }
+        }
+        if of_ipv6.is_some()
+            && self.services.iter().flat_map(|spec| &spec.endpoint.ports).any(|port| port.address.is_none())
+        {
+            self.notes.push("IPv6 clients will reach a port only if its server listens on IPv6.".into());
         }
         match (open.is_empty(), closing.is_empty()) {
             (true, _) => {}

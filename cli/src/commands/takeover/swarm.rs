@@ -63,6 +63,10 @@ impl Plan {
         }
         for spec in &mut objects.services {
             self.add_service(docker, spec).await?;
+            // Docker stores some settings with which no task can start. The new cluster would reject them after Docker's stop.
+            let violations = rswarm_types::validate::service_spec(spec).into_iter();
+            self.problems
+                .extend(violations.map(|why| format!("service {}: {why}; correct or remove it in Docker", spec.name)));
         }
         for (name, users) in &objects.volumes {
             if !users.is_empty() {

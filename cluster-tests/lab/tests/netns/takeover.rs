@@ -206,6 +206,10 @@ fn a_swarm_moves(cluster: &Cluster, shell: &Project<'_>) {
     // dockerd sometimes leaves such a device when it stops. The other one belongs to the user.
     shell.says("ip link add vx-001002-abcde type vxlan id 4098 dstport 4789", "");
     shell.says("ip link add vx-office type vxlan id 7 dstport 4790", "");
+    let broken =
+        format!("docker service create -d --no-resolve-image --name odd --mount src=odd,dst=relative {BUSYBOX}");
+    shell.refuses(&format!("{broken}; rswarm takeover --dry-run"), "service odd: invalid mount");
+    shell.says("docker service rm odd", "");
     shell.says("rswarm takeover --yes", "rswarm now runs the swarm");
     assert_eq!(shell.says("ip -brief link | grep -o '^vx-[^ ]*'", ""), "vx-office\n");
     shell.says("rswarm exec db sh -c 'echo two >>/data/a; cat /run/secrets/used /data/a'", "used\none\ntwo");

@@ -9,7 +9,7 @@ use rswarm_types::edge::{domain, guards};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 use rswarm_types::spec::port_access::LeftAccess;
-use rswarm_types::spec::{EndpointSpec, NetworkDriver, PortAccess, PortConfig, ServiceSpec};
+use rswarm_types::spec::{Clients, EndpointSpec, NetworkDriver, PortAccess, PortConfig, ServiceSpec};
 use rswarm_types::validate::Violation;
 
 /// Gives each service of a deploy its present lists and sites, unless its file has some. A file that says nothing must
@@ -114,12 +114,12 @@ pub(in crate::control) fn violation(spec: &ServiceSpec, driver: Option<NetworkDr
     Some(Violation { field: "port-allow".into(), message })
 }
 
-/// Returns a warning for each service that has a list although its file has none.
+/// Returns a warning for each service whose list closes a port although its file has none.
 pub(in crate::control) fn kept(state: &State, change: &StackChange) -> Vec<String> {
     let warning = |new: &ServiceSpec| {
         let old = &state.service_named(&new.name)?.spec.endpoint;
         let (name, allow) = (&new.name, former_access(state, &change.name, new, &|_, _| false).allow);
-        match (old.access.allow.is_empty(), allow.is_empty()) {
+        match (old.access.allow.iter().all(|rule| rule.clients == Clients::Any), allow.is_empty()) {
             (true, _) => None,
             (false, true) => Some(format!("service {name} loses its list of clients, which was for other ports")),
             (false, false) => Some(format!(
