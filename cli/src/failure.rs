@@ -7,6 +7,7 @@ use rswarm_types::TaskId;
 use rswarm_types::session::LogLine;
 
 use crate::client::Client;
+use crate::commands::has_save_point;
 use crate::errors::{Error, Result};
 use crate::human::ellipsis;
 use crate::progress::Tracker;
@@ -38,7 +39,11 @@ impl Failure<'_> {
         let awaited = tracker.map(Tracker::awaited).unwrap_or_default();
         let Some(culprit) = tracker.and_then(Tracker::culprit) else {
             if let Some((deploy, reason)) = brief.zip(tracker.and_then(Tracker::pause_reason)) {
-                return Error::Failed(format!("{}: {reason}{NEXT}{}", deploy.key(service), advice(deploy, true)));
+                return Error::Failed(format!(
+                    "{}: {reason}{NEXT}{}",
+                    deploy.key(service),
+                    advice(client, deploy, true).await
+                ));
             }
             return Error::Failed(match brief.filter(|_| !awaited.is_empty()) {
                 Some(deploy) => {
@@ -61,17 +66,23 @@ impl Failure<'_> {
             }
             None => start + &why + &log(&format!("{NEXT}its last lines:")),
         };
-        Error::Failed(format!("{problem}{NEXT}{}", advice(deploy, culprit.can_go_back)))
+        Error::Failed(format!("{problem}{NEXT}{}", advice(client, deploy, culprit.can_go_back).await))
     }
 }
 
 /// Says what to do after a failed deploy. Commands for a single service would not change the user's files.
-fn advice(deploy: &Deployed, can_go_back: bool) -> String {
+async fn advice(client: &Client, deploy: &Deployed, can_go_back: bool) -> String {
     let files = if deploy.files.is_empty() { "the files" } else { &deploy.files };
-    match can_go_back && deploy.suggests_rollback {
-        true => format!("correct {files} and deploy again, or go back: rswarm stack rollback {}", deploy.stack),
-        false => format!("correct {files} and deploy again"),
+    if !can_go_back || !deploy.suggests_rollback {
+        return format!("correct {files} and deploy again");
     }
+    let stack = &deploy.stack;
+    // The advice stays useful for a caller who may not read the stack's data.
+    let with_data = match has_save_point(client, stack).await.unwrap_or(false) {
+        true => format!("{NEXT}if a new image has changed the data, use: rswarm stack rollback --with-data {stack}"),
+        false => String::new(),
+    };
+    format!("correct {files} and deploy again, or go back: rswarm stack rollback {stack}{with_data}")
 }
 
 /// Returns the end of a task's log. The error must come without it if the caller may not read it, or its node is silent.

@@ -160,8 +160,8 @@ fn by_constraint(cluster: &Cluster, wants: &Wants, nodes: &[(Index, Reason)]) ->
         let names = named(cluster, nodes, |node, _| node.display_name());
         // The user's file does not have the constraint for a project's home.
         match (constraint == wants.spec.home_constraint().as_ref(), wants.spec.host_need("host")) {
-            (true, Some(need)) => format!("it uses {need} on the project's home: {names}"),
-            (true, None) => format!("it stays on the project's home: {names}"),
+            (true, Some(need)) => format!("it uses {need} on the project's home, so it cannot run on {names}"),
+            (true, None) => format!("it stays on the project's home, so it cannot run on {names}"),
             (false, _) => format!("\"{}\": {names}", constraint.map_or("", String::as_str)),
         }
     });

@@ -7,6 +7,7 @@ use rswarm_types::network::Network;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
 
+pub(crate) use self::stack::data::has_save_point;
 use crate::args::backup::Backup;
 use crate::args::cluster::Swarm;
 use crate::args::container::Container;

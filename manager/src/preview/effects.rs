@@ -160,6 +160,9 @@ pub(super) fn left_data(before: &State, after: &State, task: &Task) -> Vec<Strin
     let earlier = before.tasks_of_slot(task.service, task.slot).filter(|old| old.has_run());
     let used: Vec<String> = earlier.flat_map(|old| old.data_on(home)).collect();
     let mut names = task.data_on(home);
+    // A path that the task only reads, such as /etc/localtime, has none of its data.
+    let read = task.spec.task.container.mounts.iter().filter(|mount| mount.read_only && !mount.is_named_volume());
+    names.retain(|name| read.clone().all(|mount| mount.source != *name));
     // Managed volumes have come along, and a volume that the change adds has no data to lose.
     names.retain(|name| after.group_of_volume(name).is_none() && (used.is_empty() || used.contains(name)));
     names

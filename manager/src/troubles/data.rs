@@ -194,7 +194,11 @@ pub(super) fn left_folder(state: &State, service: &Service) -> Option<Finding> {
     };
     // The finding must last at 0 replicas, and after a deploy has bound the service to its new node.
     let has_own = !spec.mode.is_global() && (spec.tasks_at_most() <= 1 || spec.is_stateful);
-    let moved = spec.written_folders().filter(|_| has_own).flat_map(slots).find(|one| one.left.is_some())?;
+    // A managed folder has come along, by a move or a restore.
+    let is_managed =
+        |path: &str| state.volume_groups().any(|own| state.folders_in_place(own).iter().any(|it| it.path == path));
+    let mut written = spec.written_folders().filter(|_| has_own).flat_map(slots);
+    let moved = written.find(|one| one.left.is_some() && !is_managed(&one.volume))?;
     let (path, here, there) = (&moved.volume, state.node_name(moved.node), state.node_name(moved.left?));
     let problem = format!("it runs on {here}, but wrote the folder {path} on {there}");
     let advice = format!(

@@ -225,6 +225,12 @@ async fn await_initialised(client: &Client, stack: &str) -> Result<()> {
     watch::until(Some(INITIALISED_WITHIN), look).await.map(drop)
 }
 
+/// Returns whether a stack was saved before its last change of an image.
+pub async fn has_save_point(client: &Client, stack: &str) -> Result<bool> {
+    let data = StackData::read(client, stack).await?;
+    Ok(data.record.save_points.last().is_some_and(|point| point.deploy > 0 && !point.backups.is_empty()))
+}
+
 /// Returns the data of a stack, if the caller may read it.
 async fn readable_data(client: &Client, stack: &str, specs: &[ServiceSpec]) -> Result<Option<StackData>> {
     let may_have_data = specs.iter().any(|spec| spec.is_compose() || !spec.task.container.mounts.is_empty());
