@@ -260,7 +260,7 @@ impl Expressions {
     }
 
     /// Without this condition, `nft` prints a MAC address as raw bits, and cannot read the rule back.
-    fn is_ethernet(self) -> Self {
+    fn came_over_ethernet(self) -> Self {
         self.meta(META_IIFTYPE, 0).equals(&ARPHRD_ETHER.to_ne_bytes())
     }
 
@@ -357,7 +357,11 @@ impl Expressions {
 
     /// Matches if the combination of source MAC and IP address is not in the set.
     pub fn sender_not_in_set(self, version: Version, set: &str) -> Self {
-        self.is_version(version).is_ethernet().payload(BASE_LINK, 6, 6, 0).source(version, 2).look_up_missing(set)
+        self.is_version(version)
+            .came_over_ethernet()
+            .payload(BASE_LINK, 6, 6, 0)
+            .source(version, 2)
+            .look_up_missing(set)
     }
 
     /// Matches if the combination of input interface, source MAC and IP address is in the set, for bridges.
@@ -591,7 +595,7 @@ impl Expressions {
 
     /// Sets the zone of the original direction to map(source MAC).
     pub fn set_zone_by_source_mac(self, map: &str) -> Self {
-        self.is_ethernet().payload(BASE_LINK, 6, 6, 0).look_up(map, Some(register(0))).add("ct", |a| {
+        self.came_over_ethernet().payload(BASE_LINK, 6, 6, 0).look_up(map, Some(register(0))).add("ct", |a| {
             a.be32(2, CT_ZONE).bytes(3, &[CT_ORIGINAL]).be32(4, register(0));
         })
     }

@@ -166,8 +166,8 @@ fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
     old.says("rswarm up -q", "");
     cluster.until("the next deploy takes the tag's version", || page(client, 8_081) == "v2\n");
 
-    let moved = "cp compose.yml first.yml; sed -i s/8081:80/8084:81/ compose.yml; rswarm up --dry-run; mv first.yml compose.yml";
-    old.says(moved, "loses its list of clients");
+    let moved = "cp compose.yml first.yml; sed -i s/8082:80/8084:81/ compose.yml; rswarm up --dry-run; mv first.yml compose.yml";
+    new.says(moved, "loses its list of clients");
 
     // Findings appear later, and change no exit code.
     assert!(!old.says("rswarm status", "").contains("Docker"));
