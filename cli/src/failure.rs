@@ -77,7 +77,7 @@ async fn advice(client: &Client, deploy: &Deployed, can_go_back: bool) -> String
         return format!("correct {files} and deploy again");
     }
     let stack = &deploy.stack;
-    // The advice stays useful for a caller who may not read the stack's data.
+    // If the stack's record cannot be read, the advice names only the plain rollback.
     let with_data = match has_save_point(client, stack).await.unwrap_or(false) {
         true => format!("{NEXT}if a new image has changed the data, use: rswarm stack rollback --with-data {stack}"),
         false => String::new(),

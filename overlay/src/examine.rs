@@ -161,7 +161,7 @@ pub fn questions(assignments: &Assignments, tasks: &[&AssignedTask], pin: impl F
         // The name of a service without a ready task may have no address yet.
         let has_ready =
             |service| assignments.endpoints.iter().any(|e| e.service == service && e.state == EndpointState::Ready);
-        // For a project's container, its own aliases mean itself. One of them may be its service's name.
+        // A project's container resolves its own aliases to its own address. An alias can equal the service's name.
         let is_alias = |name: &String| task.spec.task.networks.iter().any(|network| network.aliases.contains(name));
         let ready = assignments.services.iter().filter(|service| has_ready(service.id) && !is_alias(&service.name));
         let mut virtual_addresses = ready.filter_map(|service| {

@@ -160,7 +160,7 @@ pub(super) fn left_data(before: &State, after: &State, task: &Task) -> Vec<Strin
     let earlier = before.tasks_of_slot(task.service, task.slot).filter(|old| old.has_run());
     let used: Vec<String> = earlier.flat_map(|old| old.data_on(home)).collect();
     let mut names = task.data_on(home);
-    // A path that the task only reads, such as /etc/localtime, has none of its data.
+    // A read-only path of the host, such as /etc/localtime, is not the task's data.
     let read = task.spec.task.container.mounts.iter().filter(|mount| mount.read_only && !mount.is_named_volume());
     names.retain(|name| read.clone().all(|mount| mount.source != *name));
     // Managed volumes have come along, and a volume that the change adds has no data to lose.

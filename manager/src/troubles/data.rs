@@ -194,7 +194,7 @@ pub(super) fn left_folder(state: &State, service: &Service) -> Option<Finding> {
     };
     // The finding must last at 0 replicas, and after a deploy has bound the service to its new node.
     let has_own = !spec.mode.is_global() && (spec.tasks_at_most() <= 1 || spec.is_stateful);
-    // A managed folder has come along, by a move or a restore.
+    // A managed folder is never left behind: a move or a restore has brought its data to the new node.
     let is_managed =
         |path: &str| state.volume_groups().any(|own| state.folders_in_place(own).iter().any(|it| it.path == path));
     let mut written = spec.written_folders().filter(|_| has_own).flat_map(slots);

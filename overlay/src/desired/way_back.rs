@@ -25,8 +25,8 @@ const HOOK_NETDEV_EGRESS: u32 = 1;
 /// A priority after those of other programs, so that the chain runs last.
 const PRIORITY_LAST: i32 = i32::MAX - 1;
 
-/// Maximum number of nodes that get a routing rule although the kernel has an egress hook. Each lookup of a route passes
-/// all rules. But an egress chain names our device, so before Linux 6.16, a saved firewall with it fails at boot.
+/// Maximum number of nodes that get a routing rule although the kernel has an egress hook. Many rules slow down each
+/// route lookup. But an egress chain names our device, so before Linux 6.16, a saved firewall with it fails at boot.
 const RULED_NODES_MAX: usize = 16;
 
 fn uses_egress_chain(view: &View<'_>) -> bool {

@@ -62,17 +62,17 @@ impl Part {
     fn encode(self) -> Vec<u8> {
         let of = |kind, numbers: &[u32]| expression(kind, numbers.iter().map(|number| number.to_ne_bytes().into()));
         match self {
-            // A header field is the number of its protocol, and its number in that header.
+            // nft names a header field by two numbers: its protocol, and its position in that protocol's fields.
             Self::Address(Version::V4) => of(EXPRESSION_PAYLOAD, &[12, 12]),
             Self::Address(Version::V6) => of(EXPRESSION_PAYLOAD, &[13, 9]),
             Self::Mac => of(EXPRESSION_PAYLOAD, &[17, 2]),
             Self::Port => of(EXPRESSION_PAYLOAD, &[11, 2]),
-            // No protocol and no field, but the transport header, and the offset and length in bits.
+            // Raw bits have no protocol or field. They have a base (3 = transport header), a bit offset and a bit length.
             Self::Vni => of(EXPRESSION_PAYLOAD, &[0, 0, 3, 96, 32]),
             Self::Interface => of(EXPRESSION_META, &[META_IIFNAME]),
             Self::Mark => of(EXPRESSION_META, &[META_MARK]),
             Self::Protocol => of(EXPRESSION_META, &[META_L4PROTO]),
-            // Random, modulo 1, without an offset.
+            // The numbers mean `numgen random mod 1 offset 0`.
             Self::Slot => of(EXPRESSION_NUMGEN, &[1, 1, 0]),
             Self::Zone => of(EXPRESSION_CT, &[CT_ZONE, CT_ORIGINAL.into()]),
         }

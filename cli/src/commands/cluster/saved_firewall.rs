@@ -60,7 +60,7 @@ async fn loads_at_boot(tables: &str) -> std::io::Result<bool> {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let input = child.stdin.take();
     let writing = async {
-        // A program that stops reading also fails, which its status shows.
+        // If nft stops reading early, its exit status reports the failure.
         if let Some(mut input) = input {
             let _ = input.write_all(tables.as_bytes()).await;
         }

@@ -16,7 +16,7 @@ use crate::patience::waits_for;
 
 /// Docker's grace period for a container that names none, in seconds.
 const DEFAULT_GRACE_S: u64 = 10;
-/// Docker takes a container that it has restarted for a crashing one, until it has run for this time.
+/// A restarted container counts as crashing until it has run for this time. Docker then resets its restart delay too.
 const RECOVERS_AFTER: jiff::SignedDuration = jiff::SignedDuration::from_secs(10);
 
 /// The containers, volumes and settings of this host's Docker.

@@ -236,7 +236,7 @@ async fn carry_out(
     for project in late {
         Box::pin(project.create(client, &arriving)).await?;
     }
-    // A later command takes running services for the sign that all projects have reported their data.
+    // Stopped projects report their data first, because `can_continue` checks only the services that must run.
     let (stopped, running): (Vec<_>, Vec<_>) = plan.projects.iter().partition(|project| project.started.is_empty());
     for project in stopped.into_iter().chain(running) {
         Box::pin(project.start(client, &arriving, &copied)).await?;

@@ -58,7 +58,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Names those of the chosen ports that would have no list.
+    /// Returns a text such as `80, 443 of shop_web` for the chosen ports that would have no list.
     fn without_list(&self, default: &[Clients], is_chosen: impl Fn(&&PortConfig) -> bool) -> String {
         let of_service = |spec: &ServiceSpec| {
             let access = self.access(spec);
@@ -76,7 +76,7 @@ impl Plan {
         access
     }
 
-    /// Refuses a list that the next `up` would remove: a file with one list for a service decides about all its lists.
+    /// Refuses a list that the next `up` would remove: `port_allow` in a file replaces all lists of its service.
     fn check_lists_stay(&mut self, default: &[Clients]) {
         let lost = |spec: &ServiceSpec| {
             let (of_file, access) = (&spec.endpoint.access, self.access(spec));

@@ -114,7 +114,7 @@ pub(in crate::control) fn violation(spec: &ServiceSpec, driver: Option<NetworkDr
     Some(Violation { field: "port-allow".into(), message })
 }
 
-/// Returns a warning for each service whose list closes a port although its file has none.
+/// Returns a warning for each service that has a list of clients which its file lacks, unless the list admits everyone.
 pub(in crate::control) fn kept(state: &State, change: &StackChange) -> Vec<String> {
     let warning = |new: &ServiceSpec| {
         let old = &state.service_named(&new.name)?.spec.endpoint;
