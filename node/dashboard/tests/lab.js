@@ -108,7 +108,9 @@ export function running(service, count) {
 
 /** Starts `rswarm ui` on the manager, as root or with a token. */
 export async function serve(token = "") {
-  const words = ["exec", "m1", "rswarm", "ui", "--no-open", "--listen", "0"];
+  // The command uses the manager's socket, and listens on the browser's loopback interface.
+  const network = ["nsenter", `--net=${variable("RSWARM_BROWSER_NETWORK")}`];
+  const words = ["exec", "m1", ...network, "rswarm", "ui", "--no-open", "--listen", "0"];
   const env = { ...process.env, RSWARM_TOKEN: token || undefined };
   const child = spawn(variable("RSWARM_LAB_BIN"), words, { env });
   const ended = once(child, "close");

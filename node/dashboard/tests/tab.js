@@ -1,10 +1,10 @@
 // A tab of the browser, with the checks that apply to every page.
 
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { fileURLToPath } from "node:url";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
-import { DEADLINE_MS, until, variable } from "./lab.js";
+import { DEADLINE_MS, until } from "./lab.js";
 
 /** @import { Browser, Locator, Page } from "playwright-core" */
 /** @import { Outcome } from "../types/frame.ts" */
@@ -18,9 +18,7 @@ const NARROW = { width: 320, height: 640 };
 export const used = { paths: new Set(), actions: new Set() };
 
 export function launch() {
-  const folders = variable("PATH").split(":");
-  const executablePath = folders.map((folder) => `${folder}/chromium`).find(existsSync);
-  assert(executablePath, "chromium is not in PATH");
+  const executablePath = fileURLToPath(new URL("chromium.sh", import.meta.url));
   // The browser can resolve no name but the dashboard's domain.
   const names = "--host-resolver-rules=MAP ui.test 10.99.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
   return chromium.launch({ executablePath, args: [names, "--no-proxy-server", "--disable-gpu"] });

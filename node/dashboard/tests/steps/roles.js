@@ -149,11 +149,14 @@ function compose(service) {
  * @param {object} data
  * @returns {Promise<Outcome>}
  */
-async function post(tab, path, data) {
-  const { origin } = new URL(tab.page.url());
-  const headers = { origin, "rswarm-secret": await tab.page.evaluate(() => localStorage.secret) };
-  const response = await tab.page.request.post(origin + path, { headers, data, failOnStatusCode: true });
-  return response.json();
+function post(tab, path, data) {
+  const send = async (/** @type {{ path: string, body: string }} */ { path, body }) => {
+    const headers = { "content-type": "application/json", "rswarm-secret": localStorage.secret };
+    const response = await fetch(path, { method: "POST", headers, body });
+    if (!response.ok) throw new Error(`${path} answers with status ${response.status}`);
+    return response.json();
+  };
+  return tab.page.evaluate(send, { path, body: JSON.stringify(data) });
 }
 
 /**
