@@ -129,9 +129,10 @@ fn has_turns(service: &Service, slots: &[SlotView<'_>]) -> bool {
 
 /// Gives each wanted slot one task that runs.
 fn keep_filled(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
+    let first_run = update::first_run_end(service, slots).filter(|end| *end > p.now);
     for slot in slots.iter_mut().filter(|slot| slot.is_wanted) {
         p.slot = Some(slot.slot);
-        settle(p, service, slot);
+        settle(p, service, slot, first_run);
         relieve(p, service, slot);
         if !heal::fill(p, service, slot) {
             fill(p, service, slot);
@@ -212,8 +213,9 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
     p.slot = None;
 }
 
-/// Ensures that a slot has one live task, or two during a start-first update.
-fn settle(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
+/// Ensures that a slot has one live task, or two during a start-first update. Until `first_run`, a task of the new
+/// version does not take over.
+fn settle(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>, first_run: Option<TimestampMs>) {
     let live: Vec<usize> = (0..slot.views.len()).filter(|at| slot.views[*at].is_live()).collect();
     let Some((newest, older)) = live.split_last().filter(|(_, older)| !older.is_empty()) else { return };
     let replacement = &slot.views[*newest];
@@ -239,7 +241,13 @@ fn settle(p: &mut Proposal<'_>, service: &Service, slot: &mut SlotView<'_>) {
     }
     // A replacement that is only being prepared waits until the old task has stopped. A running replacement takes over
     // the slot.
-    let is_start_first = replacement.desired == DesiredState::Running && !replacement.is_running();
+    let is_update = older.iter().any(|at| slot.views[*at].task.spec_version != replacement.task.spec_version);
+    let first_run = first_run.filter(|_| is_update);
+    if let Some(end) = first_run {
+        p.wake(end);
+    }
+    let takes_over = replacement.is_running() && first_run.is_none();
+    let is_start_first = replacement.desired == DesiredState::Running && !takes_over;
     let stays = is_start_first || older.iter().any(|at| stand_in::awaits_image(&slot.views[*at], replacement));
     let kept = stays.then(|| older.iter().find(|at| slot.views[**at].is_running()).unwrap_or(&older[0]));
     let stopped: Vec<usize> = older.iter().filter(|at| Some(*at) != kept).copied().collect();

@@ -22,6 +22,22 @@ use super::proposal::{Birth, Proposal};
 use super::restart::{self, Verdict};
 use super::slots::{SlotView, TaskView};
 
+/// Time for which a new version must run before an update stops more old tasks. A slot takes only about 0.1 s, so a
+/// program that exits after reading its configuration would otherwise replace many of them before its first failure.
+const FIRST_RUN: Duration = Duration::from_secs(1);
+
+/// Returns when the version of an update in progress has run for [`FIRST_RUN`], or for a shorter monitoring period.
+pub(super) fn first_run_end(service: &Service, slots: &[SlotView<'_>]) -> Option<TimestampMs> {
+    let state = service.update.as_ref()?.state;
+    if !matches!(state, UpdateState::Updating | UpdateState::RollbackStarted) {
+        return None;
+    }
+    let tasks = slots.iter().flat_map(|slot| &slot.views).map(|view| view.task);
+    let starts = tasks.filter(|task| task.spec_version == service.spec_version).map(|task| task.running_since);
+    let first = starts.filter(|at| *at > TimestampMs(0)).min()?;
+    Some(first.after(FIRST_RUN.min(service.rollout().monitor)))
+}
+
 /// Returns the reason for stopping the old task of an updated slot.
 pub(super) fn reason(service: &Service) -> Reason {
     StopReason::Replaced.with(if service.is_rollback() { BY_ROLLBACK } else { BY_UPDATE })
@@ -287,13 +303,18 @@ impl<'a> Rollout<'a> {
             is_awaited && !slot.live().any(TaskView::is_running)
         };
         let is_one_down = is_stateful && slots.iter().any(is_down);
+        let first_run = first_run_end(self.service, slots).filter(|end| *end > p.now);
+        if let Some(end) = first_run {
+            p.wake(end);
+        }
+        let may_stop = !is_one_down && first_run.is_none();
         // While the first downloads last, a task that has crashed returns sooner with its old image.
         let is_early = p.is_halted
             && (slots.iter().any(|slot| matches!(image_wait(p, slot), Some(ImageWait::Downloads(_))))
                 || super::heal::awaits_former(p, self.service));
         for (has_failed, is_running, _, at) in candidates.into_iter().take(self.parallelism().saturating_sub(busy)) {
             // A slot that waits for its image keeps its turn, so that the order stays as documented.
-            let is_free = if is_running { !is_one_down && image_wait(p, &slots[at]).is_none() } else { !is_early };
+            let is_free = if is_running { may_stop && image_wait(p, &slots[at]).is_none() } else { !is_early };
             if is_free {
                 self.replace(p, &mut slots[at], has_failed, &reason(self.service));
             }

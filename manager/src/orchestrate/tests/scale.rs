@@ -245,7 +245,10 @@ fn a_large_service_rests_between_the_checks_of_its_update() {
     lab.memory = Memory::paced();
     let web = lab.create(50, replicated("web", 2_000));
     lab.run_for(Duration::from_secs(1));
-    lab.update(web, |spec| spec.task.force_update += 1);
+    lab.update(web, |spec| {
+        spec.task.force_update += 1;
+        spec.update = Some(UpdateConfig { monitor: Duration::ZERO, ..UpdateConfig::default() });
+    });
     let work = lab.work;
     lab.run_for(Duration::from_secs(1));
     assert!(lab.work - work < 60_000, "a tenth of the second: {}", lab.work - work);

@@ -119,6 +119,19 @@ fn parallelism_and_order_limit_missing_and_surplus_tasks() {
 }
 
 #[test]
+fn a_version_that_exits_right_after_its_start_stops_no_further_old_task() {
+    for (order, survivors) in [(UpdateOrder::StopFirst, 3), (UpdateOrder::StartFirst, 4)] {
+        let (mut lab, web) = lab(with_update(4, UpdateConfig { order, ..UpdateConfig::default() }));
+        let is_old = |task: &Task| task.spec.task.force_update == 0;
+        lab.fate = Box::new(move |task| if is_old(task) { Fate::Runs } else { Fate::Ends(500, TaskState::Failed) });
+        bump(&mut lab, web);
+        lab.run_for(60 * SECOND);
+        assert_eq!(lab.status(web).state, UpdateState::Paused);
+        assert_eq!(lab.running(web).iter().filter(|task| is_old(task)).count(), survivors, "{order:?}");
+    }
+}
+
+#[test]
 fn the_delay_separates_slots_and_the_monitor_period_precedes_completion() {
     let delay = 10 * SECOND;
     let (mut lab, web) = lab(with_update(3, UpdateConfig { delay, ..UpdateConfig::default() }));
@@ -318,8 +331,8 @@ fn a_node_lost_during_an_update_does_not_stop_it() {
 
 #[test]
 fn with_start_first_the_old_task_runs_until_the_new_one_is_running() {
-    let (mut lab, web) =
-        lab(with_update(1, UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() }));
+    let unwatched = UpdateConfig { order: UpdateOrder::StartFirst, monitor: Duration::ZERO, ..UpdateConfig::default() };
+    let (mut lab, web) = lab(with_update(1, unwatched));
     let old = lab.running(web)[0].id;
     bump(&mut lab, web);
     loop {
