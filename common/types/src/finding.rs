@@ -200,10 +200,24 @@ codes! {
         "a standby has no node; its last copy failed, or is older than two intervals and a minute";
     FailoverInactive = "failover-inactive", KeptCopy = "kept-copy":
         "a node has not confirmed its lease; a node has data that only a user may delete";
-    GitCommitFailed = "git-commit-failed", GitDrift = "git-drift", GitPaused = "git-paused",
-    GitFilesUnused = "git-files-unused", GitServiceLeftOut = "git-service-left-out", GitUnreachable = "git-unreachable",
-    ImageCheckFailed = "image-check-failed", ImageOutdated = "image-outdated":
-        "see [following Git and images](refusals.md#findings-about-git-and-images)";
+    GitCommitFailed = "git-commit-failed":
+        "the commit has changed nothing. Like one that was rolled back, it is not tried again, and neither is a later \
+         commit with the same services";
+    GitDrift = "git-drift":
+        "somebody has changed services by hand; the next commit undoes that";
+    GitPaused = "git-paused":
+        "somebody has rolled back the stack or a service, or removed its last service; or a deploy with new values \
+         from `--set` has failed";
+    GitFilesUnused = "git-files-unused":
+        "a commit has changed a folder in which services keep data, so they do not see the change";
+    GitServiceLeftOut = "git-service-left-out":
+        "a service runs that the last commit does not have or enable, so no commit updates it";
+    GitUnreachable = "git-unreachable":
+        "a [followed stack](../guides/following.md) lacks its repository, branch, image, secret or rights; polls continue";
+    ImageCheckFailed = "image-check-failed":
+        "the look-up of the tag, or a backup before the update, has failed";
+    ImageOutdated = "image-outdated":
+        "the tag points to a new image, and the service has the mode `notify` or no tasks";
     NotifyFailed = "notify-failed":
         "[alerts](../operations/alerts.md) are not delivered";
     Unseen = "unseen":
