@@ -18,11 +18,7 @@ pub(in crate::control) fn inherit(state: &State, change: &mut StackChange) {
     let chosen = change.chosen_sites();
     let of_stack = chosen.or(state.stack(&change.name).map(|stack| &stack.port_sites)).cloned().unwrap_or_default();
     let drivers: Vec<_> = change.services.iter().map(|new| unfiltered_network(state, change, &new.spec)).collect();
-    let next: Vec<Arc<ServiceSpec>> = change.services.iter().map(|new| Arc::clone(&new.spec)).collect();
-    let drops = |service: &str, number: u16| match next.iter().find(|own| own.name == service) {
-        Some(own) => !own.endpoint.publishes(number),
-        None => change.prune,
-    };
+    let drops = dropped_ports(change);
     for (new, driver) in change.services.iter_mut().zip(drivers) {
         let (mut access, former) =
             (new.spec.endpoint.access.clone(), former_access(state, &change.name, &new.spec, &drops));
@@ -51,6 +47,16 @@ pub(in crate::control) fn inherit(state: &State, change: &mut StackChange) {
 pub(in crate::control) fn inherit_alone(state: &State, spec: &mut ServiceSpec) {
     if let Some(stack) = spec.stack().filter(|_| spec.endpoint.access.is_empty()) {
         spec.endpoint.access = former_access(state, stack, spec, &|_, _| false);
+    }
+}
+
+/// Returns a function that tells whether a deploy takes a port from a service.
+fn dropped_ports(change: &StackChange) -> impl Fn(&str, u16) -> bool + use<> {
+    let next: Vec<Arc<ServiceSpec>> = change.services.iter().map(|new| Arc::clone(&new.spec)).collect();
+    let prunes = change.prune;
+    move |service, number| match next.iter().find(|own| own.name == service) {
+        Some(own) => !own.endpoint.publishes(number),
+        None => prunes,
     }
 }
 
@@ -116,9 +122,10 @@ pub(in crate::control) fn violation(spec: &ServiceSpec, driver: Option<NetworkDr
 
 /// Returns a warning for each service that has a list of clients which its file lacks, unless the list admits everyone.
 pub(in crate::control) fn kept(state: &State, change: &StackChange) -> Vec<String> {
+    let drops = dropped_ports(change);
     let warning = |new: &ServiceSpec| {
         let old = &state.service_named(&new.name)?.spec.endpoint;
-        let (name, allow) = (&new.name, former_access(state, &change.name, new, &|_, _| false).allow);
+        let (name, allow) = (&new.name, former_access(state, &change.name, new, &drops).allow);
         match (old.access.allow.iter().all(|rule| rule.clients == Clients::Any), allow.is_empty()) {
             (true, _) => None,
             (false, true) => Some(format!("service {name} loses its list of clients, which was for other ports")),
