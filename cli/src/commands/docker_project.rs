@@ -66,10 +66,12 @@ pub async fn objections(client: &Client, arrival: &Arrival<'_>) -> Result<Vec<St
     }
     let (mut all, mut unchecked) = (Vec::new(), Vec::new());
     let mut seen = BTreeSet::new();
+    let only_created = arrival.only_created(client).await?;
     for spec in arrival.services {
-        for volume in arrival.new_volumes(spec, &docker.containers) {
+        let is_only_created = only_created.contains(spec.name.as_str());
+        for volume in arrival.new_volumes(spec, is_only_created, &docker.containers) {
             let data = docker.volumes.get(volume.of_docker).filter(|folder| may_have_data(folder));
-            if data.is_none() && (docker.gaps.is_empty() || arrival.is_only_created(spec))
+            if data.is_none() && (docker.gaps.is_empty() || is_only_created)
                 || arrival.accepts(spec, volume.target)
                 || !seen.insert(volume.name.clone())
             {
@@ -120,10 +122,14 @@ impl Arrival<'_> {
         self.present.iter().map(|view| &*view.service.spec).find(|old| old.name == spec.name)
     }
 
-    /// Returns whether a service may never have run, as after an interrupted takeover. Its volumes then count as new.
-    fn is_only_created(&self, spec: &ServiceSpec) -> bool {
-        let mut all = self.present.iter().map(|view| &view.service);
-        all.any(|old| old.spec.name == spec.name && old.is_stopped() && old.run_state.restarted.0 == 0)
+    /// Returns the stopped services that have no task, as after an interrupted takeover. Their volumes count as new.
+    async fn only_created(&self, client: &Client) -> Result<BTreeSet<&str>> {
+        let mut stopped = Vec::from_iter(self.present.iter().map(|view| &view.service).filter(|old| old.is_stopped()));
+        if !stopped.is_empty() {
+            let tasks = super::stack::tasks_of(client, self.stack).await?;
+            stopped.retain(|old| tasks.iter().all(|task| task.service != old.id));
+        }
+        Ok(stopped.into_iter().map(|old| old.spec.name.as_str()).collect())
     }
 
     fn is_of_service(&self, container: &Container, spec: &ServiceSpec) -> bool {
@@ -148,13 +154,17 @@ impl Arrival<'_> {
         has_name || has_folder || self.services.iter().any(shares_folder)
     }
 
-    fn new_volumes<'a>(&self, spec: &'a ServiceSpec, containers: &'a [Container]) -> Vec<NewVolume<'a>> {
+    fn new_volumes<'a>(
+        &self,
+        spec: &'a ServiceSpec,
+        is_only_created: bool,
+        containers: &'a [Container],
+    ) -> Vec<NewVolume<'a>> {
         let twins = containers.iter().filter(|container| {
             self.is_of_service(container, spec) && container.labels.get(ONE_OFF_LABEL).is_none_or(|word| word != "True")
         });
         let of_docker: Vec<_> = twins.flat_map(|twin| &twin.mounts).filter(|mount| !mount.volume.is_empty()).collect();
-        let (deployed, mounts) =
-            (self.deployed(spec).filter(|_| !self.is_only_created(spec)), &spec.task.container.mounts);
+        let (deployed, mounts) = (self.deployed(spec).filter(|_| !is_only_created), &spec.task.container.mounts);
         let mut all = Vec::new();
         for mount in mounts.iter().filter(|mount| mount.is_plain_volume()) {
             if deployed.is_none_or(|old| old.named_volumes().all(|old| old.source != mount.source)) {

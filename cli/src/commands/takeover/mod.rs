@@ -268,7 +268,14 @@ async fn check_no_copy(client: &Client, record: &Record) -> Result<()> {
     let mut copies = match Docker::read(&record.socket).await {
         Ok(docker) => Vec::from_iter(docker.containers.into_iter().map(|it| it.facts)),
         // dockerd may not have returned after a reboot. Its data folder still shows what runs.
-        Err(_) => docker_state::Docker::on_this_host().await.containers,
+        Err(error) => {
+            let docker = docker_state::Docker::on_this_host().await;
+            if !docker.gaps.is_empty() {
+                let gaps = docker.gaps.join("; ");
+                note(&format!("warning: cannot tell whether Docker runs a project again: {error}; {gaps}\n"));
+            }
+            docker.containers
+        }
     };
     let project_of = |it: &docker_state::Container| it.labels.get(PROJECT_LABEL).cloned().unwrap_or_default();
     copies.retain(|it| matches!(it.state, State::Running { .. }) && record.has_project(&project_of(it)));
