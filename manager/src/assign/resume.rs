@@ -139,6 +139,7 @@ mod tests {
         let start_first = UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() };
         let (mut lab, old) = running(ServiceSpec { update: Some(start_first), ..replicated("web", 1) });
         update(&mut lab);
+        lab.run_for(std::time::Duration::from_secs(1));
         assert!(makes_way(lab.state.task(old).unwrap()));
         assert!(!is_allowed(&lab, old));
     }

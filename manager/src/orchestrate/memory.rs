@@ -47,6 +47,8 @@ pub struct Memory {
     pub(super) is_view_changed: bool,
     /// Tasks that need a node.
     pub(super) unplaced: Waitlist,
+    /// Unplaced tasks whose old task keeps its room, because it is the last one of its service that runs.
+    pub(super) behind_last: BTreeSet<TaskId>,
     /// Tasks that need addresses.
     pub(super) unallocated: Waitlist,
     /// Whether an address may have become free since the last allocation.

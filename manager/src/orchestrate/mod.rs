@@ -123,6 +123,7 @@ pub fn reconcile(
     memory.heard = std::mem::take(&mut proposal.heard);
     reap::forget_networks(&mut proposal, &memory.removing_networks);
     let unallocated = allocate::waiting(&mut proposal, memory);
+    room::retry(&proposal, memory);
     let decisions = place::place(&mut proposal, memory);
     room::make(&mut proposal, memory, &decisions);
     let mut changes = adopted.changes;

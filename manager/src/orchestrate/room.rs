@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rswarm_scheduler::{Decision, Outcome};
 use rswarm_types::command::Change;
+use rswarm_types::service::UpdateState;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
 
@@ -27,8 +28,38 @@ pub(super) fn make(p: &mut Proposal<'_>, memory: &mut Memory, decisions: &[Decis
         if p.stopped.contains(&old.id) || !memory.cluster.takes_instead(old.id, &new.spec) {
             continue;
         }
+        if is_needed(p, new, decisions) {
+            memory.behind_last.insert(new.id);
+            continue;
+        }
         let Some(service) = p.state.service(new.service) else { continue };
         p.push(Change::RemoveTask { task: new.id });
         p.push_desired(old, DesiredState::Shutdown, &rebalance::reason(service, old, new));
+        p.stopped.insert(old.id);
     }
+}
+
+/// Makes the tasks due whose old task may now give up its room. No room becomes free at that moment, so nothing else would.
+pub(super) fn retry(p: &Proposal<'_>, memory: &mut Memory) {
+    for id in std::mem::take(&mut memory.behind_last) {
+        match p.state.task(id).filter(|new| new.is_live() && new.is_unplaced()) {
+            Some(new) if is_needed(p, new, &[]) => _ = memory.behind_last.insert(id),
+            _ => memory.unplaced.retry_task(id),
+        }
+    }
+}
+
+/// Returns whether only the old task in the slot of `new` runs, while another slot is on its way or has failed. The user
+/// has asked for start-first, so slots that share a turn must not all stop at once.
+fn is_needed(p: &Proposal<'_>, new: &Task, decisions: &[Decision]) -> bool {
+    let others = || p.state.tasks_of_service(new.service).filter(|task| task.slot != new.slot);
+    let serves =
+        |task: &Arc<Task>| task.is_live() && task.status.state == TaskState::Running && !p.stopped.contains(&task.id);
+    let is_placed_now =
+        |task: &Task| decisions.iter().any(|own| own.task == task.id && matches!(own.outcome, Outcome::Node(_)));
+    let is_on_its_way =
+        |task: &Arc<Task>| task.is_active() || task.is_live() && (!task.is_unplaced() || is_placed_now(task));
+    let state = p.state.service(new.service).and_then(|service| service.update.as_ref()).map(|status| status.state);
+    let is_refilled = || p.born.iter().any(|own| own.task.service == new.service && own.task.slot != new.slot);
+    !others().any(serves) && (state == Some(UpdateState::Paused) || others().any(is_on_its_way) || is_refilled())
 }

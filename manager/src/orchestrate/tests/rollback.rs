@@ -170,6 +170,27 @@ fn a_rollback_can_target_any_kept_revision_and_its_references_are_kept() {
 }
 
 #[test]
+fn start_first_keeps_one_task_running_if_all_slots_lack_room_at_once() {
+    let all_at_once = UpdateConfig { order: UpdateOrder::StartFirst, parallelism: 0, ..UpdateConfig::default() };
+    for mode in [ServiceMode::Replicated { replicas: 3 }, ServiceMode::Global] {
+        let mut spec = ServiceSpec { mode, ..with_update(3, all_at_once) };
+        spec.endpoint.ports = parse_publish("mode=host,target=80,published=8080").expect("a port");
+        let (mut lab, web) = lab(spec);
+        bump(&mut lab, web);
+        assert!(extremes(&mut lab, web).0 >= 1, "{mode}");
+
+        lab.fate = Box::new(|task| if task.spec.task.force_update == 2 { Fate::FailsAtOnce } else { Fate::Runs });
+        bump(&mut lab, web);
+        lab.run_for(60 * SECOND);
+        assert_eq!((lab.status(web).state, lab.running(web).len()), (UpdateState::Paused, 1), "{mode}");
+
+        bump(&mut lab, web);
+        lab.run_for(60 * SECOND);
+        lab.assert_converged();
+    }
+}
+
+#[test]
 fn a_start_first_task_replaces_the_old_one_in_place_if_no_other_node_fits() {
     type Edit = fn(&mut ServiceSpec);
     let cases: [Edit; 3] = [
