@@ -57,6 +57,15 @@ fn for_client(service: &Service, networks: &Networks, defaults: Defaults) -> Jso
     if service.is_unchanged {
         service.to_mut().previous = Some(service.spec.clone());
     }
+    // Docker clears the status with each change. Its client takes an earlier result for that of the change, and stops waiting.
+    let changed_at = service.meta.updated_at;
+    let is_of_earlier_change = |status: &UpdateStatus| {
+        matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted)
+            && changed_at > status.started_at.max(status.completed_at)
+    };
+    if service.update.as_ref().is_some_and(is_of_earlier_change) {
+        service.to_mut().update = None;
+    }
     let has_just_ended = |status: &UpdateStatus| {
         status.state == UpdateState::Completed && status.trial.is_some() && is_news(status.completed_at)
     };

@@ -95,7 +95,15 @@ pub async fn auth(engine: &Engine, mut asked: Request) -> Result<Response, ApiEr
     let registry = if matches!(host, "" | "index.docker.io") { "docker.io" } else { host }.to_owned();
     let registry_auth = URL_SAFE.encode(given.to_string());
     let request = pb::LoginRequest { registry, registry_auth };
-    let reply = engine.daemon.node(request, |mut c, r| async move { c.check_login(r).await }).await?;
+    let reply = engine.daemon.node(request, |mut c, r| async move { c.check_login(r).await }).await;
+    let reply = reply.map_err(|status| {
+        let is_denied = status.code() == tonic::Code::PermissionDenied;
+        let mut error = ApiError::from(status);
+        if is_denied {
+            error.text += "; log in with another Docker daemon, as in: docker --context default login";
+        }
+        error
+    })?;
     Ok(ok(Object::new().with("Status", reply.status).with("IdentityToken", reply.identity_token)))
 }
 

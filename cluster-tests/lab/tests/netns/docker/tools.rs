@@ -39,6 +39,12 @@ fn services_look_as_in_docker(cluster: &Cluster) {
     sh(m1, &format!("{update} --detach --label-add a=new web; {update} --detach web"));
     assert_eq!(sh(m1, "docker service inspect --format {{.PreviousSpec.Labels.a}} web"), "new");
 
+    let status = sh(m1, "docker service inspect --format '{{json .UpdateStatus}}' web");
+    assert_eq!(status, "null", "the client would not wait for a change that replaces no task");
+
+    let job = format!("--no-resolve-image --mode replicated-job --name job {BUSYBOX} true");
+    sh(m1, &format!("docker service create -q {job}; {update} -q --env-add A=b job; docker service rollback -q job"));
+
     cluster.run("service update --update-canary for=15s web");
     sh(m1, &format!("{update} --hostname next web"));
     assert!(!cluster.run("service inspect --format {{.UpdateStatus.Message}} web").contains("trying canaries"));
