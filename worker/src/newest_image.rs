@@ -199,10 +199,10 @@ impl ClusterImages {
                 let answer = pb::ResolvedImage { warning: chain(&error), ..Default::default() };
                 caller.send(&answer.encode_to_vec()[..]).await;
             }
-            Ok(Err(error)) => {
-                let why = chain(&error);
-                caller.refuse(pb::EnterFailure::Other, why).await;
+            Ok(Err(rswarm_image::ImageError::Registry(error))) => {
+                caller.refuse(pb::EnterFailure::Other, error.for_service()).await
             }
+            Ok(Err(error)) => caller.refuse(pb::EnterFailure::Other, chain(&error)).await,
             Err(why) => caller.refuse(pb::EnterFailure::Other, why).await,
         }
     }

@@ -242,6 +242,17 @@ fn a_rollback_is_reported_once_until_the_next_deploy_even_if_it_only_removes_a_j
 }
 
 #[test]
+fn a_new_version_of_one_service_ends_the_report_of_a_rollback() {
+    let mut lab = running();
+    outcome(&mut lab, vec![service("web", "crashes")]);
+    assert_eq!(troubles::all(&lab.state, TimestampMs(lab.now)).len(), 1);
+    let web = lab.state.service_named("shop_web").unwrap().id;
+    lab.update(web, |spec| spec.task.container.image = "app:2".into());
+    lab.run_for(Duration::from_secs(60));
+    assert_eq!(troubles::all(&lab.state, TimestampMs(lab.now)), []);
+}
+
+#[test]
 fn tasks_that_keep_failing_or_find_no_node_get_time_to_recover() {
     let mut unplaced = service("new", "2");
     unplaced.task.placement.constraints = vec!["node.hostname==nowhere".into()];

@@ -98,7 +98,14 @@ fn strayed(state: &State, back: &rebalance::Move) -> Option<Finding> {
 /// Reports a rollback after `--rollback-on-failure`. Its services cannot do so: the failed one may be gone, and a
 /// restored job has no update.
 fn undone_deploy(state: &State, stack: &str) -> Option<Finding> {
-    let (failed, _) = state.undone_deploy(stack)?;
+    let (failed, rollback) = state.undone_deploy(stack)?;
+    // Docker's client deploys service by service, which adds nothing to the stack's history.
+    if state
+        .services_labelled_with_stack(stack)
+        .any(|service| service.spec_version > rollback.index && service.spec.schedule.is_none())
+    {
+        return None;
+    }
     let saved = state.stack(stack).and_then(|record| record.save_points.last());
     let data = if saved.is_some_and(|point| point.deploy == failed.restores) {
         format!("; if it has damaged data, first: rswarm stack rollback --with-data {stack}")

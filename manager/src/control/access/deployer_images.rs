@@ -54,7 +54,8 @@ impl ControlService {
         if let Some(stored) = stored.filter(|_| answer.is_err()) {
             answer = self.ask_registry(image, &stored).await;
         }
-        pin(stack, spec, answer)
+        let running = state.service_named(&spec.name).filter(|old| rules::stack_of_service(old) == Some(stack));
+        pin(stack, spec, answer, running.map(|old| &*old.spec))
     }
 
     /// Returns an encoded [`pb::ResolvedImage`], which has only a warning after a temporary error.
@@ -92,13 +93,18 @@ impl ControlService {
     }
 }
 
-/// Puts the registry's answer into a spec, or returns the refusal.
-fn pin(stack: &str, spec: &mut ServiceSpec, answer: Result<Vec<u8>, String>) -> Result<(), Status> {
+/// Puts the registry's answer into a spec, or returns the refusal. During an outage of the registry, a tag keeps the
+/// digest that the service's `running` spec has.
+fn pin(
+    stack: &str,
+    spec: &mut ServiceSpec,
+    answer: Result<Vec<u8>, String>,
+    running: Option<&ServiceSpec>,
+) -> Result<(), Status> {
     let image = &spec.task.container.image;
     let denied = |why: &str| {
         refuse(Refusal::Denied(format!(
             "deployers can only use images that a registry gives to them, but not {image}: {why}\n       \
-             for a private image, log in and add --with-registry-auth\n       \
              for an image on the nodes, an admin can allow it: rswarm stack allow {} {stack}",
             Allowed::Image(repository(image)),
         )))
@@ -106,6 +112,14 @@ fn pin(stack: &str, spec: &mut ServiceSpec, answer: Result<Vec<u8>, String>) -> 
     let answer = answer.map_err(|why| denied(&why))?;
     let resolved = pb::ResolvedImage::decode(&answer[..]).map_err(|error| Status::internal(error.to_string()))?;
     if !resolved.warning.is_empty() {
+        let has_tag = |old: &&ServiceSpec| {
+            ImageName { digest: None, ..ImageName::of(&old.task.container.image) } == ImageName::of(image)
+        };
+        if let Some(old) = running.filter(has_tag) {
+            spec.task.container.image.clone_from(&old.task.container.image);
+            spec.task.placement.platforms.clone_from(&old.task.placement.platforms);
+            return Ok(());
+        }
         // With the code `Unavailable`, clients could not tell that nothing has changed.
         return Err(Status::failed_precondition(format!(
             "cannot check image {image}: {}\n       \
@@ -134,7 +148,7 @@ mod tests {
         spec.task.container.image = image.into();
         let encoded =
             |reference: &str| pb::ResolvedImage { reference: reference.into(), ..Default::default() }.encode_to_vec();
-        let result = pin("shop", &mut spec, answer.map(encoded).map_err(str::to_owned));
+        let result = pin("shop", &mut spec, answer.map(encoded).map_err(str::to_owned), None);
         result.map(|()| spec.task.container.image).map_err(|status| status.message().to_owned())
     }
 
@@ -153,10 +167,17 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_of_the_registry_is_no_lack_of_rights() {
+    fn an_outage_of_the_registry_is_no_lack_of_rights_and_keeps_a_running_tag() {
         let mut spec = ServiceSpec::default();
         spec.task.container.image = "web:1".into();
         let answer = pb::ResolvedImage { warning: "503".into(), ..Default::default() }.encode_to_vec();
-        assert_eq!(pin("shop", &mut spec, Ok(answer)).unwrap_err().code(), tonic::Code::FailedPrecondition);
+        let mut running = spec.clone();
+        running.task.container.image = "web:0@sha256:a".into();
+        let refusal = pin("shop", &mut spec, Ok(answer.clone()), Some(&running)).unwrap_err();
+        assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
+
+        running.task.container.image = "web:1@sha256:a".into();
+        pin("shop", &mut spec, Ok(answer), Some(&running)).unwrap();
+        assert_eq!(spec, running);
     }
 }
