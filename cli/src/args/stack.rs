@@ -379,7 +379,7 @@ pub struct Rm {
         value_name = "BOOL"
     )]
     pub detach: bool,
-    /// Also forget the stack's meaning, home, backup target and list of data; the data itself stays
+    /// Also forget the stack's meaning, home, backup target, images and list of data; the data itself stays
     #[arg(long)]
     pub forget: bool,
     /// Name of a stack

@@ -134,7 +134,10 @@ async fn remove_images(client: &Client, chosen: &Chosen, is_all: bool) -> Result
     };
     let reply = client.node(request, async |mut c, r| c.prune_images(r).await).await?;
     if !reply.kept.is_empty() {
-        note(&format!("Kept, since services name them: {}\n", reply.kept.join(", ")));
+        note(&format!(
+            "Kept, since services name them, or did before their stack's removal: {}\n",
+            reply.kept.join(", ")
+        ));
     }
     let untagged = reply.untagged.iter().map(|name| format!("untagged: {name}"));
     let deleted = reply.deleted.iter().map(|id| format!("deleted: {id}"));
