@@ -1,5 +1,6 @@
 //! Handles start-first updates on full nodes: if no node has room for a second task, the old one is stopped first.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use rswarm_scheduler::{Decision, Outcome};
@@ -10,7 +11,7 @@ use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::memory::Memory;
 use super::proposal::Proposal;
-use super::rebalance;
+use super::{rebalance, update};
 
 /// Removes new tasks that found no node because the tasks that they replace use the resources, and stops the old tasks.
 /// The next pass fills the slots again.
@@ -52,14 +53,20 @@ pub(super) fn retry(p: &Proposal<'_>, memory: &mut Memory) {
 /// Returns whether only the old task in the slot of `new` runs, while another slot is on its way or has failed. The user
 /// has asked for start-first, so slots that share a turn must not all stop at once.
 fn is_needed(p: &Proposal<'_>, new: &Task, decisions: &[Decision]) -> bool {
-    let others = || p.state.tasks_of_service(new.service).filter(|task| task.slot != new.slot);
-    let serves =
-        |task: &Arc<Task>| task.is_live() && task.status.state == TaskState::Running && !p.stopped.contains(&task.id);
+    let Some(service) = p.state.service(new.service) else { return false };
+    // A task on a lost node keeps its last state.
+    let is_heard = |task: &Task| task.node.is_none_or(|id| p.state.node(id).is_some_and(|node| !node.is_lost()));
+    let others = || p.state.tasks_of_service(new.service).filter(|task| task.slot != new.slot && is_heard(task));
+    let is_paused = service.update.as_ref().is_some_and(|status| status.state == UpdateState::Paused);
+    let is_proven = LazyCell::new(|| !is_paused && update::first_run_end(p, service).is_none());
+    let serves = |task: &Arc<Task>| {
+        let runs = task.is_live() && task.status.state == TaskState::Running && !p.stopped.contains(&task.id);
+        runs && (task.spec_version != new.spec_version || *is_proven)
+    };
     let is_placed_now =
         |task: &Task| decisions.iter().any(|own| own.task == task.id && matches!(own.outcome, Outcome::Node(_)));
     let is_on_its_way =
         |task: &Arc<Task>| task.is_active() || task.is_live() && (!task.is_unplaced() || is_placed_now(task));
-    let state = p.state.service(new.service).and_then(|service| service.update.as_ref()).map(|status| status.state);
     let is_refilled = || p.born.iter().any(|own| own.task.service == new.service && own.task.slot != new.slot);
-    !others().any(serves) && (state == Some(UpdateState::Paused) || others().any(is_on_its_way) || is_refilled())
+    !others().any(serves) && (is_paused || others().any(is_on_its_way) || is_refilled())
 }

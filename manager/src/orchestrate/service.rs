@@ -129,7 +129,7 @@ fn has_turns(service: &Service, slots: &[SlotView<'_>]) -> bool {
 
 /// Gives each wanted slot one task that runs.
 fn keep_filled(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
-    let first_run = update::first_run_end(service, slots).filter(|end| *end > p.now);
+    let first_run = update::first_run_end(p, service);
     for slot in slots.iter_mut().filter(|slot| slot.is_wanted) {
         p.slot = Some(slot.slot);
         settle(p, service, slot, first_run);

@@ -26,16 +26,15 @@ use super::slots::{SlotView, TaskView};
 /// program that exits after reading its configuration would otherwise replace many of them before its first failure.
 const FIRST_RUN: Duration = Duration::from_secs(1);
 
-/// Returns when the version of an update in progress has run for [`FIRST_RUN`], or for a shorter monitoring period.
-pub(super) fn first_run_end(service: &Service, slots: &[SlotView<'_>]) -> Option<TimestampMs> {
-    let state = service.update.as_ref()?.state;
-    if !matches!(state, UpdateState::Updating | UpdateState::RollbackStarted) {
+/// Returns when the version of an unfinished update has run for [`FIRST_RUN`], or for a shorter monitoring period.
+/// `None`: it has done so, or none of its tasks has started.
+pub(super) fn first_run_end(p: &Proposal<'_>, service: &Service) -> Option<TimestampMs> {
+    if matches!(service.update.as_ref()?.state, UpdateState::Completed | UpdateState::RollbackCompleted) {
         return None;
     }
-    let tasks = slots.iter().flat_map(|slot| &slot.views).map(|view| view.task);
-    let starts = tasks.filter(|task| task.spec_version == service.spec_version).map(|task| task.running_since);
-    let first = starts.filter(|at| *at > TimestampMs(0)).min()?;
-    Some(first.after(FIRST_RUN.min(service.rollout().monitor)))
+    let tasks = p.state.tasks_of_service(service.id).filter(|task| task.spec_version == service.spec_version);
+    let first = tasks.map(|task| task.running_since).filter(|at| *at > TimestampMs(0)).min()?;
+    Some(first.after(FIRST_RUN.min(service.rollout().monitor))).filter(|end| *end > p.now)
 }
 
 /// Returns the reason for stopping the old task of an updated slot.
@@ -303,7 +302,7 @@ impl<'a> Rollout<'a> {
             is_awaited && !slot.live().any(TaskView::is_running)
         };
         let is_one_down = is_stateful && slots.iter().any(is_down);
-        let first_run = first_run_end(self.service, slots).filter(|end| *end > p.now);
+        let first_run = first_run_end(p, self.service);
         if let Some(end) = first_run {
             p.wake(end);
         }

@@ -7,10 +7,10 @@ use rswarm_types::command::Body;
 use rswarm_types::parse::parse_publish;
 use rswarm_types::service::{UpdateState, UpdateStatus};
 use rswarm_types::spec::{
-    Dependency, DependencyCondition, FailureAction, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
+    Availability, Dependency, DependencyCondition, FailureAction, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{NanoCpus, Ratio, ServiceId};
+use rswarm_types::{NanoCpus, NodeId, Ratio, ServiceId};
 
 use super::update::{bump, extremes, lab, with_update};
 use crate::orchestrate::harness::{Fate, Lab, replicated};
@@ -179,14 +179,26 @@ fn start_first_keeps_one_task_running_if_all_slots_lack_room_at_once() {
         bump(&mut lab, web);
         assert!(extremes(&mut lab, web).0 >= 1, "{mode}");
 
-        lab.fate = Box::new(|task| if task.spec.task.force_update == 2 { Fate::FailsAtOnce } else { Fate::Runs });
+        let crash = Fate::Ends(300, TaskState::Failed);
+        lab.fate = Box::new(move |task| if task.spec.task.force_update == 2 { crash } else { Fate::Runs });
         bump(&mut lab, web);
         lab.run_for(60 * SECOND);
-        assert_eq!((lab.status(web).state, lab.running(web).len()), (UpdateState::Paused, 1), "{mode}");
+        let old = lab.running(web).iter().filter(|task| task.spec.task.force_update == 1).count();
+        assert_eq!((lab.status(web).state, old), (UpdateState::Paused, 1), "{mode}");
 
         bump(&mut lab, web);
         lab.run_for(60 * SECOND);
         lab.assert_converged();
+
+        // The tasks of lost nodes are not on their way.
+        for node in [NodeId(2), NodeId(3)] {
+            lab.lose(node);
+            lab.avail(node, Availability::Drain);
+        }
+        lab.run_for(60 * SECOND);
+        bump(&mut lab, web);
+        lab.run_for(60 * SECOND);
+        assert!(lab.running(web).iter().any(|task| task.spec.task.force_update == 4), "{mode}");
     }
 }
 

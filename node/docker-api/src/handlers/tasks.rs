@@ -11,7 +11,6 @@ use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
-use rswarm_types::task_state::TaskState;
 use rswarm_types::{NetworkId, NodeId, ServiceId};
 
 use super::services::{named, networks};
@@ -36,8 +35,6 @@ struct Version {
     run: Option<u64>,
     /// The version is on a timed trial, or one has just failed. Clients would report success if enough tasks ran.
     is_on_trial: bool,
-    /// A rollback has restored this job without a run. Clients would wait for one, so earlier runs stand in for it.
-    skips_run: bool,
 }
 
 impl Version {
@@ -48,12 +45,11 @@ impl Version {
                 .update
                 .as_ref()
                 .is_some_and(|status| !status.rejected.is_empty() && super::services::is_news(status.started_at));
-        Self { spec_version: service.spec_version, run, is_on_trial, skips_run: service.skips_run }
+        Self { spec_version: service.spec_version, run, is_on_trial }
     }
 
     fn has(&self, task: &Task) -> bool {
-        let stands_in = self.skips_run && task.status.state == TaskState::Complete;
-        stands_in || task.spec_version == self.spec_version && !self.is_on_trial
+        task.spec_version == self.spec_version && !self.is_on_trial
     }
 }
 
