@@ -99,11 +99,11 @@ fn strayed(state: &State, back: &rebalance::Move) -> Option<Finding> {
 /// restored job has no update.
 fn undone_deploy(state: &State, stack: &str) -> Option<Finding> {
     let (failed, rollback) = state.undone_deploy(stack)?;
-    // Docker's client deploys service by service, which adds nothing to the stack's history.
-    if state
-        .services_labelled_with_stack(stack)
-        .any(|service| service.spec_version > rollback.index && service.spec.schedule.is_none())
-    {
+    // Docker's client deploys service by service, which adds nothing to the stack's history. Jobs and automatic updates
+    // get new versions without a user.
+    let is_deployed =
+        |own: &Service| own.spec_version > rollback.index && !own.spec.mode.is_job() && !own.is_auto_updated();
+    if state.services_labelled_with_stack(stack).any(|own| is_deployed(own)) {
         return None;
     }
     let saved = state.stack(stack).and_then(|record| record.save_points.last());
