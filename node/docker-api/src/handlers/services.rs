@@ -66,6 +66,13 @@ fn for_client(service: &Service, networks: &Networks, defaults: Defaults) -> Jso
     if service.update.as_ref().is_some_and(is_of_earlier_change) {
         service.to_mut().update = None;
     }
+    // The client would wait for a run of this job, and only this status ends its wait.
+    if service.skips_run {
+        let message = "the job was not run after its rollback".into();
+        let (state, started_at, completed_at) = (UpdateState::Completed, changed_at, changed_at);
+        service.to_mut().update =
+            Some(UpdateStatus { state, message, started_at, completed_at, ..UpdateStatus::default() });
+    }
     let has_just_ended = |status: &UpdateStatus| {
         status.state == UpdateState::Completed && status.trial.is_some() && is_news(status.completed_at)
     };
