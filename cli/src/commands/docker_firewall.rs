@@ -106,19 +106,22 @@ impl Table {
         drops
     }
 
-    /// Returns whether a chain, or one to which it leads, accepts a port from all clients, as after `ufw allow`.
+    /// Returns whether a chain, or one to which it leads, accepts a port from all clients, as after `ufw allow`. A drop
+    /// that names the port wins, wherever it stands.
     pub fn accepts(&self, chain: &str, port: &PortConfig) -> bool {
         let (mut open, mut seen) = (vec![chain], BTreeSet::from([chain]));
+        let mut is_accepted = false;
         while let Some(chain) = open.pop() {
             for rule in self.rules(chain).map(Rule::of).filter(Rule::is_for_all_clients) {
                 match rule.value(&["-j", "-g"]) {
-                    Some("ACCEPT") if rule.names(port) => return true,
+                    Some("ACCEPT") if rule.names(port) => is_accepted = true,
+                    Some("DROP" | "REJECT") if rule.names(port) => return false,
                     Some(target) if seen.insert(target) => open.push(target),
                     _ => {}
                 }
             }
         }
-        false
+        is_accepted
     }
 
     /// Returns whether a rule sends the packets for rswarm's containers through Docker's chain for administrators.
@@ -163,7 +166,10 @@ impl<'a> Rule<'a> {
     }
 
     fn is_for_all_clients(&self) -> bool {
-        !self.has_listed_sources() && !self.0.iter().any(|word| ["!", "-i", "-d"].contains(word))
+        // Other matches, such as `mac` and `recent`, may choose among clients.
+        const PLAIN: [&str; 7] = ["tcp", "udp", "sctp", "multiport", "comment", "conntrack", "state"];
+        let is_plain = self.0.windows(2).all(|pair| pair[0] != "-m" || PLAIN.contains(&pair[1]));
+        is_plain && !self.has_listed_sources() && !self.0.iter().any(|word| ["!", "-i", "-d"].contains(word))
     }
 
     fn names(&self, port: &PortConfig) -> bool {
@@ -201,11 +207,12 @@ mod tests {
     fn a_port_is_accepted_if_a_rule_names_it_for_all_clients() {
         let rules = "*filter\n-A INPUT -j user\n-A user -p tcp -m multiport --dports 80,90:92 -j ACCEPT\n\
             -A user -s fd00::/8 -p tcp -m tcp --dport 81 -j ACCEPT\n-A user -p udp -m udp --dport 82 -j ACCEPT\n\
+            -A user -p tcp -m tcp --dport 91 -j DROP\n-A user -p tcp -m tcp --dport 84 -m recent --rcheck -j ACCEPT\n\
             -A FORWARD -p tcp -m tcp --dport 83 -j ACCEPT\nCOMMIT\n";
         let table = Table::parse("ip6tables", rules);
         let is_open =
             |published: &u16| table.accepts("INPUT", &PortConfig { published: *published, ..PortConfig::default() });
-        assert_eq!(Vec::from_iter((80..100).filter(is_open)), [80, 90, 91, 92]);
+        assert_eq!(Vec::from_iter((80..100).filter(is_open)), [80, 90, 92]);
     }
 
     #[test]
