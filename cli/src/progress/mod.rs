@@ -222,6 +222,10 @@ impl Tracker {
         if is_stopped {
             return (Frame { overall: "overall progress: stopped".into(), ..Frame::default() }, Verdict::Converged);
         }
+        // A run that the schedule or an earlier command has started says nothing about this change.
+        if view.service.spec.schedule.is_some() && self.has_changed && self.version != Some(view.service.spec_version) {
+            return (Frame { overall: "job progress: scheduled".into(), ..Frame::default() }, Verdict::Converged);
+        }
         let mut slots = slots(view, &self.present.tasks);
         if self.goal == Goal::Started {
             let started =

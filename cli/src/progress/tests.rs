@@ -416,6 +416,23 @@ fn progress_waits_for_a_manual_run_of_a_scheduled_job() {
 }
 
 #[test]
+fn a_failed_run_of_a_scheduled_job_fails_only_the_command_that_has_started_it() {
+    let verdict = |version| {
+        let mut progress = edited(message(1, NEVER, None, &[(1, 1, 704, 2, 7, "boom")]), |spec| {
+            spec.mode = ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 0 };
+            spec.schedule = Some(Default::default());
+        });
+        progress.tasks[0].desired_reason = "not restarted: --restart-condition is none".into();
+        progress.service.as_mut().unwrap().service.last_run = TimestampMs(1);
+        let mut tracker = Tracker::after(Some(version));
+        tracker.take(progress);
+        tracker.look(&NodeNames::new(), TimestampMs(2)).1
+    };
+    assert!(matches!(verdict(7), Verdict::Failed(_)));
+    assert_eq!(verdict(8), Verdict::Converged);
+}
+
+#[test]
 fn progress_waits_for_an_update_that_the_managers_monitor() {
     let mut progress = message(1, NEVER, Some((0, "update in progress")), &[(1, 1, 704, 2, 7, "boom")]);
     progress.tasks[0].desired_reason = "not restarted: --restart-condition is none".into();

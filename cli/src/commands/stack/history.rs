@@ -175,7 +175,11 @@ pub async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
 pub async fn present(client: &Client, stack: &str) -> Result<(Vec<Awaited>, Vec<ServiceSpec>)> {
     let all = services_of_stack(client, stack).await?;
     let own = all.iter().map(|view| &view.service);
-    let awaited = own.clone().map(|it| Awaited { id: it.id.to_string(), name: it.spec.name.clone(), version: None });
+    let awaited = own.clone().filter(|it| it.spec.schedule.is_none()).map(|it| Awaited {
+        id: it.id.to_string(),
+        name: it.spec.name.clone(),
+        version: None,
+    });
     Ok((awaited.collect(), own.map(|service| service.spec.as_ref().clone()).collect()))
 }
 
