@@ -107,8 +107,12 @@ impl Planner<'_> {
         let usable_former = former.filter(|node| fits(*node).is_ok());
         let to = match given.or(staying).or(source_node).or(owner).or(usable_former) {
             Some(node) if Some(node) == owner => Ok(node),
-            // No other node can read the data, so the tasks may have to wait for a move.
-            Some(node) if owner.is_none() && Some(node) == source_node && self.is_up(node) => Ok(node),
+            // If no node suits the tasks, or only this one can get the data, they have to wait for a move.
+            Some(node) if owner.is_none() && Some(node) == source_node && self.is_up(node) => {
+                let may_leave = can_deliver && given.is_none() && fits(node).is_err();
+                let suitable = may_leave.then(|| target::choose(&self.state, &group.volumes, None).ok()).flatten();
+                Ok(suitable.unwrap_or(node))
+            }
             Some(node) if is_new || can_deliver => fits(node),
             Some(node) if Some(node) == source_node && self.is_up(node) => fits(node).map_err(|why| {
                 let node = self.state.node_name(node);

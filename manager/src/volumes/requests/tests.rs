@@ -259,8 +259,13 @@ fn a_plain_volume_goes_to_the_node_with_its_backups_unless_the_caller_or_its_tas
         assert_eq!(restoring_nodes(&lab, "pgdata", wanted), Ok((home, Some(other))));
     }
     lab.avail(other, rswarm_types::spec::Availability::Pause);
-    assert_eq!(restoring_nodes(&lab, "pgdata", plain), Ok((home, Some(other))));
+    assert_eq!(restoring_nodes(&lab, "pgdata", plain.clone()), Ok((home, Some(other))));
     assert!(restoring_nodes(&lab, "pgdata", on(other)).is_err());
+
+    lab.lose(home);
+    lab.run(Body::RemoveNode { node: home, force: true }).unwrap();
+    let new = lab.join(9);
+    assert_eq!(restoring_nodes(&lab, "pgdata", plain), Ok((new, Some(other))), "its node is gone");
 }
 
 #[test]
