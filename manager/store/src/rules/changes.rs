@@ -7,9 +7,9 @@ use rswarm_types::access::allowance::{Allowed, repository};
 use rswarm_types::access::confine::{Reference, Review, has_prefix, is_limited_to};
 use rswarm_types::edge::domain;
 use rswarm_types::edge::rule::Rule;
-use rswarm_types::level::TEAMS_LEVEL;
+use rswarm_types::level::{GENERATED_LEVEL, TEAMS_LEVEL};
 use rswarm_types::payload::{Payload, PayloadKind};
-use rswarm_types::service::{RegistryAuth, Service};
+use rswarm_types::service::{RegistryAuth, Revision, Service};
 use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::task::Slot;
 use rswarm_types::volume::{BackupSettings, Hook, VolumePolicy, VolumeSettings};
@@ -17,6 +17,7 @@ use rswarm_types::volume::{BackupSettings, Hook, VolumePolicy, VolumeSettings};
 use super::generated::{predecessor, without_kept};
 use super::owners::{services_of, services_outside, stack_of_service};
 use super::review::{Findings, allowed, rolls_back};
+use crate::makes_same_tasks;
 use crate::state::State;
 
 /// Returns whether a service of the stack uses exactly this image, or can roll back to it.
@@ -106,7 +107,10 @@ impl Findings<'_> {
         } else {
             "a failed canary"
         };
-        for revision in &service.revisions {
+        // No failure leads back beyond the last other version that has worked.
+        let has_worked = |revision: &Revision| revision.was_up && !makes_same_tasks(&revision.spec, spec);
+        let oldest = service.revisions.iter().rposition(has_worked).filter(|_| state.level() >= GENERATED_LEVEL);
+        for revision in &service.revisions[oldest.unwrap_or(0)..] {
             let object = format!("service {}, which {cause} can return to revision {}", spec.name, revision.number);
             self.review(&object, |review| {
                 review.service(&without_kept(state, &revision.spec, Some(spec)));

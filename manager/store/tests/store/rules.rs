@@ -282,6 +282,22 @@ fn a_stack_stays_locked_while_a_failed_update_would_restore_more_than_is_allowed
 }
 
 #[test]
+fn a_revision_with_more_than_is_allowed_does_not_count_once_a_later_one_has_worked() {
+    let mut cell = cluster();
+    cell.run(create(web(bind_root))).unwrap();
+    cell.run(update(&cell, Some(web(roll_back_by_itself)))).unwrap();
+    let mut next = web(roll_back_by_itself);
+    next.task.force_update = 1;
+    next.task.placement.constraints.push("node.role==worker".into());
+    let body = update(&cell, Some(next));
+    denied(&mut cell, body.clone(), "can return to revision 1");
+    let worker = cell.worker(2);
+    let task = cell.assigned(60, WEB, 1, worker);
+    cell.report(task, TaskState::Running, false);
+    passes(&mut cell, body);
+}
+
+#[test]
 fn a_new_secret_starts_no_update_whose_failure_would_restore_more_than_is_allowed() {
     let mut cell = cluster();
     cell.run(secret(30, "shop_key", "shop")).unwrap();
