@@ -224,6 +224,18 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
     };
     let starting = || {
         let task = new().find(|task| task.is_live() && !task.has_run())?;
+        let is_stopping = |old: &&Arc<Task>| old.is_active() && !old.is_live();
+        if let Some(old) = state
+            .tasks_of_slot(service.id, task.slot)
+            .find(is_stopping)
+            .filter(|_| task.status.state == TaskState::Ready)
+        {
+            return Some(format!(
+                "the old task of {} is still stopping on {}",
+                old.short_name(),
+                name_of(state, old.node)
+            ));
+        }
         let Task { status, node, .. } = &**task;
         let since = format_duration(Duration::from_secs(now.since(status.applied).as_secs()));
         Some(format!("{} has been {} on {} for {since}", task.short_name(), status.state, name_of(state, *node)))

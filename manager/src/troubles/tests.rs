@@ -20,7 +20,8 @@ fn told(lab: &Lab) -> Vec<String> {
 #[test]
 fn an_update_without_progress_is_reported_with_its_cause() {
     type Obstacle = fn(&mut Lab, &mut ServiceSpec);
-    let cases: [(Obstacle, &str); 3] = [
+    let cases: [(Obstacle, &str); 4] = [
+        (|lab, _| lab.stubborn.extend([NodeId(2)]), "the old task of web.1 is still stopping on n2"),
         (
             |_, spec| {
                 spec.depends_on = vec![Dependency { service: "db".into(), condition: DependencyCondition::Healthy }]
