@@ -229,7 +229,7 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
     if !answer.unprotected.is_empty() {
         note(&format!(
             "note: this data has no backup: {}\n      \
-             create a target with rswarm backup-target create, and deploy with --backup TARGET\n",
+             deploy with --backup TARGET, as an admin; rswarm backup-target create makes a target\n",
             answer.unprotected.join(", ")
         ));
     }
