@@ -30,7 +30,7 @@ impl ControlService {
             return Err(refuse(Refusal::Invalid(violations)));
         }
         ask.permit.check_new("network", &spec.name, &spec.labels)?;
-        self.await_removals(spec.ipam.subnets.clone()).await;
+        self.await_removals(spec.ipam.subnets.clone(), spec.ingress).await;
         let id = NetworkId(self.core.consensus.environment().random());
         match self.change(ask, |_| Ok(Body::CreateNetwork { id, spec })).await? {
             Answer::Network(id) => Ok(pb::Ref { name: id.to_string() }),
@@ -38,13 +38,15 @@ impl ControlService {
         }
     }
 
-    /// Waits until no network that is being removed uses one of these subnets. Such a network keeps its subnet until
-    /// its last container has stopped.
-    pub(super) async fn await_removals(&self, wanted: Vec<SubnetSpec>) {
+    /// Waits until no network that is being removed uses one of these subnets, or with `is_ingress` is the ingress network.
+    /// Such a network keeps its subnet and its role until its last container has stopped.
+    pub(super) async fn await_removals(&self, wanted: Vec<SubnetSpec>, is_ingress: bool) {
         let is_wanted = |subnet| wanted.iter().any(|wanted| overlap(wanted.subnet, subnet));
         let is_free = |snapshot: &Snapshot| {
             let mut going = snapshot.state.networks().filter(|network| network.removing);
-            !going.any(|network| network.blocks.iter().any(|block| is_wanted(block.subnet)))
+            !going.any(|network| {
+                is_ingress && network.spec.ingress || network.blocks.iter().any(|block| is_wanted(block.subnet))
+            })
         };
         let mut current = self.core.consensus.watch();
         // If this takes too long, the command is rejected and the error names the other network.

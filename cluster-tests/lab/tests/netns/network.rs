@@ -229,7 +229,9 @@ fn dnsrr_resolves_to_all_tasks_and_host_networking_uses_the_hosts_network() {
 fn the_ingress_network_is_removed_after_confirmation_and_can_be_recreated() {
     let cluster = Cluster::new(1, 1);
     let m1 = cluster.manager();
-    let web = format!("--name web --publish 8080:80 --constraint node.hostname==m1 {BUSYBOX} {HTTPD}");
+    // The task ignores its stop signal, so it still has its address when the new network is created.
+    let slow = "--stop-signal WINCH --stop-grace-period 3s";
+    let web = format!("--name web --publish 8080:80 --constraint node.hostname==m1 {slow} {BUSYBOX} {HTTPD}");
     cluster.create(&web);
     refused(m1, "network rm --force ingress").says(4, &["ingress", "web"]);
     cluster.run("service rm web");

@@ -72,7 +72,7 @@ impl ControlService {
             project.source_files.retain(|file| has_level && permit.rights.is_admin() && file.node == permit.node);
         }
         self.check_external_volumes(&change).await?;
-        self.await_removals(subnets(&change)).await;
+        self.await_removals(subnets(&change), false).await;
         Ok(change)
     }
 
