@@ -262,6 +262,11 @@ impl<'a> Game<'a> {
         if self.rswarm.program == Program::Present {
             // An upgrade adds no tag to the images that the earlier release has pulled by their digests.
             all.retain(|one| one.kind != Kind::Image || !self.old_tags.contains(&one.text));
+            // 0.5.0 forgot a project at `down`, so only the next `up` tells that its volumes are Compose's.
+            let is_forgotten = self.script.variant == Variant::UpgradeFrom(Release::V0_5)
+                && self.script.steps[step] == "upgrade"
+                && running == 0;
+            all.retain(|one| one.kind != Kind::VolumeLabel || !is_forgotten);
         } else {
             // Before its upgrade, an earlier release only has to run the same containers on the same data.
             self.old_tags = all.iter().filter(|one| one.kind == Kind::Image).map(|one| one.text.clone()).collect();
