@@ -106,8 +106,8 @@ impl Table {
         drops
     }
 
-    /// Returns whether a chain, or one to which it leads, accepts a port from all clients, as after `ufw allow`. A drop
-    /// that names the port wins, wherever it stands.
+    /// Returns whether a chain, or one to which it leads, accepts a port from all clients, as after `ufw allow`. A rule
+    /// that drops this port for all clients wins, wherever it stands.
     pub fn accepts(&self, chain: &str, port: &PortConfig) -> bool {
         let (mut open, mut seen) = (vec![chain], BTreeSet::from([chain]));
         let mut is_accepted = false;

@@ -24,7 +24,7 @@ pub fn run(script: &str, lab_program: &Path) -> Result<()> {
     wait::until("the client has its addresses", Duration::from_secs(30), || {
         list_ready().is_ok_and(|output| !output.stdout.is_empty())
     })?;
-    // The other hosts do not see the namespace's file.
+    // `rswarm ui` starts on m1, whose mounts lack /run/netns, so it enters the client's network through this descriptor.
     let network = File::open(client.network()).context("cannot open the client's network")?;
     // Only the network is the manager's, because the lab program needs this machine's mounts.
     let status = Command::new("nsenter")

@@ -38,8 +38,8 @@ impl ControlService {
         }
     }
 
-    /// Waits until no network that is being removed uses one of these subnets, or with `is_ingress` is the ingress network.
-    /// Such a network keeps its subnet and its role until its last container has stopped.
+    /// Waits until no network that is being removed uses one of these subnets. With `is_ingress`, also waits for a
+    /// removed ingress network. A removed network keeps its subnet and its role until its last container has stopped.
     pub(super) async fn await_removals(&self, wanted: Vec<SubnetSpec>, is_ingress: bool) {
         let is_wanted = |subnet| wanted.iter().any(|wanted| overlap(wanted.subnet, subnet));
         let is_free = |snapshot: &Snapshot| {

@@ -40,7 +40,8 @@ pub(super) fn make(p: &mut Proposal<'_>, memory: &mut Memory, decisions: &[Decis
     }
 }
 
-/// Makes the tasks due whose old task may now give up its room. No room becomes free at that moment, so nothing else would.
+/// Lets the scheduler try a new task again once its old task may stop. The scheduler itself retries only when room
+/// becomes free.
 pub(super) fn retry(p: &Proposal<'_>, memory: &mut Memory) {
     for id in std::mem::take(&mut memory.behind_last) {
         match p.state.task(id).filter(|new| new.is_live() && new.is_unplaced()) {
@@ -54,7 +55,7 @@ pub(super) fn retry(p: &Proposal<'_>, memory: &mut Memory) {
 /// has asked for start-first, so slots that share a turn must not all stop at once.
 fn is_needed(p: &Proposal<'_>, new: &Task, decisions: &[Decision]) -> bool {
     let Some(service) = p.state.service(new.service) else { return false };
-    // A task on a lost node keeps its last state.
+    // Ignore tasks on lost nodes, because they keep their last reported state.
     let is_heard = |task: &Task| task.node.is_none_or(|id| p.state.node(id).is_some_and(|node| !node.is_lost()));
     let others = || p.state.tasks_of_service(new.service).filter(|task| task.slot != new.slot && is_heard(task));
     let is_paused = service.update.as_ref().is_some_and(|status| status.state == UpdateState::Paused);
