@@ -107,21 +107,22 @@ impl Table {
     }
 
     /// Returns whether a chain, or one to which it leads, accepts a port from all clients, as after `ufw allow`. A rule
-    /// that drops this port for all clients wins, wherever it stands.
+    /// that closes this port wins wherever it stands, even if it does so for only one interface or address.
     pub fn accepts(&self, chain: &str, port: &PortConfig) -> bool {
+        if self.drops(chain, &[]).closing.iter().any(|line| Rule::of(line).names(port)) {
+            return false;
+        }
         let (mut open, mut seen) = (vec![chain], BTreeSet::from([chain]));
-        let mut is_accepted = false;
         while let Some(chain) = open.pop() {
             for rule in self.rules(chain).map(Rule::of).filter(Rule::is_for_all_clients) {
                 match rule.value(&["-j", "-g"]) {
-                    Some("ACCEPT") if rule.names(port) => is_accepted = true,
-                    Some("DROP" | "REJECT") if rule.names(port) => return false,
+                    Some("ACCEPT") if rule.names(port) => return true,
                     Some(target) if seen.insert(target) => open.push(target),
                     _ => {}
                 }
             }
         }
-        is_accepted
+        false
     }
 
     /// Returns whether a rule sends the packets for rswarm's containers through Docker's chain for administrators.
@@ -213,6 +214,19 @@ mod tests {
         let is_open =
             |published: &u16| table.accepts("INPUT", &PortConfig { published: *published, ..PortConfig::default() });
         assert_eq!(Vec::from_iter((80..100).filter(is_open)), [80, 90, 92]);
+    }
+
+    #[test]
+    fn a_port_that_is_closed_on_one_interface_or_address_is_not_accepted() {
+        let rules = "*filter\n-A INPUT -i eth0 -p tcp -m tcp --dport 80 -j DROP\n\
+            -A INPUT -d fd00::1/128 -p tcp -m tcp --dport 81 -j REJECT\n\
+            -A INPUT -i eth0 -j wan\n-A wan -p tcp -m tcp --dport 82 -j DROP\n\
+            -A INPUT -s fd00::bad/128 -p tcp -m tcp --dport 83 -j DROP\n\
+            -A INPUT -p tcp -m tcp --dport 80:84 -j ACCEPT\nCOMMIT\n";
+        let table = Table::parse("ip6tables", rules);
+        let is_open =
+            |published: &u16| table.accepts("INPUT", &PortConfig { published: *published, ..PortConfig::default() });
+        assert_eq!(Vec::from_iter((80..85).filter(is_open)), [83, 84]);
     }
 
     #[test]
