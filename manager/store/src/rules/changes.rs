@@ -107,9 +107,11 @@ impl Findings<'_> {
         } else {
             "a failed canary"
         };
-        // No failure leads back beyond the last other version that has worked.
+        // No failure leads back beyond the last other version that has worked. An automatic update can make the spec
+        // equal to that version without a review, and its failure then leads further back.
+        let is_spec_final = state.level() >= GENERATED_LEVEL && !updates_itself;
         let has_worked = |revision: &Revision| revision.was_up && !makes_same_tasks(&revision.spec, spec);
-        let oldest = service.revisions.iter().rposition(has_worked).filter(|_| state.level() >= GENERATED_LEVEL);
+        let oldest = service.revisions.iter().rposition(has_worked).filter(|_| is_spec_final);
         for revision in &service.revisions[oldest.unwrap_or(0)..] {
             let object = format!("service {}, which {cause} can return to revision {}", spec.name, revision.number);
             self.review(&object, |review| {

@@ -10,6 +10,7 @@ use rswarm_types::access::audit::{Author, AuthorKind, Note};
 use rswarm_types::access::{AccessChange, Holder, Token};
 use rswarm_types::command::{Answer, Body, NetworkSpecWithId, NewPayload, StackChange, StackService};
 use rswarm_types::edge::domain;
+use rswarm_types::follow::AUTO_UPDATE_LABEL;
 use rswarm_types::history::StackRollback;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::service::RegistryAuth;
@@ -289,11 +290,16 @@ fn a_revision_with_more_than_is_allowed_does_not_count_once_a_later_one_has_work
     let mut next = web(roll_back_by_itself);
     next.task.force_update = 1;
     next.task.placement.constraints.push("node.role==worker".into());
-    let body = update(&cell, Some(next));
+    let body = update(&cell, Some(next.clone()));
     denied(&mut cell, body.clone(), "can return to revision 1");
     let worker = cell.worker(2);
     let task = cell.assigned(60, WEB, 1, worker);
     cell.report(task, TaskState::Running, false);
+
+    // An automatic update could reach the version that has worked, and then fail.
+    next.labels.insert(AUTO_UPDATE_LABEL.into(), "0 4 * * *".into());
+    let automatic = update(&cell, Some(next));
+    denied(&mut cell, automatic, "can return to revision 1");
     passes(&mut cell, body);
 }
 
