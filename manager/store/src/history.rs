@@ -57,11 +57,17 @@ impl State {
         self.deploy(stack, watched.restores)
     }
 
-    /// Returns a failed deploy and the rollback that has undone it, if they are the stack's latest entries.
+    /// Returns a failed deploy and the rollback that has undone it, if they are the stack's latest entries. Later
+    /// automatic updates do not count after a user's deploy, because the user has yet to see its failure.
     pub fn undone_deploy(&self, stack: &str) -> Option<(&Arc<Deploy>, &Arc<Deploy>)> {
         let mut all = self.deploys_of(stack);
+        let is_superseded = all.last()?.is_auto_update;
+        while self.level() >= rswarm_types::level::GENERATED_LEVEL && all.last()?.is_auto_update {
+            all.pop();
+        }
         let (latest, failed) = (all.pop()?, all.pop()?);
-        (failed.state == DeployState::RolledBack && latest.origin == Origin::Rollback).then_some((failed, latest))
+        let is_undone = failed.state == DeployState::RolledBack && latest.origin == Origin::Rollback;
+        (is_undone && !(is_superseded && failed.is_auto_update)).then_some((failed, latest))
     }
 
     /// Returns whether a stack's history outlives its services. Many projects upgrade with `down`, `pull` and `up`, and

@@ -555,3 +555,27 @@ fn an_automatic_update_is_a_deploy_with_the_services_migration() {
     assert_eq!(images(&cell), [&*old; 4]);
     assert_eq!(named(&cell, "web").image_watch.as_ref().unwrap().rejected, [digest('b')]);
 }
+
+#[test]
+fn an_automatic_update_ends_only_the_warning_about_an_automatic_one() {
+    let mut cell = Cell::new();
+    let mut web = pinned("web", 'a');
+    web.labels.insert(AUTO_UPDATE_LABEL.into(), "0 4 * * *".into());
+    let find_image = |cell: &mut Cell, digit| {
+        let (web, available) = (named(cell, "web"), pinned("web", digit).task.container.image);
+        let report =
+            ImageReport { service: web.id, version: web.meta.version, available, updates: true, ..Default::default() };
+        cell.run(Body::ReportImage(Box::new(report))).unwrap();
+    };
+    let undone = |cell: &Cell| cell.state.undone_deploy("shop").map(|(failed, _)| failed.number);
+    deploy_with(&mut cell, vec![web.clone(), pinned("worker", 'a')], |_| {});
+    deploy_with(&mut cell, vec![web.clone(), pinned("worker", 'b')], |change| change.rolls_back_on_failure = true);
+    end(&mut cell, 2, "it crashed");
+    find_image(&mut cell, 'b');
+    assert_eq!(undone(&cell), Some(2));
+
+    end(&mut cell, 4, "it crashed");
+    assert_eq!(undone(&cell), Some(4));
+    find_image(&mut cell, 'c');
+    assert_eq!(undone(&cell), None);
+}
