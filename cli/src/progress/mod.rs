@@ -129,6 +129,8 @@ pub struct Tracker {
     was_rolled_back: bool,
     /// The service was meant to run at an earlier look, so a stop since then makes the wait fail.
     was_started: bool,
+    /// An earlier look has found the version that the command has made. For a job, that is a run of its own.
+    has_seen_own_version: bool,
     /// Whether the wait has seen an unfinished update with canaries.
     has_seen_canaries: bool,
     /// Error message for an automatic rollback, with its reason.
@@ -223,7 +225,8 @@ impl Tracker {
             return (Frame { overall: "overall progress: stopped".into(), ..Frame::default() }, Verdict::Converged);
         }
         // A run that the schedule or an earlier command has started says nothing about this change.
-        if view.service.spec.schedule.is_some() && self.has_changed && self.version != Some(view.service.spec_version) {
+        self.has_seen_own_version |= self.version == Some(view.service.spec_version);
+        if view.service.spec.schedule.is_some() && self.has_changed && !self.has_seen_own_version {
             return (Frame { overall: "job progress: scheduled".into(), ..Frame::default() }, Verdict::Converged);
         }
         let mut slots = slots(view, &self.present.tasks);

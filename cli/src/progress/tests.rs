@@ -433,6 +433,21 @@ fn a_failed_run_of_a_scheduled_job_fails_only_the_command_that_has_started_it() 
 }
 
 #[test]
+fn a_manual_run_that_the_schedule_replaces_is_no_success() {
+    let mut progress = edited(message(1, NEVER, None, &[]), |spec| {
+        spec.mode = ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 0 };
+        spec.schedule = Some(Default::default());
+    });
+    progress.service.as_mut().unwrap().service.last_run = TimestampMs(1);
+    let mut tracker = Tracker::after(Some(7));
+    for spec_version in [7, 8] {
+        progress.service.as_mut().unwrap().service.spec_version = spec_version;
+        tracker.take(progress.clone());
+        assert!(matches!(tracker.look(&NodeNames::new(), TimestampMs(2)).1, Verdict::Wait(_)));
+    }
+}
+
+#[test]
 fn progress_waits_for_an_update_that_the_managers_monitor() {
     let mut progress = message(1, NEVER, Some((0, "update in progress")), &[(1, 1, 704, 2, 7, "boom")]);
     progress.tasks[0].desired_reason = "not restarted: --restart-condition is none".into();
