@@ -98,11 +98,11 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
             "scheduler" => scheduler(&mut report),
             "volumes" => ["volumes", "library"]
                 .into_iter()
-                .try_for_each(|part| measured_with(&mut report, bench(&[&[part, "rswarm"][..], &options].concat()))),
+                .try_for_each(|part| measured_with(&mut report, bench(&[&[part, "rswarm"][..], &options].concat())?)),
             "growth" => growth(&mut report),
             "dashboard" => dashboard(&mut report),
             _ => {
-                take_turns(&mut report, group, if has_peers { peers } else { &[] });
+                take_turns(&mut report, group, if has_peers { peers } else { &[] })?;
                 if *group == "writes" { raft(&mut report) } else { Ok(()) }
             }
         };
@@ -115,13 +115,20 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
 /// Builds all programs with one command, so that cargo uses the same features for all of them.
 fn build() -> Result<()> {
     let mut command = sh::command("cargo", &["build", "--release"]);
-    for package in ["rswarm", "rswarm-cluster-tests", "rswarm-copier", "rswarm-lab", "rswarm-raft", "rswarm-scheduler"]
-    {
-        command.args(["--package", package]);
+    for package in ["cluster-tests", "copier", "hollow", "lab", "raft", "scheduler"] {
+        command.arg(format!("--package=rswarm-{package}"));
     }
-    command.args(["--bin", "rswarm", "--bin", "bench", "--example", "writes", "--example", "place"]);
-    command.args(["--bin", "lab", "--example", "copy", "--example", "change"]);
+    command.args(["--package=rswarm", "--bin=bench", "--bin=hollow", "--bin=lab"]);
+    command.args(["--example=writes", "--example=place", "--example=copy", "--example=change"]);
+    if std::env::var_os("RSWARM_BIN").is_none() {
+        command.arg("--bin=rswarm");
+    }
     sh::run(&mut command)
+}
+
+/// Returns the program under test: the one in `RSWARM_BIN`, or else the release build.
+fn measured_program() -> Result<PathBuf> {
+    Ok(std::env::var_os("RSWARM_BIN").map_or_else(|| Ok(program("rswarm")), std::path::absolute)?)
 }
 
 fn program(name: &str) -> PathBuf {
@@ -130,7 +137,7 @@ fn program(name: &str) -> PathBuf {
 
 /// Runs the benchmark program for one group and one system.
 fn measured(report: &mut Report, group: &str, who: &str) -> Result<()> {
-    measured_with(report, bench(&[group, who]))
+    measured_with(report, bench(&[group, who])?)
 }
 
 fn growth(report: &mut Report) -> Result<()> {
@@ -140,16 +147,16 @@ fn growth(report: &mut Report) -> Result<()> {
 
 fn dashboard(report: &mut Report) -> Result<()> {
     browser::prepare()?;
-    let mut command = bench(&["dashboard", "rswarm"]);
+    let mut command = bench(&["dashboard", "rswarm"])?;
     Node::prepare()?.add_to(&mut command);
     measured_with(report, command)
 }
 
-fn bench(args: &[&str]) -> Command {
+fn bench(args: &[&str]) -> Result<Command> {
     let mut command = sh::command(program("bench"), args);
-    command.env("RSWARM_BIN", program("rswarm")).env("RSWARM_IMAGES", images::dir());
+    command.env("RSWARM_BIN", measured_program()?).env("RSWARM_IMAGES", images::dir());
     command.env("PATH", format!("{}:{}", peers::folder().display(), std::env::var("PATH").unwrap_or_default()));
-    command
+    Ok(command)
 }
 
 fn measured_with(report: &mut Report, command: Command) -> Result<()> {
@@ -162,9 +169,11 @@ fn record(report: &mut Report, line: &str) {
 }
 
 /// Measures one group for rswarm and its peers.
-fn take_turns(report: &mut Report, group: &str, peers: &[&str]) {
-    let mut players: Vec<_> =
-        ["rswarm"].iter().chain(peers).map(|who| (who, Player::new(bench(&[group, who])))).collect();
+fn take_turns(report: &mut Report, group: &str, peers: &[&str]) -> Result<()> {
+    let mut players = Vec::new();
+    for who in ["rswarm"].iter().chain(peers) {
+        players.push((who, Player::new(bench(&[group, who])?)));
+    }
     while !players.is_empty() {
         players.retain_mut(|(who, player)| {
             player.play(|line| record(report, line)).unwrap_or_else(|error| {
@@ -173,6 +182,7 @@ fn take_turns(report: &mut Report, group: &str, peers: &[&str]) {
             })
         });
     }
+    Ok(())
 }
 
 /// Measures the consensus engine without the rest of rswarm, and how many groups of writes the disk can store per
@@ -204,7 +214,7 @@ fn note_failure(report: &mut Report, group: &str, who: &str, result: Result<()>)
 
 fn print(report: &Report, args: &[&str]) -> Result<()> {
     println!("\n$ cargo xtask bench {}", args.join(" "));
-    println!("{}\n", machine()?);
+    println!("{}\nprogram: {}\n", machine()?, measured_program()?.display());
     print!("{}", table::table(&report.measures));
     if !report.scheduler.is_empty() {
         println!("\nscheduler, best of several runs:\n");

@@ -3,9 +3,9 @@
 
 use std::process::ExitCode;
 
-use super::{Report, measured_with, note_failure, print, program};
+use super::{Report, bench, build, measured_with, note_failure, print, program};
 use crate::rights::Rights;
-use crate::{Result, images, install, sh};
+use crate::{Result, images, install};
 
 const OPTIONS: [&str; 3] = ["--nodes=", "--phases=", "--workload="];
 
@@ -18,14 +18,10 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     Rights::Hosts.require("the benchmark")?;
     install::ensure(&[install::DEMO])?;
     images::build()?;
-    let mut build = sh::command("cargo", &["build", "--release", "--bin=rswarm", "--bin=hollow", "--bin=bench"]);
-    sh::run(build.args(["--package=rswarm", "--package=rswarm-hollow", "--package=rswarm-cluster-tests"]))?;
-    let mut command = sh::command(program("bench"), &["scale", "rswarm"]);
-    let daemon = std::env::var_os("RSWARM_BIN").map_or_else(|| Ok(program("rswarm")), std::path::absolute)?;
-    command.args(options).env("RSWARM_BIN", &daemon).env("RSWARM_HOLLOW", program("hollow"));
-    command.env("RSWARM_IMAGES", images::dir());
+    build()?;
+    let mut command = bench(&["scale", "rswarm"])?;
+    command.args(options).env("RSWARM_HOLLOW", program("hollow"));
     let mut report = Report::default();
-    report.notes.push(format!("scale: the daemons are {}", daemon.display()));
     let result = measured_with(&mut report, command);
     note_failure(&mut report, "scale", "rswarm", result);
     print(&report, args)?;
