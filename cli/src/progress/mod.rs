@@ -309,7 +309,9 @@ impl Tracker {
         let came_up =
             || slots.values().map(|slot| slot.task.status.at).max().filter(|at| at.0 > 0).map_or(now, |at| at.min(now));
         let since = *self.stable_since.get_or_insert_with(|| if is_first && !is_placed_anew { came_up() } else { now });
-        let watched_until = since.after(if total == 0 { Duration::ZERO } else { self.monitor(&view.service.spec) });
+        // After a scale to 0, the next command may need the data, so a task that still runs gets the monitor period too.
+        let is_empty = total == 0 && self.present.tasks.iter().all(|task| task.status.state != TaskState::Running);
+        let watched_until = since.after(if is_empty { Duration::ZERO } else { self.monitor(&view.service.spec) });
         // Canaries without a time limit wait for a person, so the command ends as soon as they are stable.
         let awaits_promotion = view.service.canary().is_some();
         let until = match is_being_updated(&view.service) && !awaits_promotion {

@@ -433,6 +433,15 @@ fn a_failed_run_of_a_scheduled_job_fails_only_the_command_that_has_started_it() 
 }
 
 #[test]
+fn a_scale_to_zero_waits_for_the_last_task_until_the_monitor_period_ends() {
+    let (stopping, stopped) = (message(0, ANY, None, &[(1, 1, RUNNING, 3, 7, "")]), message(0, ANY, None, &[]));
+    let verdict = |second, then: &Progress| play(vec![(1, stopping.clone()), (second, then.clone())]).1;
+    assert!(matches!(verdict(2, &stopping), Verdict::Wait(Some(_))));
+    assert_eq!(verdict(2, &stopped), Verdict::Converged);
+    assert_eq!(verdict(6, &stopping), Verdict::Converged);
+}
+
+#[test]
 fn a_manual_run_that_the_schedule_replaces_is_no_success() {
     let mut progress = edited(message(1, NEVER, None, &[]), |spec| {
         spec.mode = ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 0 };
