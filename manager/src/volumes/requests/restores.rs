@@ -40,8 +40,14 @@ impl Planner<'_> {
         if let Some((problem, advice)) = state.backup_target(target).and_then(|own| backups::gone_node(state, own)) {
             return Err(refuse(&format!("{problem}\n       {advice}")));
         }
-        let node = group.owner.filter(|owner| self.is_up(*owner)).and_then(|_| backups::runner(state, group));
-        let node = node.ok_or_else(|| refuse(&format!("its node, or the node of target {target}, is not ready")))?;
+        let is_owner_up = group.owner.is_some_and(|owner| self.is_up(owner));
+        let Some(node) = backups::runner(state, group).filter(|_| is_owner_up) else {
+            let of_target = state.backup_target(target).and_then(|own| own.node).filter(|_| is_owner_up);
+            return Err(refuse(&match of_target {
+                Some(node) => format!("node {}, which has target {target}, is not ready", state.node_name(node)),
+                None => "its node is not ready".into(),
+            }));
+        };
         Ok(step(group, Step::StartBackup { node, maintains: false }))
     }
 
