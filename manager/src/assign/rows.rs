@@ -23,7 +23,7 @@ use rswarm_types::spec::{EndpointMode, FOREVER, FileRef, NetworkDriver, PublishM
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::template::{self, Subject};
-use rswarm_types::volume::{Phase, VolumeGroup, VolumeOrders, Writers};
+use rswarm_types::volume::{Phase, VolumeGroup, VolumeLocation, VolumeOrders, Writers};
 use rswarm_types::{NetworkId, NodeId, ServiceId, Table, TaskId, level};
 
 use crate::volumes::usage;
@@ -71,10 +71,14 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
     let service = state.service(task.service);
     let (mut spec, mut host) = (state.running_spec(task), Arc::clone(&task.spec.task.container.host));
     // A folder with data may have moved, or its disk may not be mounted. A new folder would hide that, so only a typed
-    // command creates it; see `control/preflight/`.
+    // command creates it; see `control/preflight/`. A start since this task's creation does not count before its own,
+    // because that other container may not have created the folder yet.
+    let has_had_data = |one: &VolumeLocation| {
+        one.has_run && one.node == node && (one.at < task.created || task.status.state >= TaskState::Starting)
+    };
     for (at, mount) in task.spec.task.container.mounts.iter().enumerate().filter(|(_, mount)| mount.bind.create_source)
     {
-        if task.spec.is_compose() && state.locations_of(&mount.source).any(|one| one.has_run && one.node == node) {
+        if task.spec.is_compose() && state.locations_of(&mount.source).any(has_had_data) {
             Arc::make_mut(&mut spec).task.container.mounts[at].bind.create_source = false;
         }
     }

@@ -286,3 +286,31 @@ fn a_secret_goes_to_the_nodes_of_its_tasks_and_an_exchanged_one_is_always_the_la
     assert_eq!(lab.running(web)[0].id, task, "no task is replaced");
     assert_eq!(has(&lab), [(node, b"two".to_vec())]);
 }
+
+#[test]
+fn both_tasks_that_share_a_new_folder_may_create_it_and_a_later_one_may_not() {
+    use rswarm_types::task::TaskStatus;
+    use rswarm_types::task_state::TaskState;
+
+    let (mut lab, mut spec, home) = (Lab::new(1), replicated("shop_web", 2), NodeId(2));
+    spec.labels.insert(rswarm_types::spec::COMPOSE_LABEL.into(), home.to_string());
+    let folder = rswarm_types::parse::parse_mount("type=bind,src=/srv/shop/data,dst=/data,bind-create-src=true");
+    spec.task.container.mounts.push(folder.expect("it is valid"));
+    let web = lab.create(50, spec);
+    let may_create = |lab: &mut Lab| {
+        while lab.pass() {}
+        let tasks = told(lab, home).tasks;
+        Vec::from_iter(tasks.iter().map(|task| task.spec.task.container.mounts[0].bind.create_source))
+    };
+    assert_eq!(may_create(&mut lab), [true, true]);
+
+    lab.now += 1;
+    let first = told(&lab, home).tasks.iter().next().expect("there are two").id;
+    let statuses = vec![(first, TaskStatus { state: TaskState::Starting, ..TaskStatus::default() })];
+    lab.run(Body::Report { node: home, epoch: lab.node(home).session_epoch, statuses }).expect("it is accepted");
+    assert_eq!(may_create(&mut lab), [false, true]);
+
+    lab.settle();
+    lab.scale(web, 3);
+    assert_eq!(may_create(&mut lab), [false; 3]);
+}
