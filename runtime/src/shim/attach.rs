@@ -92,7 +92,14 @@ pub(super) fn attach(dir: &StateDir, order: &Order, wanted: &AttachOrder, line: 
         sys::set_window(terminal.as_fd(), window)?;
     }
     let input_end = if wanted.closes_input && input.is_some() && !plan.tty {
-        InputEnd::ByReaper(UnixStream::connect(socket(&order.run_dir))?)
+        match UnixStream::connect(socket(&order.run_dir)) {
+            Ok(reaper) => InputEnd::ByReaper(reaper),
+            // The reaper of a short command has exited since it took the requests, and its output waits in them.
+            Err(error) if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) => {
+                InputEnd::Nothing
+            }
+            Err(error) => return Err(Failure::of("cannot connect to the container's reaper", &error)),
+        }
     } else {
         InputEnd::Nothing
     };
