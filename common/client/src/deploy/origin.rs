@@ -15,13 +15,15 @@ pub(super) fn follow_move(own: &ProjectOrigin, stack: &str, home: &mut Home, cal
     let is_gone = |path: &str| caller.look(Path::new("/"), Path::new(path)).is_ok_and(|found| found == Found::Nothing);
     let first = home.origins.get(stack).filter(|old| old.may_share_host(own));
     let renamed = first.filter(|old| old.folder != own.folder && old.is_same_folder(own));
-    // A passing copy, as in CI, must not attract the data of a project that is still there. The recorded folder may,
-    // because the deploy that has followed the project there knew only the paths that it mounted.
-    let is_only_copy = first.is_none_or(|old| old.is_same_folder(own) || is_gone(&old.folder));
+    // A passing copy, as in CI, must not attract the data of a project that is still there.
+    let is_first_gone = first.is_none_or(|old| is_gone(&old.folder));
+    // The deploy that has followed the project to this folder has changed only the paths that it mounted.
+    let is_recorded = first.is_some_and(|old| old.is_same_folder(own));
     for (path, source) in home.folders.iter_mut().filter(|(path, _)| path.starts_with('.')) {
         let new = Path::new(&own.folder).join(path).components().collect::<PathBuf>().display().to_string();
         let was_inside = renamed.is_some_and(|old| Path::new(source).starts_with(&old.folder));
-        if was_inside || is_only_copy && is_gone(source) && !is_gone(&new) {
+        let may_follow = is_recorded && *source != new || is_first_gone && !is_gone(&new);
+        if was_inside || may_follow && is_gone(source) {
             if home.written.remove(source) {
                 home.written.insert(new.clone());
             }
