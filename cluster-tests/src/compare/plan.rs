@@ -163,9 +163,10 @@ impl Plan {
     pub fn shrink(mut self, failed_step: usize, mut still_fails: impl FnMut(&Script) -> bool) -> Self {
         for at in (0..self.actions.len()).rev() {
             let mut shorter = self.clone();
-            shorter.actions.remove(at);
+            // Without its upgrade, a script would find the faults of the older release.
+            let is_upgrade = shorter.actions.remove(at).steps().contains(&"upgrade");
             let is_unreached = at == shorter.actions.len() && shorter.script().steps.len() > failed_step;
-            if is_unreached || still_fails(&shorter.script()) {
+            if is_unreached || !is_upgrade && still_fails(&shorter.script()) {
                 self = shorter;
             }
         }
