@@ -129,8 +129,8 @@ pub struct Tracker {
     was_rolled_back: bool,
     /// The service was meant to run at an earlier look, so a stop since then makes the wait fail.
     was_started: bool,
-    /// An earlier look has found the version that the command has made. For a job, that is a run of its own.
-    has_seen_own_version: bool,
+    /// An earlier look has found a run that the command itself has started.
+    has_own_run: bool,
     /// Whether the wait has seen an unfinished update with canaries.
     has_seen_canaries: bool,
     /// Error message for an automatic rollback, with its reason.
@@ -225,8 +225,8 @@ impl Tracker {
             return (Frame { overall: "overall progress: stopped".into(), ..Frame::default() }, Verdict::Converged);
         }
         // A run that the schedule or an earlier command has started says nothing about this change.
-        self.has_seen_own_version |= self.version == Some(view.service.spec_version);
-        if view.service.spec.schedule.is_some() && self.has_changed && !self.has_seen_own_version {
+        self.has_own_run |= self.version == Some(view.service.spec_version) && !view.service.is_idle_job();
+        if view.service.spec.schedule.is_some() && self.has_changed && !self.has_own_run {
             return (Frame { overall: "job progress: scheduled".into(), ..Frame::default() }, Verdict::Converged);
         }
         let mut slots = slots(view, &self.present.tasks);

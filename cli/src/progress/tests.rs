@@ -457,6 +457,21 @@ fn a_manual_run_that_the_schedule_replaces_is_no_success() {
 }
 
 #[test]
+fn a_deploy_does_not_wait_for_a_run_that_the_schedule_starts_meanwhile() {
+    let mut progress = edited(message(1, NEVER, None, &[]), |spec| {
+        spec.mode = ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 0 };
+        spec.schedule = Some(Default::default());
+    });
+    let mut tracker = Tracker::after(Some(7));
+    for (spec_version, last_run) in [(7, 0), (8, 1)] {
+        let service = &mut progress.service.as_mut().unwrap().service;
+        (service.spec_version, service.last_run) = (spec_version, TimestampMs(last_run));
+        tracker.take(progress.clone());
+        assert_eq!(tracker.look(&NodeNames::new(), TimestampMs(2)).1, Verdict::Converged);
+    }
+}
+
+#[test]
 fn progress_waits_for_an_update_that_the_managers_monitor() {
     let mut progress = message(1, NEVER, Some((0, "update in progress")), &[(1, 1, 704, 2, 7, "boom")]);
     progress.tasks[0].desired_reason = "not restarted: --restart-condition is none".into();
