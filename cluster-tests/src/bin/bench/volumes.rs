@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use rswarm_lab::Host;
 use rswarm_lab::backup::restic;
 use rswarm_lab::cluster::{Cluster, must};
 use rswarm_lab::postgres::Postgres;
 use rswarm_lab::volume::folder;
-use rswarm_lab::{self as lab, Host};
 
 use crate::{OURS, note, times, values};
 
@@ -96,7 +96,7 @@ impl Cost {
 
 /// Returns the command line for a transfer by the copier alone.
 fn copier(kind: &str, from: &str, work: &str) -> Result<String> {
-    let program = lab::binary()?.with_file_name("examples/copy");
+    let program = std::env::current_exe()?.with_file_name("examples/copy");
     Ok(format!("{} {kind} {from} {work}/state {work}/copy", program.display()))
 }
 
