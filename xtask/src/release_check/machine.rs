@@ -78,8 +78,9 @@ find "$1/etc/apparmor.d" -maxdepth 1 -type f ! -name runc ! -name busybox ! -nam
 
 /// Runs a story with today's .deb and that of the previous release.
 pub fn run(story: Story, new: &Path, old: &Path) -> Result<()> {
-    install::ensure(&[install::MACHINE, install::SYSTEMD_VM])?;
+    install::ensure(&[install::MACHINE, install::SYSTEMD_VM, install::DATABASE])?;
     images::build()?;
+    images::build_postgres()?;
     let (emulator, system) = (Emulator::prepare(Some(KERNEL))?, vm::system(RELEASE, PACKAGES)?);
     sh::output(sh::command("sh", &["-ec", PREPARE, "sh"]).arg(&system))?;
     let mut lan = Lan::without_network()?;
