@@ -6,7 +6,7 @@ pub mod release;
 use std::process::ExitCode;
 
 use crate::rights::Rights;
-use crate::{Result, docker, fuzz, images, install, lab, sh};
+use crate::{Result, docker, fuzz, images, install, lab, sh, test};
 
 /// Parts that run without hosts.
 const WITHOUT_HOSTS: &[&str] = &["simulator", "sequences", "bugs", "fuzz"];
@@ -48,6 +48,7 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         eprintln!("error: cannot build the simulator with the known bugs: {error}");
     }
     if is_chosen("compose") {
+        test::tools::for_hosts()?;
         docker::unpack_clients()?;
         docker::unpack_daemon()?;
     }
