@@ -145,7 +145,7 @@ impl Local {
 /// The source of the orders, which limits what may be done with them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Orders {
-    /// The orders come from the ledger. Running containers keep running, and only [`revival`] starts others.
+    /// The orders come from the ledger. Running containers keep running, and only `revival` starts others.
     Remembered,
     /// The orders come from a manager, and this daemon received them itself.
     Fresh,
