@@ -18,6 +18,8 @@ const LIMIT: Duration = Duration::from_secs(90);
 const CALM: Duration = Duration::from_secs(3);
 /// Length of the measurement of an idle cluster: a whole number of heartbeats.
 const IDLE_WINDOW: Duration = Duration::from_secs(2);
+/// Maximum difference between the bytes of two idle windows, as a share of the later one.
+const IDLE_SPREAD_MAX: f64 = 0.2;
 /// Time in which the last messages about a change arrive.
 const TAIL: Duration = Duration::from_millis(700);
 
@@ -40,9 +42,21 @@ fn cost_of(scale: &Scale, idle: Cost, work: &dyn Fn() -> Result<()>) -> Result<C
     })
 }
 
-/// Returns the cost of an idle cluster per second.
+/// Returns the cost of an idle cluster per second. Nodes still cause traffic for a while after they have joined, so this
+/// waits until two windows in a row cost about the same.
 fn idle_cost(scale: &Scale) -> Result<Cost> {
-    std::thread::sleep(TAIL);
+    let (began, mut earlier) = (Instant::now(), cost_per_second(scale)?);
+    loop {
+        let cost = cost_per_second(scale)?;
+        if (cost.bytes - earlier.bytes).abs() <= IDLE_SPREAD_MAX * cost.bytes {
+            return Ok(cost);
+        }
+        ensure!(began.elapsed() < LIMIT, "the cluster does not come to rest: {earlier:?}, then {cost:?}");
+        earlier = cost;
+    }
+}
+
+fn cost_per_second(scale: &Scale) -> Result<Cost> {
     let began = Instant::now();
     let all = cost_of(scale, Cost::default(), &|| {
         std::thread::sleep(IDLE_WINDOW - TAIL);
