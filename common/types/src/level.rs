@@ -34,8 +34,11 @@ use crate::template;
 use crate::volume::VolumeChange;
 
 /// First version that supports each level, starting with level 1.
-const VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
+const VERSIONS: [&str; FEATURE_LEVEL as usize] =
+    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 
+/// Feature level from which fixed rules keep data with its task, ports narrow and values private.
+pub const SAFE_DEFAULTS_LEVEL: u32 = 8;
 /// Feature level of a booting cluster that waits for its hosts.
 pub const AWAITED_LEVEL: u32 = 7;
 /// Feature level of nodes that check folders, disks and images before a change.

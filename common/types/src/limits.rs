@@ -364,7 +364,7 @@ pub const FENCING_MS: u64 = 20_000;
 const _: () = assert!(4 * LEASE_RENEWAL_MS < LEASE_MS && 5 * LEASE_MS <= 4 * FENCING_MS);
 
 /// The highest feature level that this build knows; see [`crate::level`].
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 
 /// Time in milliseconds that other programs and disks may need to arrive after a boot. systemd waits 90 s for a disk, and
 /// the program that uses the disk starts after that.

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use crate::{Result, package, sh};
 
 /// Version of the previous release, and its commit.
-pub const VERSION: &str = "0.6.0";
-const COMMIT: &str = "bc3f5dbc639053820f67caee9de6482dbcea36d5";
+pub const VERSION: &str = "0.7.0";
+const COMMIT: &str = "405b4ee54a5aff50d68b8ad8421570e158c3b2a6";
 
 /// An earlier release, and the variable in which tests expect its program.
 pub struct Release {
@@ -16,7 +16,7 @@ pub struct Release {
 
 pub const PREVIOUS: Release = Release { variable: "RSWARM_OLD", commit: COMMIT };
 pub const BEFORE_PREVIOUS: Release =
-    Release { variable: "RSWARM_OLDER", commit: "aa74b918218201fcf253636685bc08d99fdecde1" };
+    Release { variable: "RSWARM_OLDER", commit: "bc3f5dbc639053820f67caee9de6482dbcea36d5" };
 
 fn program(release: &Release) -> PathBuf {
     sh::target_dir().join("releases").join(release.commit).join("rswarm")
