@@ -122,6 +122,7 @@ fn a_cluster_of_0_3_0_opens_completely_and_is_upgraded_host_by_host() {
 }
 
 #[test]
+#[ignore = "seldom fails alone: cargo xtask test --long, and release-check"]
 fn a_cluster_of_0_4_0_opens_completely_and_is_upgraded_host_by_host() {
     let release = Release { level: 4, newer: None };
     let cluster = open(&release);
@@ -141,11 +142,23 @@ fn a_cluster_of_0_5_0_opens_completely_and_is_upgraded_host_by_host() {
 
 #[test]
 fn a_cluster_of_0_6_0_opens_completely_and_is_upgraded_host_by_host() {
-    let release = Release { level: 6, newer: None };
-    let cluster = open(&release);
+    opens_with_projects(&Release { level: 6, newer: None }, "");
+}
+
+#[test]
+fn a_cluster_of_0_7_0_replays_its_long_log_and_is_upgraded_host_by_host() {
+    let cluster = opens_with_projects(&Release { level: 7, newer: None }, "books_app 1/1, ops_app 1/1, ");
+    cluster.await_owner("books_rows", "m3");
+    assert!(cluster.run("cp books_app.1:/rows/page -").contains("attic newer"));
+    assert!(cluster.run("stack sync --show ops").contains("ops.git"));
+}
+
+/// Checks the objects that `cluster-tests/fixtures/make` creates from 0.6.0 on, and upgrades the cluster.
+fn opens_with_projects(release: &Release, later: &str) -> Cluster {
+    let cluster = open(release);
     let more =
         "diary_app 0/0 (stopped), site 1/1, till 1/1, todo_app 1/1, todo_side 1/1, twin2 1/1, twin3 1/1, wiki_app 1/1";
-    opens_locked_and_upgrades(&cluster, &release, more);
+    opens_locked_and_upgrades(&cluster, release, &format!("{later}{more}"));
     finds_volumes_and_teams(&cluster);
     finds_the_first_project(&cluster);
     assert_eq!(cluster.run("ps --quiet --filter name=diary"), "", "a stopped project stays stopped");
@@ -154,13 +167,23 @@ fn a_cluster_of_0_6_0_opens_completely_and_is_upgraded_host_by_host() {
     for project in ["wiki", "diary", "attic"] {
         has_pages(&cluster, project, "newer");
     }
+    cluster
 }
 
 #[test]
 fn the_backups_of_0_6_0_are_restored_on_a_new_machine() {
+    restores_backups(&Release { level: 6, newer: None }, "diary\nshop\ntodo\nwiki\n");
+}
+
+#[test]
+fn the_backups_of_0_7_0_are_restored_on_a_new_machine() {
+    restores_backups(&Release { level: 7, newer: None }, "books\ndiary\nops\nshop\ntodo\nwiki\n");
+}
+
+fn restores_backups(release: &Release, stacks: &str) {
     let cluster = Cluster::on_disks(Lab::builder().hosts(["m1"]).build().unwrap());
     let m1 = cluster.host("m1");
-    Release { level: 6, newer: None }.mount_projects(m1);
+    release.mount_projects(m1);
     m1.exec(&["rm", "-r", "/srv/wiki/uploads", "/srv/diary/uploads"]).unwrap().text().unwrap();
     start_new(m1);
     let restore = format!("backup restore --advertise-addr {}", m1.address());
@@ -177,7 +200,7 @@ fn the_backups_of_0_6_0_are_restored_on_a_new_machine() {
 
     cluster.run("leave --force");
     cluster.run(&format!("{restore} --passphrase-file /srv/passphrase /srv/cluster.backup"));
-    assert_eq!(cluster.run("stack ls --format {{.Name}}"), "diary\nshop\ntodo\nwiki\n");
+    assert_eq!(cluster.run("stack ls --format {{.Name}}"), stacks);
     assert!(cluster.run("config inspect --pretty hello").contains("hello"));
 }
 
@@ -228,7 +251,16 @@ fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
     let mut services: Vec<&str> = usual.split(", ").chain(more.split_terminator(", ")).collect();
     services.sort_unstable();
     finds_everything(cluster, release, &services.join(", "));
-    let secrets = if release.level < 5 { "key\n" } else { "key\ntodo_path.settings\n" };
+    if release.level >= 7 {
+        let format = "'{{.Spec.Name}} {{.Version.Index}} {{json .Spec.Labels}}'";
+        let replayed = must(m1, &format!("service inspect --format {format} idle books_app ops_app"));
+        assert_eq!(replayed, m1.exec(&["cat", "/srv/versions"]).unwrap().text().unwrap());
+    }
+    let secrets = match release.level {
+        ..5 => "key\n",
+        5 | 6 => "key\ntodo_path.settings\n",
+        _ => "books_key\nkey\ntodo_path.settings\n",
+    };
     assert_eq!(must(m1, "secret ls --format '{{.Name}}'"), secrets);
     assert!(must(m1, "config inspect --pretty hello").contains("hello"));
     // Until the nodes report, `service ls` still counts the tasks from before the power failure.
@@ -314,7 +346,8 @@ fn finds_everything(cluster: &Cluster, release: &Release, services: &str) {
     let stacks = match release.level {
         ..5 => "shop 2\n",
         5 => "shop 2\ntodo 2\n",
-        _ => "diary 1\nshop 2\ntodo 2\nwiki 1\n",
+        7.. => "books 1\ndiary 1\nops 1\nshop 2\ntodo 2\nwiki 1\n",
+        6 => "diary 1\nshop 2\ntodo 2\nwiki 1\n",
     };
     assert_eq!(must(m1, "stack ls --format '{{.Name}} {{.Services}}'"), stacks);
     let networks = must(m1, "network ls --format '{{.Name}}/{{.Driver}}/{{.Scope}}'");
