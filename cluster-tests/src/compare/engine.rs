@@ -120,7 +120,6 @@ impl<'a> Engine<'a> {
     pub fn run(&self, line: &str) -> Result<Output> {
         let compose = match self.program {
             Program::Docker(_) => "\"$0\"/usr/libexec/docker/cli-plugins/docker-compose",
-            Program::Earlier(Release::V0_5) => "rswarm",
             Program::Present | Program::Earlier(_) => "rswarm compose",
         };
         let script = format!(

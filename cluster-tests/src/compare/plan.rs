@@ -132,8 +132,8 @@ impl Plan {
         // Faults lie between two features, and need several commands of each.
         let mut themes = [MOUNTS, FOLDERS, NAMES, IMAGES, COMMANDS, PLAIN_DOCKER, MACHINES];
         dice.shuffle(&mut themes);
-        let mut choices = themes[..3].concat();
-        choices.retain(|action| variant != Variant::Beside(Release::V0_5) || action.needs_only_up_and_down());
+        let choices = themes[..3].concat();
+
         let mut actions: Vec<Action> = (0..ACTIONS).filter_map(|_| dice.pick(&choices).copied()).collect();
         actions.extend(dice.pick(ENDINGS).filter(|_| dice.chance(40)));
         if let Variant::UpgradeFrom(_) = variant {
@@ -185,13 +185,6 @@ impl Action {
     fn steps(&self) -> &'static [&'static str] {
         let (Change(_, steps) | Type(steps)) = self;
         steps
-    }
-
-    /// 0.5.0 has no other commands of Compose, and its containers lack Compose's names.
-    fn needs_only_up_and_down(&self) -> bool {
-        self.steps()
-            .iter()
-            .all(|step| !step.contains("docker") || *step == DOWN || step.starts_with(UP) && !step.contains("WEB"))
     }
 }
 

@@ -145,7 +145,7 @@ impl<'a> Game<'a> {
             if !differences.is_empty() {
                 match parting {
                     Some(excuse) => self.played.excuses.extend([excuse.name]),
-                    None if self.has_pulled_forgotten_tag(&differences) => self.played.excuses.extend(["Tag of 0.5.0"]),
+
                     None => self.played.failure = Some(Failure { step: step.clone(), differences, output }),
                 }
                 break;
@@ -154,14 +154,6 @@ impl<'a> Game<'a> {
             self.played.steps += 1;
         }
         Ok(self.played)
-    }
-
-    /// Returns whether rswarm has asked the registry for a tag that 0.5.0 had pulled, because that release recorded none.
-    fn has_pulled_forgotten_tag(&self, differences: &[Difference]) -> bool {
-        let tag = |text: &String| text.split_once(": ").map(|(tag, _)| tag.to_owned());
-        let is_old =
-            |one: &Difference| one.kind == Kind::Image && self.old_tags.iter().any(|old| tag(old) == tag(&one.text));
-        self.script.variant == Variant::UpgradeFrom(Release::V0_5) && differences.iter().any(is_old)
     }
 
     fn engines(&self) -> impl Iterator<Item = &Engine<'a>> {
@@ -262,11 +254,6 @@ impl<'a> Game<'a> {
         if self.rswarm.program == Program::Present {
             // An upgrade adds no tag to the images that the earlier release has pulled by their digests.
             all.retain(|one| one.kind != Kind::Image || !self.old_tags.contains(&one.text));
-            // 0.5.0 forgot a project at `down`, so only the next `up` tells that its volumes are Compose's.
-            let is_forgotten = self.script.variant == Variant::UpgradeFrom(Release::V0_5)
-                && self.script.steps[step] == "upgrade"
-                && running == 0;
-            all.retain(|one| one.kind != Kind::VolumeLabel || !is_forgotten);
         } else {
             // Before its upgrade, an earlier release only has to run the same containers on the same data.
             self.old_tags = all.iter().filter(|one| one.kind == Kind::Image).map(|one| one.text.clone()).collect();

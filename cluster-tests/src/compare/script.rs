@@ -11,19 +11,19 @@ const VARIANT_PREFIX: &str = "# variant: ";
 /// An earlier release of rswarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    V0_5,
     V0_6,
+    V0_7,
 }
 
 impl Release {
-    pub const ALL: [Self; 2] = [Self::V0_5, Self::V0_6];
+    pub const ALL: [Self; 2] = [Self::V0_6, Self::V0_7];
 
     /// Returns the release's program.
     ///
     /// # Errors
     /// If its variable is not set.
     pub fn program(self) -> Result<PathBuf> {
-        let variable = if self == Self::V0_5 { "RSWARM_OLDER" } else { "RSWARM_OLD" };
+        let variable = if self == Self::V0_6 { "RSWARM_OLDER" } else { "RSWARM_OLD" };
         let path = std::env::var_os(variable).with_context(|| format!("{variable} must name the program of {self}"))?;
         Ok(std::path::absolute(path)?)
     }
@@ -31,7 +31,7 @@ impl Release {
 
 impl fmt::Display for Release {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Self::V0_5 { "0.5.0" } else { "0.6.0" })
+        f.write_str(if *self == Self::V0_6 { "0.6.0" } else { "0.7.0" })
     }
 }
 
