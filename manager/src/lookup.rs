@@ -2,20 +2,15 @@
 //!
 //! Every node may ask, so the answers contain names and states, but no specs.
 
-use std::sync::Arc;
-
 use rswarm_api::{Wire, WireError, pb};
 use rswarm_store::State;
 use rswarm_types::service::Service;
-use rswarm_types::site::is_public;
-use rswarm_types::spec::{Control, PublishMode, Role};
+use rswarm_types::spec::{Control, Role};
 use rswarm_types::stack::Meaning;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
+use rswarm_types::volume::VolumeLocation;
 use rswarm_types::{NodeId, ServiceId, TaskId};
-
-/// Maximum number of services in the warning about open ports.
-const OPEN_SERVICES_MAX: usize = 20;
 
 pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Result<pb::LookupReply, WireError> {
     let mut reply = pb::LookupReply::default();
@@ -36,12 +31,7 @@ pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Resul
             task.image.clear();
         }
     }
-    if request.asks_for_ports {
-        reply.open_ports = open_ports(state);
-        reply.is_public = state.node(asker).is_some_and(|node| {
-            node.public().into_iter().chain(node.data_path()).chain(node.description.addresses.clone()).any(is_public)
-        });
-    }
+
     let is_project = |name: &String| state.stack(name).is_some_and(|stack| stack.meaning == Meaning::Compose);
     reply.projects = request.stacks.into_iter().filter(is_project).collect();
     for volume in request.volumes {
@@ -55,32 +45,6 @@ pub fn answer(state: &State, asker: NodeId, request: pb::LookupRequest) -> Resul
         }
     }
     Ok(reply)
-}
-
-/// Names the ports of projects that have no list and no site, with the commands that limit them.
-fn open_ports(state: &State) -> String {
-    let is_open = |service: &&Arc<Service>| {
-        let spec = &service.spec;
-        spec.is_compose() && !service.removing && spec.endpoint.access.is_empty() && state.port_allow().is_empty()
-    };
-    let line = |service: &Arc<Service>| {
-        let everywhere =
-            service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && port.address.is_none());
-        let ports: Vec<String> = everywhere.map(|port| format!("{}/{}", port.published, port.protocol)).collect();
-        let home = state.stack_of(&service.spec).and_then(|stack| state.node(state.host_of(stack.home?)?));
-        let site = home.map(|node| node.site.as_str()).filter(|site| !site.is_empty()).unwrap_or("SITE");
-        let (named, name) = (crate::diagnose::shorten(&ports), &service.spec.name);
-        (!ports.is_empty()).then(|| format!("\n  {named}: rswarm service update --port-site {site} {name}"))
-    };
-    let lines: Vec<String> = state.services().filter(is_open).filter_map(line).collect();
-    let more = lines.len().checked_sub(OPEN_SERVICES_MAX + 1).map(|more| format!("\n  and {} more services", more + 1));
-    let shown: String = lines.iter().take(OPEN_SERVICES_MAX).cloned().chain(more).collect();
-    match shown.as_str() {
-        "" => shown,
-        _ => format!(
-            "these ports of projects open on every node, also on one with a public address; to limit them:{shown}"
-        ),
-    }
 }
 
 /// Returns at least one row for a service with Compose's meaning. One that is being removed may still write its data.
@@ -132,14 +96,18 @@ fn task_row(state: &State, service: &Service, task: &Task) -> pb::ProjectTask {
     }
 }
 
-/// Returns another node with the data of a managed volume, or of a Compose project's volume. All others belong to their
-/// nodes, as in Docker.
+/// Returns another node with the data of a managed volume, of a Compose project's volume, or of a volume that ties a
+/// service to its node. All others belong to their nodes, as in Docker.
 fn other_node_with(state: &State, volume: &str, asker: NodeId) -> Option<NodeId> {
     if let Some(group) = state.group_of_volume(volume) {
         return group.owner.filter(|owner| *owner != asker);
     }
     let is_project = |name: &str| state.stack(name).is_some_and(|stack| stack.meaning == Meaning::Compose);
-    let used = state.locations_of(volume).filter(|one| is_project(&one.stack));
+    let is_tether = |one: &VolumeLocation| {
+        let mut all = state.user_of(one).into_iter().flat_map(|user| state.tethers(user.id, one.slot, &user.spec));
+        all.any(|tether| tether.name == volume)
+    };
+    let used = state.locations_of(volume).filter(|one| is_project(&one.stack) || is_tether(one));
     let elsewhere = used.filter(|one| state.host_of(one.node).is_some_and(|host| host != asker));
     state.host_of(elsewhere.max_by_key(|one| (one.has_run, !one.is_guest, one.at))?.node)
 }

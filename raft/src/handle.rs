@@ -421,12 +421,6 @@ impl Raft {
         *lock(&self.inner.heard) = Some(now);
     }
 
-    /// Returns whether another member has reached this one as its leader since it started.
-    #[must_use]
-    pub fn has_heard_leader(&self) -> bool {
-        self.last_heard().is_some()
-    }
-
     pub(crate) fn last_heard(&self) -> Option<InstantOf<TypeConfig>> {
         *lock(&self.inner.heard)
     }

@@ -159,6 +159,27 @@ pub(crate) fn naming(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
+/// Returns the types of the file systems that a process sees, by their mount points. Empty if the process has ended.
+#[must_use]
+pub fn file_systems_of(pid: u32) -> std::collections::BTreeMap<PathBuf, String> {
+    let table = std::fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default();
+    let entry = |line: &[u8]| {
+        let fields = || line.split(|byte| *byte == b' ');
+        let kind = fields().skip_while(|field| *field != b"-").nth(1)?;
+        Some((crate::proc::unescape(fields().nth(4)?), String::from_utf8_lossy(kind).into_owned()))
+    };
+    table.split(|byte| *byte == b'\n').filter_map(entry).collect()
+}
+
+/// Returns whether a file inside a system folder is on a disk that is mounted there.
+#[must_use]
+pub fn is_disk_inside(file: &std::fs::Metadata, folder: &str) -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+    // File systems without a device, such as tmpfs and procfs, have the major number 0.
+    let is_apart = std::fs::metadata(folder).is_ok_and(|outer| outer.dev() != file.dev());
+    is_apart && rustix::fs::major(file.dev()) != 0
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;

@@ -203,7 +203,7 @@ impl Worker {
             }
             Some(What::ReceiveVolumes(order)) => return self.inner.host.offer_volumes(order, caller).await,
             Some(What::ListVolumes(order)) => return self.answer_volumes(order, caller).await,
-            Some(what @ (What::Build(_) | What::ReadBuildCache(_) | What::Upkeep(_))) => {
+            Some(what @ (What::Build(_) | What::ReadBuildCache(_) | What::Upkeep(_) | What::Project(_))) => {
                 return self.inner.host.order_build(BuildOrder { what, caller }).await;
             }
             _ => {}
@@ -353,6 +353,7 @@ fn question_of(what: What) -> Result<Question, String> {
             return Err("this order does not concern the processes or files in a container".to_owned());
         }
         What::Repository(_) => return Err("a request about backups must not name a container".to_owned()),
+        What::Project(_) => return Err("a request about a project must not name a container".to_owned()),
         What::Processes(pb::ProcessesOrder { ps_args }) => return Ok(Question::Processes(ps_args)),
         What::Usage(pb::UsageOrder {}) => return Ok(Question::Usage),
         What::ReadBlob(_) | What::FindImage(_) | What::KeepImage(_) | What::ResolveImage(_) | What::Upkeep(_) => {

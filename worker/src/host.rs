@@ -164,6 +164,21 @@ pub trait Host: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns [`rswarm_types::task::TaskStatus::shared_mounts`] and `disk_mounts` for a container that runs as `pid`.
+    fn unusual_mounts(&self, _task: &AssignedTask, _pid: u32) -> (Vec<String>, Vec<String>) {
+        Default::default()
+    }
+
+    /// Returns whether a task's container has an anonymous volume inside a named one, as up to 0.7.0.
+    fn has_inner_volumes(&self, _task: &AssignedTask) -> bool {
+        false
+    }
+
+    /// Moves the files of such volumes into the named ones, after the container has ended.
+    fn merge_inner_volumes<'a>(&'a self, _task: &'a AssignedTask) -> BoxFuture<'a, ()> {
+        Box::pin(async move {})
+    }
+
     /// Returns the names of this node's devices, sorted, and those that a task can reserve for itself.
     fn devices(&self) -> (Vec<String>, Vec<GenericResource>) {
         Default::default()

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -12,8 +11,7 @@ use rswarm_runtime::volume::{Volumes, disk_usage};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::errors::chain;
 use rswarm_types::level::DATA_LEVEL;
-use rswarm_types::spec::{ANONYMOUS_LABEL, Mount, STACK_LABEL};
-use rswarm_types::task_state::DesiredState;
+use rswarm_types::spec::{ANONYMOUS_LABEL, STACK_LABEL};
 use rswarm_types::volume::{HELD_VOLUMES_MAX, HeldVolume, storage};
 
 use crate::enter::Caller;
@@ -81,33 +79,16 @@ pub(crate) fn held(
     runs: &dyn Fn(&AssignedTask) -> bool,
 ) -> Option<Vec<HeldVolume>> {
     let named = (orders.node.level >= DATA_LEVEL).then(|| host.named_volumes())??;
-    let mut all: BTreeMap<_, _> = named.into_iter().map(|one| (one.name.clone(), (one, BTreeSet::new()))).collect();
-    let live = orders.tasks.iter().filter(|task| task.desired == DesiredState::Running);
-    let mut of_images = BTreeMap::new();
-    for task in live.filter(|task| task.spec.writes_data()) {
-        let container = &task.spec.task.container;
-        for path in &*of_images.entry(&container.image).or_insert_with(|| host.image_volumes(&container.image)) {
-            let above = container.mounts.iter().filter(|mount| Path::new(&path).starts_with(&mount.target));
-            let is_covered = |mount: &&Mount| {
-                mount.is_named_volume() && !mount.read_only && Path::new(&mount.target) != Path::new(&path)
-            };
-            let mount = above.max_by_key(|mount| mount.target.len()).filter(is_covered);
-            if let Some((_, covered)) =
-                mount.and_then(|mount| all.get_mut(&task.spec.volume_name(mount, task.service, task.slot)?))
-            {
-                covered.insert(path.clone());
-            }
-        }
-    }
+    let all: BTreeMap<_, _> = named.into_iter().map(|one| (one.name.clone(), one)).collect();
     let exclusive: BTreeSet<&String> = orders.volumes.iter().flat_map(|group| &group.exclusive).collect();
-    let held = |(name, (volume, covered)): (String, (HeldVolume, BTreeSet<String>))| {
+    let held = |(name, volume): (String, HeldVolume)| {
         let writes =
             |task: &&AssignedTask| task.spec.named_volumes().any(|mount| mount.source == name && !mount.read_only);
         let own = orders.tasks.iter().filter(|task| task.is_standalone() && runs(task));
         let is_exclusive = exclusive.contains(&name);
         let containers =
             if is_exclusive { own.filter(writes).map(|task| task.spec.name.clone()).collect() } else { Vec::new() };
-        HeldVolume { containers, covered: covered.into_iter().collect(), ..volume }
+        HeldVolume { containers, ..volume }
     };
     (all.len() <= HELD_VOLUMES_MAX).then(|| all.into_iter().map(held).collect())
 }

@@ -110,7 +110,7 @@ pub struct DataConsent {
     pub accept_data: Vec<String>,
 }
 
-fn container_path(text: &str) -> Result<String, &'static str> {
+pub(super) fn container_path(text: &str) -> Result<String, &'static str> {
     let has_service = text.split_once(':').is_some_and(|(service, path)| !service.is_empty() && path.starts_with('/'));
     if text.starts_with('/') || has_service {
         Ok(text.to_owned())

@@ -99,7 +99,8 @@ fn of_service() -> Vec<Change> {
         PortAccess(spec.endpoint.access) { allow: parse_port_allow("private").unwrap(), sites: list("attic") }
         Dependency(spec.depends_on[0]) { service: "shop_queue".into(), condition: DependencyCondition::Completed }
         ComposeService(spec.compose.get_or_insert_default()) {
-            key: "w.eb".into(), container_name: "www".into(), restarts_with: list("shop_db"), exposed: list("80/tcp")
+            key: "w.eb".into(), container_name: "www".into(), restarts_with: list("shop_db"), exposed: list("80/tcp"),
+            is_single: true, runs_once: true
         }
     }
 }

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use rswarm_types::parse::format_duration;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{Revision, Service};
+use rswarm_types::spec::FOREVER;
 use rswarm_types::spec::{
     ContainerSpec, FileRef, Healthcheck, MountKind, Schedule, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
     format_wait,
@@ -149,8 +150,8 @@ fn placement(page: &mut Page, spec: &ServiceSpec) {
     if placement.max_replicas_per_node > 0 {
         page.line(" Max Replicas Per Node:", format!(" {}", placement.max_replicas_per_node));
     }
-    if !spec.volume_wait().is_zero() {
-        page.line(" Volume Wait:", format_wait(spec.volume_wait()));
+    if let Some(wait) = spec.task.placement.volume_wait.or(spec.own_data().next().map(|_| FOREVER)) {
+        page.line(" Volume Wait:", format_wait(wait));
     }
 }
 

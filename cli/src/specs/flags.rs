@@ -30,6 +30,7 @@ pub fn apply(flags: &SpecFlags, spec: &mut ServiceSpec, problems: &mut Problems)
     container(flags, spec, problems);
     capabilities(flags, spec, problems);
     health(flags, spec, problems);
+    spec.compose.iter_mut().for_each(|own| own.runs_once &= flags.restart_condition.is_none());
     let task = &mut spec.task;
     let resources = &mut task.resources;
     set!(resources.limit_cpu, problems.read("--limit-cpu", flags.limit_cpu.as_ref(), parse_cpus));

@@ -177,9 +177,6 @@ impl Engine for Scoped {
         self.raft.status()
     }
 
-    fn has_heard_leader(&self) -> bool {
-        self.raft.has_heard_leader()
-    }
     fn leads_in(&self) -> Option<u64> {
         Engine::leads_in(&self.raft)
     }

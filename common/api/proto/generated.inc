@@ -3042,6 +3042,10 @@ pub struct ComposeService {
     pub restarts_with: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "7000")]
     pub exposed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "8000")]
+    pub is_single: bool,
+    #[prost(bool, tag = "8001")]
+    pub runs_once: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OneOff {
@@ -3351,6 +3355,8 @@ pub struct VolumeLocation {
     pub stack: ::prost::alloc::string::String,
     #[prost(string, tag = "14")]
     pub storage: ::prost::alloc::string::String,
+    #[prost(bool, optional, tag = "8000")]
+    pub is_on_own_disk: ::core::option::Option<bool>,
 }
 /// Addresses outside the cluster's networks that a host uses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3764,6 +3770,10 @@ pub struct TaskStatus {
     pub container: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(enumeration = "Switch", optional, tag = "7002")]
     pub switched: ::core::option::Option<i32>,
+    #[prost(string, repeated, tag = "8000")]
+    pub shared_mounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8001")]
+    pub disk_mounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Since 0.6.0. The result for the image of a task's successor, or the reason why the task lacks its own.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4252,6 +4262,8 @@ pub struct ProjectFolder {
     pub is_returning: bool,
     #[prost(string, tag = "7002")]
     pub why_away: ::prost::alloc::string::String,
+    #[prost(bool, optional, tag = "8000")]
+    pub follows_project: ::core::option::Option<bool>,
 }
 /// Nested message and enum types in `ProjectFolder`.
 pub mod project_folder {
@@ -4347,6 +4359,10 @@ pub struct ProjectFacts {
     pub port_sites: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "7000")]
     pub source_files: ::prost::alloc::vec::Vec<SourceFile>,
+    #[prost(string, repeated, tag = "8000")]
+    pub following: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8001")]
+    pub staying: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TakeoverFacts {
@@ -6085,6 +6101,8 @@ pub struct AssignedService {
     pub is_stateful: bool,
     #[prost(message, optional, tag = "6000")]
     pub access: ::core::option::Option<PortAccess>,
+    #[prost(bytes = "bytes", optional, tag = "8000")]
+    pub port_home: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Endpoint {
@@ -7727,7 +7745,7 @@ pub struct EnterOrder {
     pub container: ::prost::alloc::string::String,
     #[prost(
         oneof = "enter_order::What",
-        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500, 1510, 501, 502, 503, 4700, 1500, 1520, 1300, 1301, 1302"
+        tags = "2, 3, 4, 5, 6, 7, 8, 450, 451, 452, 453, 850, 851, 500, 1510, 501, 502, 503, 4700, 1500, 1520, 1300, 1301, 1302, 8000"
     )]
     pub what: ::core::option::Option<enter_order::What>,
 }
@@ -7792,6 +7810,9 @@ pub mod enter_order {
         ReadBuildCache(super::ReadBuildCacheOrder),
         #[prost(message, tag = "1302")]
         ReadBaseImage(super::ReadBlobOrder),
+        /// Since 0.8.0. `container` is the name or id of a node.
+        #[prost(message, tag = "8000")]
+        Project(super::ProjectOrder),
     }
 }
 /// user: empty = the container's user.
@@ -7884,6 +7905,28 @@ pub struct EventOrder {
 /// Returns the node's ports that are published for the container.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortsOrder {}
+/// Returns a node's containers of a Compose project, each as a Container after its length as a varint. With `events`, returns their
+/// events in the same way.
+/// is_brief: set by the manager. The caller is no admin, and gets no commands and no labels.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProjectOrder {
+    #[prost(string, tag = "1")]
+    pub project: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub events: ::core::option::Option<project_order::Period>,
+    #[prost(bool, tag = "3")]
+    pub is_brief: bool,
+}
+/// Nested message and enum types in `ProjectOrder`.
+pub mod project_order {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Period {
+        #[prost(uint64, tag = "1")]
+        pub since: u64,
+        #[prost(uint64, tag = "2")]
+        pub until: u64,
+    }
+}
 /// wakes: resume the container. Otherwise pause it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PauseOrder {
@@ -8741,8 +8784,6 @@ pub struct LookupRequest {
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "4")]
     pub slots: ::prost::alloc::vec::Vec<ServiceSlot>,
-    #[prost(bool, tag = "7000")]
-    pub asks_for_ports: bool,
     /// Names of stacks; see `LookupReply.projects`.
     #[prost(string, repeated, tag = "7001")]
     pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -8760,12 +8801,6 @@ pub struct LookupReply {
     >,
     #[prost(message, repeated, tag = "3")]
     pub ended: ::prost::alloc::vec::Vec<ServiceSlot>,
-    /// A warning about the ports of projects that open on every node; empty = there are none.
-    #[prost(string, tag = "7000")]
-    pub open_ports: ::prost::alloc::string::String,
-    /// The asking node has a public address.
-    #[prost(bool, tag = "7001")]
-    pub is_public: bool,
     /// The asked stacks that have Compose's meaning.
     #[prost(string, repeated, tag = "7002")]
     pub projects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -12712,11 +12747,6 @@ pub struct StackHome {
     pub others: ::prost::alloc::vec::Vec<StackRecord>,
     #[prost(bool, tag = "6002")]
     pub stays_together: bool,
-    /// Since 0.6.0. far_addresses: the public addresses of the nodes at other sites than `site`, which is the home's. Only for a stack without ports.
-    #[prost(string, tag = "6003")]
-    pub site: ::prost::alloc::string::String,
-    #[prost(string, repeated, tag = "6004")]
-    pub far_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The cluster has no other node.
     #[prost(bool, tag = "7100")]
     pub is_only_node: bool,

@@ -17,6 +17,7 @@ pub fn sentence(group: &pb::DrainedVolumes, node: &str) -> String {
     let names = Vec::from_iter(group.volumes.iter().map(|name| group.folders.get(name).unwrap_or(name).as_str()));
     let (names, services) = (names.join(", "), group.services.join(", "));
     let (subject, s) = match (group.volumes.len(), group.folders.is_empty()) {
+        (1, true) if names.starts_with('/') => ("folder", "s"),
         (1, true) => ("volume", "s"),
         (_, true) => ("volumes", ""),
         (_, false) => ("the data in", "s"),
@@ -36,11 +37,7 @@ pub fn sentence(group: &pb::DrainedVolumes, node: &str) -> String {
 
 /// Returns whether the plan decides about the volumes' tasks. Otherwise, the settings of their services do.
 pub fn is_bound(group: &pb::DrainedVolumes) -> bool {
-    match group.fate() {
-        Fate::Leaves => false,
-        Fate::Waits => group.is_managed,
-        Fate::Moves | Fate::Moving | Fate::Impossible => true,
-    }
+    group.fate() != Fate::Leaves
 }
 
 /// Returns what becomes of a group of volumes, without their names: `moves to n3`.

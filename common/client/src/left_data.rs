@@ -37,23 +37,16 @@ pub fn warnings(node: &Node, nodes: &[Node], service: &Service, tasks: &[Task]) 
         let then = outlook(&service.spec, &task, can_move);
         Some(one_line(&format!("{what} on {name}: {} {then}", task.short_name())))
     };
-    let of_folders = |task: &Task| {
-        let folders = service.spec.loose_folders().filter(|_| can_move).collect::<Vec<_>>().join(", ");
-        let text = format!(
-            "folder {folders} stays on {name}: on another node, {} has these files only if it is shared",
-            task.short_name()
-        );
-        (!folders.is_empty()).then(|| one_line(&text))
-    };
+
     let here = latest.into_values().filter(|task| task.node == Some(node.id));
-    here.flat_map(|task| [line(task), of_folders(task)]).flatten().collect()
+    here.filter_map(line).collect()
 }
 
 /// Returns what becomes of a task's slot. `can_move`: another node is available and matches the constraints.
 fn outlook(spec: &ServiceSpec, task: &Task, can_move: bool) -> String {
     let is_scheduled = spec.schedule.is_some();
     let is_done = task.status.state == TaskState::Complete && spec.runs_to_an_end() && !spec.is_periodic();
-    match spec.asked_wait().unwrap_or_default() {
+    match spec.task.placement.volume_wait.unwrap_or_default() {
         _ if is_done && !is_scheduled => "has completed".to_owned(),
         _ if spec.mode.is_global() => "runs again when the node is active".to_owned(),
         _ if spec.task.restart.condition == RestartCondition::None && !is_scheduled => {

@@ -87,12 +87,16 @@ impl Daemon {
         let records: Vec<StackRecord> =
             Wire::from_pb(known.others.into_iter().chain(known.record).collect()).map_err(unreadable)?;
         let own = records.iter().find(|record| record.name == stack).into_iter();
+        let folders = own.clone().flat_map(|record| &record.folders);
+        let follows_project =
+            folders.filter_map(|folder| Some((folder.path.clone(), folder.follows_project?))).collect();
         let away = own.flat_map(|record| {
             let folders = record.folders.iter().filter(|folder| folder.state == FolderState::Away);
             folders.map(|folder| record.volume_of(folder))
         });
         Ok(Home {
             away: away.collect(),
+            follows_project,
             origins: records.into_iter().filter_map(|record| Some((record.name, record.origin?))).collect(),
             is_relocated: false,
             mounts_originals: known.stays_together && !known.has_deployers,

@@ -45,6 +45,8 @@ pub struct Home {
     pub origins: BTreeMap<String, rswarm_types::stack::ProjectOrigin>,
     /// The client has found the project's data in another place than the cluster remembers.
     pub is_relocated: bool,
+    /// See [`rswarm_types::stack::ProjectFolder::follows_project`], by path in the project.
+    pub follows_project: BTreeMap<String, bool>,
     /// Tasks on that node mount the files that travel with the stack from the client's folder.
     pub mounts_originals: bool,
     /// The cluster has no other node.

@@ -124,6 +124,8 @@ pub struct AssignedService {
     pub is_stateful: bool,
     /// The service's stack; empty = none, or the cluster is below feature level 5.
     pub stack: String,
+    /// See [`ServiceSpec::port_home`].
+    pub port_home: Option<NodeId>,
 }
 
 /// Endpoint of a task in the cluster that is starting, running or draining.

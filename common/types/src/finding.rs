@@ -160,14 +160,12 @@ codes! {
     PortClosed = "port-closed":
         "a task has run for 20 s, and has never listened on the TCP port that its service publishes or its domain \
          uses. Ranges are not checked";
-    DataLeftBehind = "data-left-behind", FolderLeftBehind = "folder-left-behind":
-        "a task started on another node than the one with its data; than the one on which it wrote to a folder";
+    DataLeftBehind = "data-left-behind":
+        "a task started on another node than the one with its data";
     FolderUnused = "folder-unused":
         "a project's folder is not in use, because a move or a restore has put its data into a volume";
     OperationFailed = "operation-failed":
         "the last restore, move or rollback with data of a stack has failed";
-    ProjectSplit = "project-split":
-        "a service of a Compose project runs at another site than its home, and can return";
     VolumeSplit = "volume-split", VolumeWriters = "volume-writers":
         "services have a volume of one name on different nodes; a database's replicas write a volume \
          without the setting `writers`";
@@ -181,8 +179,6 @@ codes! {
          backup, restore or home is missing";
     VolumeUnnamed = "volume-unnamed":
         "a stack's database has an anonymous volume, whose data ends with each task";
-    VolumeCovered = "volume-covered":
-        "an image's anonymous volume hides a folder of a named one";
     VolumeUnavailable = "volume-unavailable", VolumeError = "volume-error":
         "the tasks of a managed volume cannot start; its node cannot do what it should";
     VolumeUnmanageable = "volume-unmanageable", VolumeReleasing = "volume-releasing":

@@ -422,6 +422,9 @@ impl StackChange {
             stop_grace,
         } = self;
         let of_others = match payloads.is_empty() {
+            _ if project.as_ref().is_some_and(|own| !own.following.is_empty() || !own.staying.is_empty()) => {
+                SAFE_DEFAULTS_LEVEL
+            }
             _ if !replaced_networks.is_empty() || stop_grace.is_some() => REPLACE_LEVEL,
             _ if project.as_ref().is_some_and(|project| !project.source_files.is_empty()) => HOME_LEVEL,
             _ if volumes.iter().any(|policy| policy.settings.inherits_target()) => ROUND_LEVEL,
@@ -536,6 +539,7 @@ impl ServiceSpec {
             mount.source.is_empty() && !(mount.volume.driver.is_empty() && mount.volume.options.is_empty())
         };
         match is_new {
+            _ if compose.as_ref().is_some_and(|own| own.is_single || own.runs_once) => SAFE_DEFAULTS_LEVEL,
             _ if self.home_bridges().next().is_some() => HOME_LEVEL,
             _ if !self.exposed().is_empty() => PROJECT_LABELS_LEVEL,
             _ if !access.is_empty() => PORTS_LEVEL,

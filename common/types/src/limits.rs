@@ -62,9 +62,6 @@ const _: () = assert!(GOSSIP_DEAD_TIMEOUT_MS < HEARTBEAT_TIMEOUT_MS);
 /// In this case, the network blocks the node's session, or the daemon has stopped while its containers keep running.
 pub const GOSSIP_ALIVE_TIMEOUT_MS: u64 = 10_000;
 const _: () = assert!(HEARTBEAT_TIMEOUT_MS < GOSSIP_ALIVE_TIMEOUT_MS);
-/// How long a task with a named volume waits for its node when the node is down, in milliseconds (Swarm: 15 s of
-/// silence).
-pub const VOLUME_WAIT_MS: u64 = 15_000;
 /// How long a node is not marked as down after its daemon announced a restart, in milliseconds.
 pub const RESTART_GRACE_MS: u64 = 30_000;
 /// How long a node must be down before its tasks become Orphaned, in milliseconds (Swarm: 24 h).

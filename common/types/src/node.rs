@@ -219,7 +219,7 @@ pub struct NodeStatus {
     pub grace_until: TimestampMs,
     /// Cluster time of the last announced restart that was accepted.
     pub grace_at: TimestampMs,
-    /// The node has not connected since the whole cluster booted, so it may just be slower than its managers.
+    /// Only the logs of 0.7.0 set this: the node had not connected since the whole cluster booted.
     pub is_awaited: bool,
     /// `false` below feature level 7. Read it with [`Self::was_left_behind`].
     pub is_left_behind: bool,

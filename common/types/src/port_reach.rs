@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
+use crate::NodeId;
 use crate::access::fields::joined;
 use crate::node::Node;
 use crate::service::Service;
@@ -38,8 +39,9 @@ impl Node {
 }
 
 /// Returns who reaches the service's ports. `default` is the cluster's list, if it applies to the service.
+/// `runs_on` tells whether a node has one of its tasks.
 #[must_use]
-pub fn of(service: &Service, default: &[Clients], nodes: &[&Node]) -> Vec<PortReach> {
+pub fn of(service: &Service, default: &[Clients], nodes: &[&Node], runs_on: &dyn Fn(NodeId) -> bool) -> Vec<PortReach> {
     let (access, mut all) = (&service.spec.endpoint.access, Vec::<PortReach>::new());
     for port in service.ports.iter().filter(|port| port.address.is_none_or(|address| !address.is_loopback())) {
         let clients = access.list(port.published, default);
@@ -51,7 +53,9 @@ pub fn of(service: &Service, default: &[Clients], nodes: &[&Node]) -> Vec<PortRe
             continue;
         }
         let is_open = |node: &&&Node| {
-            access.opens_at(&node.site) && (port.mode == PublishMode::Ingress || service.spec.allows(node))
+            access.opens_at(&node.site)
+                && service.spec.port_home().is_none_or(|home| home == node.id || runs_on(node.id))
+                && (port.mode == PublishMode::Ingress || service.spec.allows(node))
         };
         let admits_public = clients.is_empty() || clients.iter().any(|entry| !entry.is_within(&[Clients::Private]));
         let public = nodes.iter().filter(is_open).flat_map(|node| node.public_addresses());
@@ -152,7 +156,7 @@ mod tests {
         spec.endpoint.access.sites = sites.iter().map(|&name| name.into()).collect();
         let service = Service { spec: spec.into(), ports, ..Service::default() };
         let nodes = [&node("", [203, 0, 113, 7]), &node("attic", [192, 168, 1, 2])];
-        of(&service, &[], &nodes).iter().map(ToString::to_string).collect()
+        of(&service, &[], &nodes, &|_| false).iter().map(ToString::to_string).collect()
     }
 
     #[test]

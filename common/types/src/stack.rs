@@ -134,6 +134,9 @@ pub struct ProjectFolder {
     pub is_returning: bool,
     /// Why the folder has not returned although its data is on the home; empty = no reason is known.
     pub why_away: String,
+    /// The user's answer for a deploy from another folder on the home, if both places have content: whether the new one
+    /// counts. Since level 8.
+    pub follows_project: Option<bool>,
 }
 
 /// A service's bind mount of a project's folder, or of a path inside it.
@@ -207,6 +210,10 @@ pub struct ProjectFacts {
     pub port_sites: Vec<String>,
     /// See [`StackRecord::source_files`].
     pub source_files: Vec<SourceFile>,
+    /// The paths for which the user has chosen this folder; see [`ProjectFolder::follows_project`].
+    pub following: Vec<String>,
+    /// The paths for which the user has chosen their old place.
+    pub staying: Vec<String>,
 }
 
 /// The facts that only a takeover from Docker knows. They are part of its deploy, so no interruption can lose them.

@@ -77,6 +77,11 @@ pub struct TaskStatus {
     pub container: Option<TaskId>,
     /// A user's last `stop` or `start` of the container while its node had no managers.
     pub switched: Option<Switch>,
+    /// The paths in the container whose mounts keep no data on the node: those of file servers, plugins and sockets.
+    /// Since level 8, like the next field.
+    pub shared_mounts: Vec<String>,
+    /// The paths in the container that mount a disk from inside a system folder, such as `/run/media/photos`.
+    pub disk_mounts: Vec<String>,
 }
 
 /// A command for a project's container that its service must follow.
@@ -96,6 +101,12 @@ pub enum Failover {
 }
 
 impl TaskStatus {
+    /// Returns whether a mount is on the node's own disk, if the node has found something else than its spec suggests.
+    pub fn is_on_own_disk(&self, mount: &crate::spec::Mount) -> Option<bool> {
+        let is_among = |paths: &[String]| paths.iter().any(|path| mount.is_at(path));
+        if is_among(&self.shared_mounts) { Some(false) } else { is_among(&self.disk_mounts).then_some(true) }
+    }
+
     /// Returns the kind of `error`.
     pub fn failure(&self) -> TaskFailure {
         self.error_kind.filter(|_| !self.error.is_empty()).unwrap_or_else(|| TaskFailure::of_older(&self.error))

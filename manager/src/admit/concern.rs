@@ -14,7 +14,6 @@ pub(crate) enum Asker {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reaction {
     Ignore,
-    Note,
     Warn,
     /// A client at a terminal asks before the change.
     Ask,
@@ -39,7 +38,7 @@ pub(crate) enum Code {
     SharedPayload,
     /// The project was renamed, or writes the folder of another one.
     Project,
-    /// A port opens further, or its list has no effect. The clients ask about other sites, in `deploy/public_ports.rs`.
+    /// A port opens further, or its list has no effect.
     Ports,
     /// Deployers lose the stack, or their stack limits a new service.
     Roles,
@@ -47,20 +46,17 @@ pub(crate) enum Code {
     NoEffect,
     /// The next commit will undo the change, or a rollback undoes more than one.
     Undone,
-    /// A new database would start empty after the failure of its node.
-    MovableDatabase,
 }
 
 impl Code {
     pub fn reaction(self, asker: Asker) -> Reaction {
-        use Reaction::{Ask, Ignore, Note, Refuse, Warn};
+        use Reaction::{Ask, Ignore, Refuse, Warn};
         let (for_person, for_commit) = match self {
             Self::SecondDatabase | Self::DataOutOfReach => (Refuse, Refuse),
             Self::LeftDatabase => (Ask, Ignore),
             Self::Data | Self::EndedProtection | Self::SharedPayload => (Warn, Refuse),
             Self::OtherData => (Ignore, Refuse),
             Self::Project | Self::Ports | Self::Roles | Self::NoEffect | Self::Undone => (Warn, Warn),
-            Self::MovableDatabase => (Note, Note),
         };
         match asker {
             Asker::Person => for_person,

@@ -2,6 +2,7 @@
 //! state, and refuses the obstacles that this adds. Old obstacles block no command, because it may be their remedy.
 
 pub(crate) mod concern;
+pub(crate) mod kept_data;
 pub(crate) mod project;
 #[cfg(test)]
 mod tests;
@@ -150,6 +151,7 @@ impl Admission<'_> {
         self.check_sidecars()?;
         self.check_node()?;
         self.check_obstacles()?;
+        kept_data::check(self)?;
         self.check_single_rename(now)
     }
 
@@ -255,10 +257,19 @@ impl Admission<'_> {
         let lines: Vec<String> =
             new.iter().map(|one| format!("service {name}: {}\n       {}", one.problem, one.remedy)).collect();
         let flags = new.iter().map(Obstacle::flag).collect::<Vec<_>>().join(" ");
+        let are_writers = new.iter().all(|one| one.consent.risk == Risk::SecondWriter);
         let consent = match self.body {
-            Body::CreateService { .. } if new.iter().all(|one| one.consent.risk == Risk::SecondWriter) => {
+            Body::CreateService { .. } if are_writers => {
                 "to run both: rswarm volume update --writers many VOLUME".to_owned()
             }
+            _ => self.way_to_go_on(&flags),
+        };
+        Err(Refusal::Conflict(format!("{}\n       {consent}", lines.join("\n       "))))
+    }
+
+    /// Says how the user gives the consents in these flags.
+    fn way_to_go_on(&self, flags: &str) -> String {
+        match self.body {
             Body::CreateService { .. } | Body::EditStack(_) => {
                 format!("to go on anyway, deploy with rswarm, and add: {flags}")
             }
@@ -268,8 +279,7 @@ impl Admission<'_> {
                 format!("to go on anyway, do this with rswarm service {verb}, and add: {flags}")
             }
             _ => format!("to go on anyway, add: {flags}"),
-        };
-        Err(Refusal::Conflict(format!("{}\n       {consent}", lines.join("\n       "))))
+        }
     }
 
     fn obstacles(&self, state: &State, service: &Service) -> Vec<Obstacle> {

@@ -1,9 +1,12 @@
 //! Tells a project from another one of its name, and recognises it under a new name.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
 use rswarm_store::State;
 use rswarm_types::command::StackChange;
+use rswarm_types::service::Service;
 use rswarm_types::service_data::accepted_paths;
 use rswarm_types::spec::{Mount, MountKind, ServiceSpec};
 use rswarm_types::stack::StackRecord;
@@ -104,6 +107,13 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
                 return Err(still_running(name, path));
             }
         }
+        if is_renamed && !project.is_named {
+            let running = before.members(&old.name).into_iter().filter(|service| !service.is_stopped());
+            let theirs = written_volumes(running);
+            if let Some(volume) = written_volumes(after.members(&new.name)).intersection(&theirs).next() {
+                return Err(still_running(&old.name, &format!("volume {volume}")));
+            }
+        }
         // The database's own folder may have another name too.
         let has_one = |state: &State, stack: &str| state.members(stack).iter().any(|own| has_database(&own.spec));
         let is_moved = is_renamed && origin.is_same_folder(&project.origin);
@@ -112,6 +122,11 @@ pub(super) fn check_folders(before: &State, after: &State, change: &StackChange)
         }
     }
     Ok(())
+}
+
+fn written_volumes<'a>(services: impl IntoIterator<Item = &'a Arc<Service>>) -> BTreeSet<&'a str> {
+    let mounts = services.into_iter().flat_map(|service| service.spec.named_volumes());
+    mounts.filter(|mount| !mount.read_only).map(|mount| mount.source.as_str()).collect()
 }
 
 fn still_running(stack: &str, data: &str) -> Refusal {

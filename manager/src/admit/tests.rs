@@ -70,6 +70,20 @@ fn a_renamed_database_is_refused_while_its_predecessor_would_keep_running() {
     assert_eq!(accepts(&spec, false), [true, true]);
 }
 
+#[test]
+fn a_constraint_that_would_leave_a_folder_behind_needs_consent() {
+    let mut spec = service("db", "/srv/db", "/rows");
+    spec.labels.remove(COMPOSE_LABEL);
+    spec.task.placement.volume_wait = None;
+    let mut lab = running(spec.clone());
+    lab.join(3);
+    spec.task.placement.constraints = vec!["node.hostname == n3".into()];
+    let refusal = admit(&lab.state, deploy(&[spec.clone()], &[]), TimestampMs(lab.now)).unwrap_err().to_string();
+    assert!(refusal.contains("/srv/db") && refusal.contains("--accept-data /rows"), "{refusal}");
+    let accepted = admit(&lab.state, deploy(&[spec], &["/rows"]), TimestampMs(lab.now));
+    assert!(accepted.is_ok());
+}
+
 /// Returns the warnings of a deploy, which must be admitted.
 fn warnings(lab: &Lab, body: Body) -> String {
     let mut after = lab.state.clone();
@@ -381,6 +395,17 @@ fn the_refusal_of_a_second_database_names_the_server_and_not_its_tool() {
     let second = Body::DeployStack(Box::new(project_in("other", &specs, 60, &[])));
     let refusal = admit(&lab.state, second, TimestampMs(lab.now)).unwrap_err().to_string();
     assert!(refusal.contains("service other_db"), "{refusal}");
+}
+
+#[test]
+fn a_renamed_project_does_not_start_a_second_writer_of_its_volume() {
+    let mut specs = [service("db", "rows", "/data")];
+    specs[0].task.container.image = "own:1".into();
+    let mut lab = Lab::new(1);
+    force(&mut lab, Body::DeployStack(Box::new(project_in("shop", &specs, 50, &[]))));
+    let renamed = Body::DeployStack(Box::new(project_in("store", &specs, 60, &["shop"])));
+    let refusal = admit(&lab.state, renamed, TimestampMs(lab.now)).unwrap_err().to_string();
+    assert!(refusal.contains("stack shop already runs on volume rows"), "{refusal}");
 }
 
 #[test]

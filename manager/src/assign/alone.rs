@@ -92,5 +92,5 @@ fn keeps_its_data(state: &State, service: &Service, task: &Task, node: &Node) ->
         return groups.iter().all(|(_, group)| stays(group));
     }
     let is_on_home = state.stack_of(now).and_then(|stack| state.host_of(stack.home?)) == Some(node.id);
-    now.mode.is_global() || is_pinned(state, now) || is_on_home && spec.is_stateless()
+    now.mode.is_global() || is_pinned(state, service, task.slot) || is_on_home && spec.is_stateless()
 }

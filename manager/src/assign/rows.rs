@@ -19,7 +19,8 @@ use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::NetworkAttachment;
 use rswarm_types::spec::{EXPOSED_MAX, folder_labels};
-use rswarm_types::spec::{EndpointMode, FOREVER, FileRef, NetworkDriver, PublishMode, Role, ServiceSpec};
+use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, PublishMode, Role, ServiceSpec};
+use rswarm_types::task::Slot;
 use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::template::{self, Subject};
@@ -93,6 +94,10 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
             container.stop_signal.clone_from(&order.signal);
         }
     }
+    // A deploy changes this without a new task.
+    if let Some(runs_once) = service.map(|own| own.spec.runs_once()).filter(|now| *now != spec.runs_once()) {
+        Arc::make_mut(&mut spec).compose.get_or_insert_default().runs_once = runs_once;
+    }
     if let Some(leader) = task.leader {
         let (target, host) = (format!("{CONTAINER_PREFIX}{leader}"), Arc::make_mut(&mut host));
         [&mut host.ipc, &mut host.pid]
@@ -117,7 +122,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         ports: service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
         access: service.map_or(&task.spec, |s| &s.spec).endpoint.access.clone(),
         priority: service.map_or(&task.spec, |s| &s.spec).priority,
-        is_pinned: state.level() >= level::PINNED_LEVEL && service.is_some_and(|s| is_pinned(state, &s.spec)),
+        is_pinned: state.level() >= level::PINNED_LEVEL && service.is_some_and(|s| is_pinned(state, s, task.slot)),
         may_resume: super::resume::may_resume(state, task),
         starts_alone: super::alone::starts_alone(state, task),
         source_files: super::alone::source_files(state, task),
@@ -143,9 +148,10 @@ pub(crate) fn moved_container(state: &State, task: &Task) -> Option<TaskId> {
 }
 
 /// Returns whether a slot waits for its node without a limit, or its constraints match no second node.
-pub(super) fn is_pinned(state: &State, spec: &ServiceSpec) -> bool {
-    let waits = spec.volume_wait() == FOREVER && spec.data().next().is_some();
-    waits || !spec.task.placement.constraints.is_empty() && matching_nodes(state, spec).nth(1).is_none()
+pub(super) fn is_pinned(state: &State, service: &Service, slot: Slot) -> bool {
+    let spec = &service.spec;
+    crate::orchestrate::home::waits_without_limit(state, service, slot)
+        || !spec.task.placement.constraints.is_empty() && matching_nodes(state, spec).nth(1).is_none()
 }
 
 /// Returns the nodes that meet the constraints of a spec, even if they are down or drained.
@@ -302,6 +308,7 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
         ports: ports.copied().collect(),
         access: service.spec.endpoint.access.clone(),
         is_stateful: service.spec.is_stateful,
+        port_home: service.spec.port_home(),
         stack: service
             .spec
             .stack()

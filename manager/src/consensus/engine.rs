@@ -15,8 +15,6 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the term in which this member is the leader. `None`: it is not the leader.
     fn leads_in(&self) -> Option<u64>;
 
-    /// See [`Raft::has_heard_leader`].
-    fn has_heard_leader(&self) -> bool;
     /// Waits until [`Engine::leads_in`] differs from `known`. Never returns if the engine has stopped, so callers must
     /// also wait for their own stop signal.
     fn turned(&self, known: Option<u64>) -> BoxFuture<'static, ()>;
@@ -44,9 +42,6 @@ pub trait Engine: Send + Sync + 'static {
 impl Engine for Raft {
     fn status(&self) -> Status {
         Raft::status(self)
-    }
-    fn has_heard_leader(&self) -> bool {
-        Raft::has_heard_leader(self)
     }
     fn leads_in(&self) -> Option<u64> {
         Raft::leads_in(self)

@@ -42,7 +42,11 @@ impl ControlService {
         let mut note = Note { action: need.action.into(), ..Note::default() };
         let is_for_build =
             matches!(order.what, Some(What::Build(_) | What::ReadBuildCache(_) | What::ReadBaseImage(_)));
-        let node = if is_for_build {
+        let node = if let Some(What::Project(asked)) = &mut order.what {
+            permit.require(need.action, need.role, Some(&asked.project))?;
+            asked.is_brief = !permit.rights.is_admin();
+            state.find_node(&std::mem::take(&mut order.container)).map_err(refuse)?.clone()
+        } else if is_for_build {
             permit.require(need.action, need.role, None)?;
             let node = state.find_node(&std::mem::take(&mut order.container)).map_err(refuse)?;
             note.object = node.display_name();
@@ -70,7 +74,11 @@ impl ControlService {
             true => Refusal::Conflict(format!("the node cannot be reached: {why}")),
             false => unreachable(node, why),
         };
-        let needed = if is_for_build { BUILD_LEVEL } else { level::ENTER_LEVEL };
+        let needed = match order.what {
+            Some(What::Project(_)) => level::SAFE_DEFAULTS_LEVEL,
+            _ if is_for_build => BUILD_LEVEL,
+            _ => level::ENTER_LEVEL,
+        };
         if level::is_older(&node, needed) {
             return Err(refuse(
                 level::lacking(needed, [&*node]).unwrap_or_else(|| unreachable(&node, "its version is too old")),

@@ -72,7 +72,6 @@ pub async fn lead(core: Core, rest: Duration, stop: CancellationToken) {
             set_node_states(&consensus, consensus.peek(|at| missed_goodbyes(&at.state))).await;
             tokio::time::sleep_until(rested).await;
             liveness.elected();
-            liveness.set_first_leader(!consensus.engine().has_heard_leader());
             reign(&core, term).await;
         };
         tokio::select! {

@@ -96,9 +96,6 @@ impl Engine for Alone {
         }
     }
 
-    fn has_heard_leader(&self) -> bool {
-        false
-    }
     fn leads_in(&self) -> Option<u64> {
         let status = self.status();
         status.is_leader().then_some(status.term)

@@ -2,7 +2,6 @@
 //!
 //! These records exist only in memory. A new leader starts to measure silence at its election.
 
-mod boot;
 pub(crate) mod mass_silence;
 
 use std::collections::BTreeMap;
@@ -96,7 +95,6 @@ struct LastHeard {
     shrinks_until: Instant,
     mass: MassSilence,
     settled: Option<(Instant, Settled)>,
-    boot: boot::Boot,
 }
 
 impl LastHeard {
@@ -111,7 +109,6 @@ impl LastHeard {
             shrinks_until: Instant::now(),
             mass: MassSilence::default(),
             settled: None,
-            boot: boot::Boot::default(),
         }
     }
 
@@ -186,13 +183,7 @@ impl Liveness {
 
     /// Starts a new term of leadership. Every node gets the full timeout again.
     pub fn elected(&self) {
-        let mut last_heard = self.lock();
-        *last_heard = LastHeard { boot: std::mem::take(&mut last_heard.boot), ..LastHeard::new() };
-    }
-
-    /// Notes whether this leader has known no other since its daemon started.
-    pub fn set_first_leader(&self, is_first: bool) {
-        self.lock().boot.is_first_leader = is_first;
+        *self.lock() = LastHeard::new();
     }
 
     /// Restarts the timeouts of all nodes, because this leader could not hear them.
@@ -212,7 +203,6 @@ impl Liveness {
                 *since = at.max(*since);
                 continue;
             }
-            last_heard.boot.connected.insert(fact.node);
             let heard = last_heard.nodes.entry(fact.node).or_insert(Heard {
                 epoch: fact.epoch,
                 at,
@@ -314,13 +304,11 @@ impl Liveness {
         }
         if last_heard.opened.len().max(last_heard.nodes.len()) > count {
             last_heard.opened.retain(|id, _| state.node(*id).is_some());
-            last_heard.boot.connected.retain(|id| state.node(*id).is_some());
             last_heard.waited.retain(|id, _| state.node(*id).is_some());
             last_heard.nodes.retain(|id, _| state.node(*id).is_some());
         }
         overdue.truncate(last_heard.mass.allow(moment, silent, overdue.len(), state.heartbeat_period()));
         verdicts.extend(overdue.into_iter().map(|(node, silence, by_gossip)| after_silence(node, silence, by_gossip)));
-        last_heard.boot.await_hosts(state, &mut verdicts);
         verdicts
     }
 }

@@ -510,6 +510,13 @@ pub(crate) fn database(replicas: u64) -> ServiceSpec {
     spec
 }
 
+/// Returns the spec of a single replica that starts without its volume if its node is down for 15 s.
+pub(crate) fn cache() -> ServiceSpec {
+    let mut spec = database(1);
+    spec.task.placement.volume_wait = Some(Duration::from_secs(15));
+    spec
+}
+
 pub(crate) fn global(name: &str) -> ServiceSpec {
     ServiceSpec { mode: ServiceMode::Global, ..replicated(name, 0) }
 }

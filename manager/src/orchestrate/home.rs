@@ -4,25 +4,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_store::rules::WORKERS_ONLY;
-use rswarm_store::{HomeReason, State};
-use rswarm_types::constraint::Constraint;
-use rswarm_types::limits::BOOT_WAIT_MS;
+use rswarm_store::{HomeReason, State, Tether};
 use rswarm_types::message::{Reason, StopReason, WAITS_FOR_DATA};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::Risk;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Availability;
-use rswarm_types::spec::ServiceMode;
 use rswarm_types::spec::{FOREVER, ServiceSpec, format_wait};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::DesiredState;
-use rswarm_types::volume::VolumeLocation;
+use rswarm_types::volume::{DrainPolicy, VolumeLocation};
 use rswarm_types::{NodeId, ServiceId, TimestampMs};
 
 use super::health;
 use super::volumes::{self, Tie};
+use crate::volumes::drain;
 
 /// How a slot's data restricts the choice of a node for a new task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,19 +36,21 @@ pub(crate) enum Bond {
 pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Slot, created: TimestampMs) -> Bond {
     let Some(whole) = state.service(service) else { return Bond::Free };
     let spec = &whole.spec;
-    let Some((id, reason)) = state.data_home(service, slot, spec) else { return Bond::Free };
-    let Some(home) = state.node(id) else { return Bond::Free };
+    let tether = tether(state, whole, slot).filter(|_| spec.task.placement.volume_wait.is_none());
+    let found = tether.map(|tether| (tether.node, HomeReason::Volume)).or_else(|| state.data_home(service, slot, spec));
+    let Some((home, reason)) = found.and_then(|(id, reason)| Some((state.node(id)?, reason))) else {
+        return Bond::Free;
+    };
     let may_leave =
         || state.data_of(spec).is_some_and(|data| data.consents.iter().any(|own| own.risk == Risk::OtherNode));
     match reason {
         _ if may_leave() && !spec.allows(home) => return Bond::Free,
         HomeReason::UnnamedVolume => {
             let why = format!("waits for node {}, where its unnamed volume is", home.display_name());
-            return Bond::Waits { home: id, until: TimestampMs(u64::MAX), why };
+            return Bond::Waits { home: home.id, until: TimestampMs(u64::MAX), why };
         }
         HomeReason::SharedFolder if whole.rebalance.is_some() => return Bond::Free,
-        // The folder may be on a file server, so it is no reason to wait.
-        HomeReason::SharedFolder => return Bond::Prefers(id),
+        HomeReason::SharedFolder => return Bond::Prefers(home.id),
         HomeReason::Owner | HomeReason::LastTask | HomeReason::Volume | HomeReason::Folder => {}
     }
     let located =
@@ -65,18 +64,13 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
     {
         return Bond::Free;
     }
-    let is_only_data = |one: &VolumeLocation| match one.is_report() {
-        true => state.locations_of(&one.volume).all(|other| other.node == one.node),
-        false => one.has_run || one.service != spec.name,
-    };
-    let must_stay = has_own_data(whole) && located.is_some_and(is_only_data) && !is_sent_away(state, whole, home);
-    let (since, wait) = match home.status.state {
+    let since = match home.status.state {
         NodeState::Disconnected => return Bond::Free,
-        NodeState::Ready if home.description.is_leaving => (created, wait_for(state, whole, home)),
         // The node is available, but may be full or paused.
-        NodeState::Ready => (created, spec.asked_wait().unwrap_or(if must_stay { FOREVER } else { Duration::ZERO })),
-        NodeState::Unknown | NodeState::Down => (home.status.since, wait_for(state, whole, home)),
+        NodeState::Ready => created,
+        NodeState::Unknown | NodeState::Down => home.status.since,
     };
+    let wait = wait_for_data(state, whole, slot, home);
     let until = since.after(wait);
     if until <= now {
         return Bond::Prefers(home.id);
@@ -85,21 +79,56 @@ pub(crate) fn bond(state: &State, now: TimestampMs, service: ServiceId, slot: Sl
     Bond::Waits { home: home.id, until, why }
 }
 
-/// Returns how long a task waits for a node that is away. A reboot takes longer than the default, and is no failure.
-fn wait_for(state: &State, service: &Service, node: &Node) -> Duration {
-    let spec = &service.spec;
-    let will_return = node.has_announced_stop() || node.status.is_awaited;
-    if !will_return || !has_own_data(service) || is_sent_away(state, service, node) {
-        return spec.volume_wait();
-    }
-    spec.asked_wait().unwrap_or(if node.has_announced_stop() { FOREVER } else { Duration::from_millis(BOOT_WAIT_MS) })
+/// Returns the data without which a slot must not start.
+pub(crate) fn tether<'a>(state: &State, service: &'a Service, slot: Slot) -> Option<Tether<'a>> {
+    let holds = |tether: &Tether<'_>| match state.node(tether.node) {
+        Some(node) if is_sent_away(state, service, node) && may_stay_behind(state, tether) => false,
+        // The user has chosen another node than that of another service's volume, or of the slot's newer data.
+        Some(node) if state.is_excluded(service, node) => {
+            state.excluded_data(service, slot).iter().any(|own| own.name == tether.name)
+        }
+        _ => true,
+    };
+    state.tethers(service.id, slot, &service.spec).into_iter().find(holds)
 }
 
-/// Returns whether each slot has volumes of its own. Replicas with a volume per node can do without each other's data.
-fn has_own_data(service: &Service) -> bool {
-    let [first, second] = [1, 2].map(|slot| service.spec.located_volumes(service.id, Slot::Number(slot)));
-    let is_alone = service.spec.tasks_at_most() <= 1 || service.spec.mode == ServiceMode::Replicated { replicas: 1 };
-    !first.is_empty() && (is_alone || first != second)
+/// Returns whether the user lets tasks leave this data, with `drain: leave`.
+pub(crate) fn may_stay_behind(state: &State, tether: &Tether<'_>) -> bool {
+    drain::policy(state, std::slice::from_ref(&tether.name)) == DrainPolicy::Leave
+}
+
+/// Returns how long a slot waits for a node because of its data.
+fn wait_for_data(state: &State, service: &Service, slot: Slot, node: &Node) -> Duration {
+    let is_tied = || {
+        tether(state, service, slot).is_some_and(|tether| tether.node == node.id)
+            || state.groups_of(service.id, slot, &service.spec).iter().any(|(_, group)| group.owner == Some(node.id))
+    };
+    service.spec.task.placement.volume_wait.unwrap_or_else(|| if is_tied() { FOREVER } else { Duration::ZERO })
+}
+
+/// Returns how long a task stays on a node that is away. A project's only container may still run there.
+fn wait_for(state: &State, service: &Service, slot: Slot, node: &Node) -> Duration {
+    let is_single = service.spec.is_single() && service.spec.task.placement.volume_wait.is_none();
+    if is_single { FOREVER } else { wait_for_data(state, service, slot, node) }
+}
+
+/// Returns whether no other node would ever run a slot, because of its data or because it is a project's only container.
+pub(crate) fn waits_without_limit(state: &State, service: &Service, slot: Slot) -> bool {
+    match service.spec.task.placement.volume_wait {
+        Some(wait) => wait == FOREVER && service.spec.data().next().is_some(),
+        None => service.spec.is_single() || tether(state, service, slot).is_some(),
+    }
+}
+
+/// Ties a project's only container to the project's home, unless the user has sent it away.
+pub(super) fn bond_of_single(state: &State, service: ServiceId, slot: Slot) -> Option<Bond> {
+    let whole = state.service(service).filter(|own| own.spec.is_single())?;
+    let home = state.node(state.preferred_home(&whole.spec)?)?;
+    let stays = home.spec.availability != Availability::Drain
+        && whole.spec.allows(home)
+        && super::stand_in::failed_return(state, whole, slot).is_none();
+    let why = format!("waits for node {}, the home of its project", home.display_name());
+    stays.then_some(Bond::Waits { home: home.id, until: TimestampMs(u64::MAX), why })
 }
 
 /// Returns whether a service had a task at this cluster time.
@@ -107,32 +136,27 @@ fn is_since(state: &State, service: ServiceId, at: TimestampMs) -> bool {
     state.tasks_of_service(service).any(|task| task.created <= at)
 }
 
-/// Returns whether the user has asked that a service leave a node: with a drain, or with a constraint. rswarm itself adds
-/// the constraint for deployers, so that one does not count for a worker that has become a manager.
+/// Returns whether the user has asked that a service leave a node: with a drain, or with a constraint.
 pub(crate) fn is_sent_away(state: &State, service: &Service, node: &Node) -> bool {
-    let was_worker = || {
-        let mut here = state.tasks_on_node(node.id).filter(|task| task.service == service.id);
-        here.any(|task| task.spec.task.placement.constraints.iter().any(|text| text == WORKERS_ONLY))
-    };
-    let mut own = service.spec.task.placement.constraints.iter().filter(|text| *text != WORKERS_ONLY || !was_worker());
-    node.spec.availability == Availability::Drain
-        || own.any(|text| Constraint::parse(text).is_ok_and(|rule| !rule.matches(node)))
+    node.spec.availability == Availability::Drain || state.is_excluded(service, node)
 }
 
 /// Returns the time until which a task stays on its node although the node is down. `None`: the task is replaced
 /// immediately.
 pub(super) fn held_until(state: &State, service: &Service, task: &Task) -> Option<TimestampMs> {
     let node = state.node(task.node?)?;
-    let wait = Some(wait_for(state, service, node)).filter(|wait| !wait.is_zero())?;
+    let wait = Some(wait_for(state, service, task.slot, node)).filter(|wait| !wait.is_zero())?;
     let home = || state.home(service.id, task.slot, &service.spec);
-    let is_at_home = task.running_since > TimestampMs(0) || home() == Some(node.id);
+    let is_at_home = task.running_since > TimestampMs(0)
+        || service.spec.task.placement.volume_wait.is_none()
+        || home() == Some(node.id);
     // If the host has joined again as another node, this node will not come back.
     (is_at_home && state.host_of(node.id) == Some(node.id)).then(|| node.status.since.after(wait))
 }
 
-/// Returns whether a task has written data on its node, and the service is configured to wait for such data.
-pub(super) fn is_held(service: &Service, task: &Task) -> bool {
-    task.running_since > TimestampMs(0) && !service.spec.volume_wait().is_zero()
+/// Returns whether a task has run on its node, and its slot waits for that node.
+pub(super) fn is_held(state: &State, service: &Service, task: &Task, node: &Node) -> bool {
+    task.running_since > TimestampMs(0) && !wait_for(state, service, task.slot, node).is_zero()
 }
 
 /// Extends the reason for moving a task by the names of the data that stays on the old node.
@@ -152,9 +176,11 @@ pub(crate) fn remark(state: &State, task: &Task, now: TimestampMs) -> Option<Rea
     if let Some(reason) = health::reason(node) {
         let is_tied = Tie::of(state, task).is_some();
         let is_held = is_tied || held_until(state, service, task).is_some_and(|until| until > now);
-        let wait = up_to(if is_tied { FOREVER } else { wait_for(state, service, node) });
+        let wait = up_to(if is_tied { FOREVER } else { wait_for(state, service, task.slot, node) });
+        let is_for_data = is_tied || !wait_for_data(state, service, task.slot, node).is_zero();
+        let why = if is_for_data { WAITS_FOR_DATA } else { " for it, since the container may still run there" };
         return Some(if is_held {
-            StopReason::WaitsForData.with(format!("{reason}; waiting {wait}{WAITS_FOR_DATA}"))
+            StopReason::WaitsForData.with(format!("{reason}; waiting {wait}{why}"))
         } else {
             reason
         });

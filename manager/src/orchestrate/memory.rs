@@ -71,6 +71,8 @@ pub struct Memory {
     /// Services that mount volumes or folders with data.
     pub(super) with_data: BTreeSet<ServiceId>,
     pub(super) drained: BTreeSet<NodeId>,
+    /// Services whose constraints exclude a node with their volumes.
+    pub(super) constrained: BTreeSet<ServiceId>,
     /// Cluster time before which no volume begins to leave a drained node.
     pub(super) drains_rest_until: TimestampMs,
     pub(super) removing_networks: BTreeSet<NetworkId>,

@@ -108,6 +108,7 @@ pub fn reconcile(
         return Plan { changes: Vec::new(), wake_at: Some(now), work: 0 };
     }
     let nodes: BTreeSet<NodeId> = std::iter::from_fn(|| memory.node_timers.take_due(now)).collect_tree();
+    volumes::note_constraints(state, memory);
     // The pass continues with the new groups of volumes, because a drain must not stop their tasks meanwhile.
     let adopted = volumes::adopt_existing(state, memory, &nodes, ids);
     let state = adopted.state.as_ref().unwrap_or(state);
@@ -142,10 +143,10 @@ pub fn reconcile(
     Plan { changes, wake_at: memory.next_wake(now).into_iter().chain(drains.wake_at).min(), work }
 }
 
-/// Returns the next steps for the volumes of drained nodes. Volumes that cannot move search all nodes each time, so a
+/// Returns the next steps for the volumes that must leave their nodes. Volumes that cannot move search all nodes each time, so a
 /// large cluster rests in between.
 fn drain_volumes(state: &State, memory: &mut Memory, now: TimestampMs) -> Steps {
-    if memory.drained.is_empty() || state.volume_groups().next().is_none() {
+    if memory.drained.is_empty() && memory.constrained.is_empty() || state.volume_groups().next().is_none() {
         return Steps::default();
     }
     if memory.drains_rest_until > now {

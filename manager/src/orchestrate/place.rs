@@ -12,6 +12,7 @@ use rswarm_types::image_fetch::FetchState;
 use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::limits::{FAULT_THRESHOLD, OLD_TASK_WAIT_MS};
 use rswarm_types::sort::{CollectExt, SortExt};
+use rswarm_types::spec::FOREVER;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::DesiredState;
@@ -194,6 +195,9 @@ impl Round {
             && (has_volumes(spec) || p.state.sidecars_of(spec).iter().any(|sidecar| has_volumes(&sidecar.spec)))
         {
             bond = self.bond_of_sharers(p, cluster, (id, service), slot).unwrap_or(bond);
+        }
+        if !matches!(bond, Bond::Waits { .. }) && spec.task.placement.volume_wait.is_none_or(|wait| wait == FOREVER) {
+            bond = home::bond_of_single(p.state, service, slot).unwrap_or(bond);
         }
         if matches!(bond, Bond::Free) {
             bond = bond_of_image(p, cluster, &candidate);

@@ -89,7 +89,7 @@ pub(crate) fn reason_to_stay(state: &State, service: &Service) -> &'static str {
 }
 
 /// Returns one move for each of these services that rebalancing would bring back to its project's site.
-pub(crate) fn returns(state: &State, services: &[&Arc<Service>], now: TimestampMs) -> Vec<Move> {
+fn returns(state: &State, services: &[&Arc<Service>], now: TimestampMs) -> Vec<Move> {
     let site_of = |id: NodeId| state.node(id).map(|node| &node.site);
     let has_strayed = |service: &Service| {
         state.preferred_site(&service.spec).is_some_and(|site| {

@@ -89,6 +89,7 @@ fn is_restarted_for_health(service: &Service, task: &Task) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Objection {
     Condition(RestartCondition),
+    RunsOnce,
     Attempts(u64),
 }
 
@@ -96,6 +97,7 @@ impl fmt::Display for Objection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Condition(condition) => write!(f, "not restarted: --restart-condition is {condition}"),
+            Self::RunsOnce => f.write_str("not restarted: its compose file has no `restart`"),
             Self::Attempts(1) => f.write_str("not restarted again: its 1 attempt (--restart-max-attempts) is used up"),
             Self::Attempts(max) => {
                 write!(f, "not restarted again: its {max} attempts (--restart-max-attempts) are used up")
@@ -106,8 +108,8 @@ impl fmt::Display for Objection {
 
 fn objection(state: &State, service: &Service, task: &Task) -> Option<Objection> {
     let RestartPolicy { condition, max_attempts, .. } = service.spec.task.restart;
-    if !service.spec.is_restarted_after(task.status.state) {
-        return Some(Objection::Condition(condition));
+    if !service.spec.is_restarted_with(&task.status) {
+        return Some(if service.spec.runs_once() { Objection::RunsOnce } else { Objection::Condition(condition) });
     }
     (!has_attempts_left(state, service, task) && !is_restarted_for_health(service, task))
         .then_some(Objection::Attempts(max_attempts))

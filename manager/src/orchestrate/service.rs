@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::volumes::constrained;
 use rswarm_scheduler::Cluster;
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::OLD_TASK_WAIT_MS;
@@ -153,6 +154,9 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
         p.slot = Some(slot.slot);
         let can_move = leaving::can_move(service, slot);
         slot.is_held = Tie::new(p.state, service.id, slot.slot, &service.spec).is_some_and(|tie| tie.is_blocked());
+        // The task serves until its volumes are ready to follow it.
+        let leaves = constrained::moving_from(state, service, slot.slot);
+        slot.is_held |= leaves.is_some();
         for view in slot.views.iter_mut().filter(|view| view.is_live()) {
             let node = view.task.node.map(|id| (id, p.state.node(id)));
             let placeable = if view.task.spec_version == service.spec_version { &of_new } else { &of_old };
@@ -173,8 +177,10 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
                 Some((id, None)) => Some(StopReason::NodeUnavailable.with(format!("node {} was removed", id.short()))),
                 Some((_, Some(node))) => drain::reason(node)
                     .filter(|_| view.is_drained && !drain::takes_turns(service, view))
-                    .or_else(|| placeable.reason(node).map(Reason::other))
-                    .or_else(|| overload.reason(state, node, view.task).map(Reason::other))
+                    .or_else(|| placeable.reason(node).filter(|_| leaves != Some(node.id)).map(Reason::other))
+                    .or_else(|| {
+                        overload.reason(state, node, view.task).filter(|_| !service.spec.is_single()).map(Reason::other)
+                    })
                     .map(|reason| home::with_data(reason, view.task, node)),
                 None => None,
             };
@@ -186,7 +192,7 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
             if let Some(reason) = leaving::reason(node) {
                 let reason = home::with_data(StopReason::NodeUnavailable.with(reason), view.task, node);
                 // A task that does not serve yet is no spare. It would start after the boot, beside its replacement.
-                if can_move && view.is_running() && tie.is_none() && !home::is_held(service, view.task) {
+                if can_move && view.is_running() && tie.is_none() && !home::is_held(state, service, view.task, node) {
                     view.is_given_up = Some(reason);
                 } else if !view.task.is_active() || !stop::is_needed_on(p, service, node.id) {
                     p.stop(view, DesiredState::Shutdown, &reason);

@@ -74,7 +74,7 @@ pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotVie
         let is_alone = slot.live().count() == 1 && slot.spare().is_none() && !slot.is_stopping();
         let is_current =
             |view: &TaskView<'_>| view.task.is_stand_in() && view.task.spec_version == service.spec_version;
-        slot.is_wanted && !slot.is_filled && is_alone && slot.live().all(is_current)
+        slot.is_wanted && !slot.is_filled && !slot.is_held && is_alone && slot.live().all(is_current)
     };
     let Some(slot) = slots.iter_mut().find(is_due) else { return };
     let home = state.preferred_home(&service.spec).and_then(|id| state.node(id));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::volumes::constrained;
 use rswarm_scheduler::{Cluster, Decision, Outcome};
 use rswarm_store::State;
 use rswarm_types::command::Change;
@@ -148,6 +149,14 @@ pub(super) fn has_its_data(state: &State, task: &Task) -> bool {
     last_away.is_some_and(|other| other.stop_reason().is_for_volume()) || Tie::of(state, task).is_some()
 }
 
+/// Notes which services must take their volumes to another node.
+pub(super) fn note_constraints(state: &State, memory: &mut Memory) {
+    let due = memory.with_data.iter().filter(|id| memory.agenda.get(**id).is_some()).chain(&memory.constrained);
+    let services = due.filter_map(|id| state.service(*id));
+    memory.constrained =
+        services.filter(|own| constrained::has_excluded_data(state, own)).map(|own| own.id).collect_tree();
+}
+
 /// Creates and extends groups, if these changed nodes or the services on the agenda may need that.
 pub(super) fn adopt_existing(
     state: &State,
@@ -168,6 +177,7 @@ pub(super) fn adopt_existing(
             || state.stacks().any(|stack| !stack.backup.is_empty())
             || state.volume_groups().next().is_some()
             || memory.drained.iter().any(may_have_data)
+            || !memory.constrained.is_empty()
     };
     if state.level() >= VOLUMES_LEVEL && is_due && is_needed() {
         adopt::existing(state, ids)
@@ -231,6 +241,14 @@ pub(crate) fn explanation(state: &State, task: &Task) -> Option<(String, Vec<Str
     let node = state.node(task.node?).filter(|_| task.status.state >= TaskState::Assigned)?;
     if let Some(reason) = health::reason(node) {
         return Some((format!("is unavailable: {reason}, and has its volume {name}"), vec![rescue(node)]));
+    }
+    let service = state.service(task.service)?;
+    if task.has_run() && constrained::moving_from(state, service, task.slot) == Some(node.id) {
+        let host = node.display_name();
+        return Some((
+            format!("still runs on node {host}, which its constraints exclude, until its volume {name} has moved"),
+            vec![inspect],
+        ));
     }
     if task.has_run() && tie.stays_on(node) {
         let what = outlook(state, node.id).into_iter().find(|one| one.volumes.contains(name))?.what;

@@ -211,6 +211,7 @@ fn the_replicas_behind_a_waiting_stateful_replica_wait_too() {
 fn a_task_that_leaves_its_node_names_the_volume_that_stays() {
     let (mut lab, db) = running(2, database(1));
     assert_eq!(check_update(&mut lab, db, |spec| spec.task.force_update += 1).empty_volumes, [""; 0]);
+    lab.on_drain("pgdata", rswarm_types::volume::DrainPolicy::Leave);
     let home = lab.running_nodes(db)[0];
     let away = vec![format!("node.hostname!=n{home}")];
     assert_eq!(check_update(&mut lab, db, |spec| spec.task.placement.constraints = away).empty_volumes, ["pgdata"]);

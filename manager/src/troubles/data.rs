@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::orchestrate::home::{tether, waits_without_limit};
 use rswarm_store::State;
 use rswarm_types::finding::Code;
 use rswarm_types::level::DATA_LEVEL;
@@ -59,24 +60,6 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
                     format!("on its node: rswarm stop {container}"),
                 ));
             }
-            let covered = reports().flat_map(|one| &one.covered);
-            // A Compose project keeps such a volume, and backs it up.
-            let is_below = |path: &&String| {
-                service.spec.mount_at(path).is_none_or(Mount::is_anonymous)
-                    && service.spec.named_volumes().any(|mount| path.starts_with(&mount.target))
-            };
-            for path in covered.filter(is_below).collect::<BTreeSet<_>>() {
-                let problem = format!(
-                    "{path} is not in volume {name}: the image puts an anonymous volume there, which every update, move and backup leaves out"
-                );
-                found.push(finding(
-                    Code::VolumeCovered,
-                    false,
-                    service,
-                    &problem,
-                    format!("save its files, and mount a named volume at {path}"),
-                ));
-            }
         }
     }
     found
@@ -114,19 +97,19 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
             for location in after.data_locations(id, slot, spec) {
                 let name = &location.volume;
                 let Some(node) = after.host_of(location.node).and_then(|id| after.node(id)) else { continue };
-                let is_drained = node.spec.availability == Availability::Drain;
                 let why = match () {
                     () if after.group_of_volume(name).is_some() => continue,
                     () if home.is_some_and(|home| home != node.id) => "its other volumes are on another node",
                     () if is_in_doubt(after, location, spec) => "other nodes have a volume of this name too",
-                    () if spec.asked_wait() == Some(rswarm_types::spec::FOREVER) => continue,
-                    () if node.is_lost() && (!node.has_announced_stop() || spec.asked_wait().is_some()) => {
-                        "that node is down"
-                    }
-                    () if is_drained
+                    () if waits_without_limit(after, service, slot) => continue,
+                    () if node.is_lost() => "that node is down",
+                    () if node.spec.availability == Availability::Drain
                         && drain::policy(after, std::slice::from_ref(name))
                             != rswarm_types::volume::DrainPolicy::Leave =>
                     {
+                        continue;
+                    }
+                    () if !after.excluded_data(service, slot).is_empty() && tether(after, service, slot).is_some() => {
                         continue;
                     }
                     () if is_sent_away(after, service, node) => "its tasks may not run there",
@@ -183,28 +166,6 @@ fn is_in_doubt(state: &State, chosen: &VolumeLocation, spec: &ServiceSpec) -> bo
             || other.has_run && other.at > chosen.at && other.service != spec.name && !state.is_in_use(other)
     };
     state.locations_of(&chosen.volume).any(|other| other.node != chosen.node && is_rival(other))
-}
-
-/// Reports a task that has left the node on which it wrote to a folder.
-pub(super) fn left_folder(state: &State, service: &Service) -> Option<Finding> {
-    let (spec, name) = (&service.spec, &service.spec.name);
-    let slots = |path| {
-        (1..=spec.tasks_at_most().clamp(1, SLOTS_MAX))
-            .filter_map(move |slot| state.location(path, name, Slot::Number(slot)))
-    };
-    // The finding must last at 0 replicas, and after a deploy has bound the service to its new node.
-    let has_own = !spec.mode.is_global() && (spec.tasks_at_most() <= 1 || spec.is_stateful);
-    // A managed folder is never left behind: a move or a restore has brought its data to the new node.
-    let is_managed =
-        |path: &str| state.volume_groups().any(|own| state.folders_in_place(own).iter().any(|it| it.path == path));
-    let mut written = spec.written_folders().filter(|_| has_own).flat_map(slots);
-    let moved = written.find(|one| one.left.is_some() && !is_managed(&one.volume))?;
-    let (path, here, there) = (&moved.volume, state.node_name(moved.node), state.node_name(moved.left?));
-    let problem = format!("it runs on {here}, but wrote the folder {path} on {there}");
-    let advice = format!(
-        "add a constraint for the node with the data; if both nodes share the folder: rswarm service update --force {name}"
-    );
-    Some(finding(Code::FolderLeftBehind, false, service, &problem, advice))
 }
 
 /// Returns a problem and advice for each volume that a service has left because `stateful` changes the volume's name.
@@ -292,23 +253,4 @@ fn list(state: &State, nodes: &BTreeSet<NodeId>) -> String {
 /// Like [`warnings`], for all services of a stack.
 pub(crate) fn of_stack(before: &State, after: &State, stack: &str) -> Vec<String> {
     warnings(before, after, after.services_labelled_with_stack(stack).map(|service| service.id))
-}
-
-/// Returns a note for each new database of a stack that would start empty on another node if its own one failed.
-pub(crate) fn movable_databases(before: &State, after: &State, stack: &str) -> Vec<String> {
-    let can_move = |service: &Service| {
-        let spec = &service.spec;
-        let is_unmanaged = |name: &str| after.group_of_volume(name).is_none() && after.volume_policy(name).is_none();
-        let volumes = || spec.located_volumes(service.id, Slot::Number(1));
-        spec.mode == rswarm_types::spec::ServiceMode::Replicated { replicas: 1 }
-            && spec.asked_wait().is_none()
-            && !after.is_guarded(spec)
-            && volumes()
-                .iter()
-                .any(|(name, mount)| !mount.read_only && spec.has_database_in(mount) && is_unmanaged(name))
-            && after.nodes().filter(|node| spec.allows(node)).nth(1).is_some()
-    };
-    let new = after.members(stack).into_iter().filter(|own| before.service(own.id).is_none() && can_move(own));
-    let advice = "to let it wait instead, add `x-rswarm: {volume_wait: forever}`";
-    new.map(|own| format!("if its node fails, {} starts empty on another one; {advice}", own.spec.name)).collect()
 }

@@ -86,7 +86,7 @@ pub(super) fn warnings(before: &State, after: &State, service: &Service) -> Vec<
 pub(crate) fn ending_volumes(state: &State, spec: &ServiceSpec) -> Vec<String> {
     let Some(data) = state.data_of(spec) else { return Vec::new() };
     let ending = data.paths.iter().filter(|old| old.kind == DataKind::Temporary && state.exists(data, old));
-    let paths = ending.map(|old| old.mount.target.clone());
+    let paths = ending.map(|old| old.mount.target.clone()).filter(|path| spec.volume_around(path).is_none());
     paths.filter(|path| !data.consents.contains(&Consent::new(path, Risk::Temporary, ""))).collect()
 }
 

@@ -32,7 +32,7 @@ use crate::deploy_watch::canaries;
 use crate::diagnose::{Check, Finding, shorten};
 use crate::jobs::runs;
 use crate::orchestrate::home::{self, LeftBehind};
-use crate::orchestrate::{depend, rebalance, restart};
+use crate::orchestrate::{depend, restart};
 
 /// Returns the problems of all services. `now` is the cluster time.
 pub(crate) fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
@@ -50,7 +50,7 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, mut services: Vec<&Ar
     let of_service = |service: &Arc<Service>| {
         let ended = failed_run(state, service).or_else(|| given_up(state, service));
         let ended = ended.or_else(|| not_replaced(state, service)).filter(|_| !service.is_stopped());
-        let left = left_data(state, service).or_else(|| data::left_folder(state, service));
+        let left = left_data(state, service);
         let update = update(state, service, now).filter(|_| !service.is_stopped());
         [
             left,
@@ -67,7 +67,7 @@ pub(crate) fn of_services(state: &State, now: TimestampMs, mut services: Vec<&Ar
     found.extend(services.iter().copied().flat_map(of_service).flatten());
     found.extend(data::findings(state, &services));
     found.extend(services.iter().flat_map(|service| record::findings(state, service)));
-    found.extend(rebalance::returns(state, &services, now).iter().filter_map(|one| strayed(state, one)));
+
     found.extend(visitors::findings(state, selects));
     found.extend(pressure::kills(state, selects));
     found
@@ -84,15 +84,6 @@ fn closed_everywhere(state: &State, service: &Service) -> Option<Finding> {
     let advice = format!("rswarm node ls shows the sites: rswarm service update --port-site SITE {}", spec.name);
     let found = Finding { check: Check::Ports, ..finding(Code::PortSiteUnknown, true, service, &problem, advice) };
     (has_private_name || !service.ports.is_empty()).then_some(found)
-}
-
-/// Reports a service that has left its project's site, usually in an outage, and can return.
-fn strayed(state: &State, back: &rebalance::Move) -> Option<Finding> {
-    let service = state.service(back.task.service)?;
-    let (task, from, to) = (back.task.short_name(), state.node_name(back.from), state.node_name(back.to));
-    let problem = format!("{task} runs on {from}, at another site than its project's home");
-    let advice = format!("move it back to {to}: rswarm service rebalance {}", service.spec.name);
-    Some(finding(Code::ProjectSplit, false, service, &problem, advice))
 }
 
 /// Reports a rollback after `--rollback-on-failure`. Its services cannot do so: the failed one may be gone, and a

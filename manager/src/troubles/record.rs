@@ -5,10 +5,9 @@ use rswarm_types::finding::Code;
 use rswarm_types::message::{StopReason, TaskFailure};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, Risk};
+use rswarm_types::shell;
 use rswarm_types::spec::MountKind;
 use rswarm_types::stack::{FolderState, ProjectFolder, StackRecord};
-use rswarm_types::volume::{Origin, Phase, VolumeGroup};
-use rswarm_types::{NodeId, shell};
 
 use super::{Finding, finding};
 use crate::orchestrate::gate;
@@ -36,7 +35,7 @@ pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
     found.extend(failed_operation(state, stack, service));
     found.extend(unused_folders(state, stack, service));
     found.extend(lost_home(state, service));
-    found.extend(stranded(state, service));
+
     found.extend(unprotected_folders(state, service));
     found
 }
@@ -66,9 +65,10 @@ fn replaced_data(state: &State, service: &Service) -> Vec<Finding> {
         .filter(|own| own.kind == DataKind::Temporary && own.mount.is_at_database_folder())
         .map(|own| &own.mount.target)
     {
-        // `volume-covered` reports a path inside a named volume.
-        let is_covered = spec.named_volumes().any(|mount| std::path::Path::new(path).starts_with(&mount.target));
-        if !is_covered && !spec.is_compose() && !state.has_consent(spec, &Consent::new(path, Risk::Temporary, "")) {
+        if spec.volume_around(path).is_none()
+            && !spec.is_compose()
+            && !state.has_consent(spec, &Consent::new(path, Risk::Temporary, ""))
+        {
             let problem = format!("the volume at {path} has no name, so its data ends with each task");
             let advice = format!(
                 "save its files, and mount a named volume there; if it is only a cache: {}",
@@ -138,44 +138,4 @@ fn lost_home(state: &State, service: &Service) -> Option<Finding> {
     }
     let advice = format!("let that host join again, or choose another home: rswarm stack move {} NODE", stack.name);
     Some(finding(Code::TaskHeld, true, service, &problem, advice))
-}
-
-/// Reports data that a restore has taken from a project's home to another site. Only the restoring command moves it back.
-fn stranded(state: &State, service: &Service) -> Option<Finding> {
-    let stack = state.stack_of(&service.spec).filter(|_| service.spec.is_compose())?;
-    let home = state.node(stack.home?).filter(|home| home.is_schedulable())?;
-    service.spec.volume_mounts().find_map(|mount| {
-        let volume = mount.volume_source();
-        let group = state.group_of_volume(volume).filter(|group| is_restored_from(group, home.id))?;
-        let (from, to) = (state.node(group.owner?).filter(|owner| owner.site != home.site)?, home.display_name());
-        let problem = format!(
-            "a restore has left volume {volume} on {}, at another site than its project's home",
-            from.display_name()
-        );
-        let advice = format!("move it back: rswarm volume move {volume} {to}");
-        Some(finding(Code::ProjectSplit, false, service, &problem, advice))
-    })
-}
-
-/// Returns whether a finished restore has replaced the data that this node had.
-fn is_restored_from(group: &VolumeGroup, node: NodeId) -> bool {
-    group.phase == Phase::Ready
-        && matches!(group.origin, Origin::Restored { .. })
-        && group.kept.iter().any(|kept| kept.node == node)
-}
-
-#[cfg(test)]
-mod tests {
-    use rswarm_types::volume::{EntryId, KeptCopy};
-
-    use super::*;
-
-    #[test]
-    fn only_a_restore_that_has_replaced_the_homes_data_strands_it() {
-        let kept = vec![KeptCopy { node: NodeId(2), ..KeptCopy::default() }];
-        let mut group = VolumeGroup { kept, ..VolumeGroup::default() };
-        assert!(!is_restored_from(&group, NodeId(2)));
-        group.origin = Origin::Restored { entry: EntryId::default() };
-        assert!(is_restored_from(&group, NodeId(2)) && !is_restored_from(&group, NodeId(3)));
-    }
 }

@@ -125,13 +125,13 @@ fn a_task_that_is_not_restarted_again_stays_reported() {
 #[test]
 fn a_task_that_started_without_its_data_is_reported_until_the_service_is_updated() {
     let mut lab = Lab::new(1);
-    let db = lab.create(50, database(1));
+    let db = lab.create(50, crate::orchestrate::harness::cache());
     lab.settle();
     lab.join(3);
     assert_eq!(told(&lab), [""; 0]);
     lab.on_drain("pgdata", rswarm_types::volume::DrainPolicy::Leave);
     lab.avail(NodeId(2), Availability::Drain);
-    lab.settle();
+    lab.run_for(20 * SECOND);
     let left = "data-left-behind service db: db.1 started on n3 with an empty volume: its data (pgdata) stayed on n2";
     assert_eq!(told(&lab), [left]);
     let first = lab.running(db)[0].id;
@@ -201,6 +201,7 @@ fn the_advice_to_return_to_the_data_removes_constraints_that_exclude_its_node() 
     let db = lab.create(50, database(1));
     lab.settle();
     lab.join(3);
+    lab.on_drain("pgdata", rswarm_types::volume::DrainPolicy::Leave);
     lab.update(db, |spec| spec.task.placement.constraints = vec!["node.hostname==n3".into()]);
     lab.run_for(10 * SECOND);
     let advice = all(&lab.state, TimestampMs(lab.now)).remove(0).advice;
@@ -263,19 +264,6 @@ fn a_service_with_another_source_is_told_where_its_data_stays_even_after_its_rem
         let warnings = data::warnings(&before, &lab.state, [db].into_iter()).concat();
         assert!(warnings.ends_with("old on node n2"), "{source}: {warnings}");
     }
-}
-
-#[test]
-fn a_folder_that_stays_on_a_dead_node_is_reported_until_the_user_accepts_that() {
-    let mut lab = Lab::new(2);
-    let db = lab.create(50, with_mount("type=bind,src=/srv/db,dst=/data"));
-    lab.settle();
-    lab.lose(NodeId(lab.running_nodes(db)[0]));
-    lab.run_for(20 * SECOND);
-    assert!(told(&lab).concat().starts_with("folder-left-behind"), "{:?}", told(&lab));
-    lab.update(db, |spec| spec.task.force_update += 1);
-    lab.run_for(60 * SECOND);
-    assert_eq!(told(&lab).concat(), "");
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! Makes volumes managed when their settings or a drain ask for it, and keeps the volumes of a task in one group. Pure.
+//! Makes volumes managed when their settings, a drain or a constraint ask for it, and keeps the volumes of a task in one group. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::constrained;
 use rswarm_store::State;
 use rswarm_types::command::{Body, Caller, Change, Command};
 use rswarm_types::spec::{Availability, Role};
@@ -40,7 +41,9 @@ pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoption
         if state.group_of_volume(name).is_some() && !survey.has_outside_link(name) || seen.contains(name) {
             continue;
         }
-        if !(state.group_of_volume(name).is_some() || has_settings(state, name) || nodes.iter().any(has_drain)) {
+        let is_sent_away =
+            |node: &NodeId| has_drain(node) || constrained::must_leave(state, std::slice::from_ref(name), *node);
+        if !(state.group_of_volume(name).is_some() || has_settings(state, name) || nodes.iter().any(is_sent_away)) {
             continue;
         }
         let Ok((volumes, Some(owner))) = survey.group(name) else { continue };
@@ -59,7 +62,10 @@ pub(crate) fn existing(state: &State, ids: &mut dyn FnMut() -> u128) -> Adoption
             }
             continue;
         }
-        if volumes.iter().any(|name| has_settings(state, name)) || must_move(state, &volumes, owner) {
+        if volumes.iter().any(|name| has_settings(state, name))
+            || must_move(state, &volumes, owner)
+            || must_follow(state, &volumes, owner)
+        {
             adoptions.add(state, VolumeChange::Adopt { id: GroupId(ids()), volumes, owner: Some(owner) });
         }
     }
@@ -154,6 +160,13 @@ fn is_drained(state: &State, node: NodeId) -> bool {
 fn must_move(state: &State, volumes: &[String], node: NodeId) -> bool {
     is_drained(state, node)
         && drain::policy(state, volumes) == DrainPolicy::Move
+        && target::anchor(state, volumes).is_none()
+}
+
+/// Returns whether the constraints of a service take these volumes away from their node.
+fn must_follow(state: &State, volumes: &[String], node: NodeId) -> bool {
+    state.node(node).is_some_and(|node| !node.is_lost())
+        && constrained::must_leave(state, volumes, node)
         && target::anchor(state, volumes).is_none()
 }
 

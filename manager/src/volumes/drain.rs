@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::constrained;
+use crate::orchestrate::home;
 use rswarm_scheduler::Cluster;
 use rswarm_store::State;
 use rswarm_types::command::Change;
@@ -88,6 +90,7 @@ pub(crate) fn outlook(state: &State, node: NodeId) -> Vec<Outlook> {
         }
     }
     all.extend(unmovable(&survey, record));
+    all.extend(folders(state, node));
     all.order_by(|one, other| one.volumes.cmp(&other.volumes));
     all
 }
@@ -102,7 +105,7 @@ fn of_unmanaged(state: &State, cluster: &mut Cluster, volumes: &[String], node: 
         (None, DrainPolicy::Move) => target::anchor(state, volumes),
     };
     match why {
-        Some(_) if usage::services(state, volumes).iter().any(|service| waits(service)) => What::Waits,
+        Some(_) if usage::services(state, volumes).iter().any(|service| waits(state, service, node)) => What::Waits,
         Some(why) => What::Leaves { why },
         None => match choose(state, cluster, volumes, node.id) {
             Ok(to) => What::Moves { to },
@@ -150,7 +153,7 @@ fn unmovable(survey: &Survey<'_>, node: &Node) -> Vec<Outlook> {
             let is_local = one.spec.volume_name(mount, one.service.id, one.slot).is_none();
             let local = || is_local.then(|| format!("the name of volume {name} depends on the node or the task"));
             let Some(why) = usage::foreign(mount).or_else(local) else { continue };
-            let what = if waits(one.service) { What::Waits } else { What::Leaves { why } };
+            let what = if waits(survey.state, one.service, node) { What::Waits } else { What::Leaves { why } };
             let new = Outlook { volumes: vec![name.clone()], services: Vec::new(), what };
             let services = &mut all.entry(name).or_insert(new).services;
             if !services.contains(&one.spec.name) {
@@ -161,9 +164,30 @@ fn unmovable(survey: &Survey<'_>, node: &Node) -> Vec<Outlook> {
     all.into_values().collect()
 }
 
-/// Returns whether a service's tasks wait for unmanaged data on a drained node.
-fn waits(service: &Service) -> bool {
-    service.spec.mode.is_global() || service.spec.asked_wait().is_some_and(|wait| !wait.is_zero())
+/// Returns the outlook for the folders that tie the tasks of a node to it.
+fn folders(state: &State, node: NodeId) -> Vec<Outlook> {
+    let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for task in state.tasks_on_node(node).filter(|task| task.is_live()) {
+        let service = state.service(task.service).filter(|own| own.spec.task.placement.volume_wait.is_none());
+        let tethers = service.into_iter().flat_map(|own| state.tethers(own.id, task.slot, &own.spec));
+        for tether in tethers.filter(|tether| tether.node == node && tether.mount.host_path().is_some()) {
+            all.entry(tether.name).or_default().insert(task.spec.name.clone());
+        }
+    }
+    let outlook =
+        |(path, services)| Outlook { volumes: vec![path], services: Vec::from_iter(services), what: What::Waits };
+    all.into_iter().map(outlook).collect()
+}
+
+/// Returns whether a service's tasks wait for unmanaged data on a node that is or will be drained.
+fn waits(state: &State, service: &Service, node: &Node) -> bool {
+    let is_tied = || {
+        let slots = state.tasks_on_node(node.id).filter(|task| task.service == service.id).map(|task| task.slot);
+        let mut tethers = slots.flat_map(|slot| state.tethers(service.id, slot, &service.spec));
+        tethers.any(|tether| tether.node == node.id && !home::may_stay_behind(state, &tether))
+    };
+    service.spec.mode.is_global()
+        || service.spec.task.placement.volume_wait.map_or_else(is_tied, |wait| !wait.is_zero())
 }
 
 /// Returns the setting for drains that applies to volumes which belong together.
@@ -203,22 +227,30 @@ pub(crate) struct Steps {
     pub wake_at: Option<TimestampMs>,
 }
 
-/// Begins the next move from each drained node that has none under way.
+/// Begins the next move from each node that has none under way, if a drain or a constraint asks for one.
 pub(crate) fn steps(state: &State, cluster: &mut Cluster, now: TimestampMs) -> Steps {
     let mut steps = Steps::default();
     let owners: BTreeSet<NodeId> = state.volume_groups().filter_map(|group| group.owner).collect_tree();
     let owners = owners.into_iter().filter_map(|id| state.node(id));
-    for node in owners.filter(|node| node.spec.availability == Availability::Drain) {
-        if owned_by(state, node.id).any(|group| matches!(group.phase, Phase::Copying(_) | Phase::Stopping(_))) {
+    let mut moving: Vec<&[String]> =
+        state.volume_groups().filter(|group| is_moving(group)).map(|group| &group.volumes[..]).collect();
+    for node in owners {
+        if owned_by(state, node.id).any(|group| is_moving(group)) {
             continue;
         }
         for group in owned_by(state, node.id) {
+            let is_due = node.spec.availability == Availability::Drain
+                || constrained::must_leave(state, &group.volumes, node.id) && !has_common_user(state, group, &moving);
+            if !is_due {
+                continue;
+            }
             let Verdict { what, change, retry_at } = judge(state, cluster, group, node, now);
             steps.wake_at = steps.wake_at.into_iter().chain(retry_at).min();
             let Some(change) = change else { continue };
             steps.changes.push(Change::Volume(Box::new(change)));
             if let What::Moves { to } = what {
                 steps.reserved.extend(target::reserve(state, cluster, &group.volumes, to));
+                moving.push(&group.volumes);
                 break;
             }
             // A release removes the volumes' settings. Without them, the drain would move the volumes after all.
@@ -228,6 +260,19 @@ pub(crate) fn steps(state: &State, cluster: &mut Cluster, now: TimestampMs) -> S
         }
     }
     steps
+}
+
+fn is_moving(group: &VolumeGroup) -> bool {
+    matches!(group.phase, Phase::Copying(_) | Phase::Stopping(_))
+}
+
+/// Returns whether a service of a group also uses one of these others. Its replicas must not all stop at once.
+fn has_common_user(state: &State, group: &VolumeGroup, others: &[&[String]]) -> bool {
+    let own = usage::services(state, &group.volumes);
+    others
+        .iter()
+        .flat_map(|volumes| usage::services(state, volumes))
+        .any(|other| own.iter().any(|it| it.id == other.id))
 }
 
 fn owned_by(state: &State, node: NodeId) -> impl Iterator<Item = &Arc<VolumeGroup>> {
@@ -249,16 +294,20 @@ fn judge(state: &State, cluster: &mut Cluster, group: &VolumeGroup, node: &Node,
         return only(What::Moving { to });
     }
     let policy = policy(state, &group.volumes);
-    if policy == DrainPolicy::Wait {
+    // A drain ends, but nobody would wait for the end of a constraint.
+    let is_excluded = constrained::must_leave(state, &group.volumes, node.id);
+    let is_drain = node.spec.availability == Availability::Drain;
+    if policy == DrainPolicy::Wait && !is_excluded {
         return only(What::Waits);
     }
     if let Some(why) = obstacle(group, node, now) {
         return impossible(why);
     }
     // A node that has changed since then, for example by a new drain, gets another attempt at once.
-    let failure = group.outcome.as_ref().filter(|outcome| {
-        !outcome.is_success && node.spec.availability == Availability::Drain && outcome.began.index > node.meta.version
-    });
+    let failure = group
+        .outcome
+        .as_ref()
+        .filter(|outcome| !outcome.is_success && (is_drain || is_excluded) && outcome.began.index > node.meta.version);
     let failure = failure.map(|outcome| (outcome.at.after(Duration::from_millis(DRAIN_RETRY_MS)), &outcome.message));
     if let Some((at, message)) = failure.filter(|(at, _)| *at > now) {
         return Verdict { retry_at: Some(at), ..impossible(format!("the last attempt failed: {message}")) };
@@ -266,7 +315,7 @@ fn judge(state: &State, cluster: &mut Cluster, group: &VolumeGroup, node: &Node,
     let (what, step) = match policy {
         DrainPolicy::Leave => (What::Leaves { why: LEAVE.into() }, Step::Release { removes_data: false }),
         _ => match choose(state, cluster, &group.volumes, node.id) {
-            Ok(to) => (What::Moves { to }, Step::Begin { to, limit: Bytes(0), is_drain: true }),
+            Ok(to) => (What::Moves { to }, Step::Begin { to, limit: Bytes(0), is_drain }),
             Err(why) => return impossible(why),
         },
     };

@@ -2,6 +2,7 @@
 
 pub(crate) mod adopt;
 pub mod backups;
+pub(crate) mod constrained;
 pub(crate) mod drain;
 pub(crate) mod events;
 pub(crate) mod folders;

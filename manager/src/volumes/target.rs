@@ -10,6 +10,7 @@ use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::Availability;
+use rswarm_types::task::Slot;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::VolumeGroup;
@@ -143,12 +144,13 @@ pub(super) fn destination(group: &VolumeGroup) -> Option<NodeId> {
 /// Returns why the tasks of these volumes would lose other data if they moved. The volume of a plugin does not count,
 /// because the plugin may offer it on every node.
 pub(super) fn anchor(state: &State, volumes: &[String]) -> Option<String> {
-    usage::services(state, volumes).into_iter().find_map(|service| fixed_data(service))
+    usage::services(state, volumes).into_iter().find_map(|service| fixed_data(state, service))
 }
 
-fn fixed_data(service: &Service) -> Option<String> {
-    let why = service.spec.data().filter(|mount| mount.volume.driver.is_empty()).find_map(usage::foreign)?;
-    Some(format!("service {} also has data that cannot move: {why}", service.spec.name))
+fn fixed_data(state: &State, service: &Service) -> Option<String> {
+    let tethers = || state.tethers(service.id, Slot::Number(1), &service.spec).into_iter().map(|tether| tether.mount);
+    let mut all = service.spec.data().filter(|mount| mount.volume.driver.is_empty()).chain(tethers());
+    Some(format!("service {} also has data that cannot move: {}", service.spec.name, all.find_map(usage::foreign)?))
 }
 
 /// Checks that a move of these volumes to a node that suits their tasks leaves no data of these tasks behind.
@@ -158,7 +160,9 @@ fn is_whole(state: &State, volumes: &[String]) -> Result<(), String> {
     let Some(first) = volumes.first().filter(has_node) else { return Ok(()) };
     // Only its home suits a service that is tied to it, and its other data is already there.
     let services = usage::services(state, volumes).into_iter();
-    if let Some(why) = services.filter(|service| !service.spec.is_at_home()).find_map(|service| fixed_data(service)) {
+    if let Some(why) =
+        services.filter(|service| !service.spec.is_at_home()).find_map(|service| fixed_data(state, service))
+    {
         return Err(why);
     }
     let (all, _) = usage::unmanaged(state, first)?;

@@ -93,7 +93,7 @@ pub(super) fn foreign(mount: &Mount) -> Option<String> {
 
 /// The volumes of services, with their nodes.
 pub(super) struct Survey<'a> {
-    state: &'a State,
+    pub state: &'a State,
     pub uses: Vec<Use<'a>>,
     volumes: BTreeMap<String, Known>,
 }

@@ -16,7 +16,7 @@ use crate::State;
 use crate::volumes::SLOT;
 
 /// Maximum number of slots per service that a command looks at. The leader looks at all of them.
-const SLOTS_MAX: u64 = 100;
+pub const SLOTS_MAX: u64 = 100;
 
 /// The path of data that a removed service had before feature level 6, which did not record paths. No mount has it.
 pub const UNKNOWN_PATH: &str = "/";
@@ -75,11 +75,6 @@ impl Replacement<'_> {
 
     /// Returns whether the user has written the name of another volume. `stateful` changes names by itself.
     pub(crate) fn is_renamed_volume(&self, spec: &ServiceSpec) -> bool {
-        let divided = |mount: &Mount| {
-            let mut mount = mount.clone();
-            mount.divide();
-            mount.source
-        };
         let is_named = |kind| matches!(kind, DataKind::Named | DataKind::Foreign);
         // A rollback mounts an unnamed volume by the name that the cluster has given to it.
         let was_unnamed = self.old.mount.source == spec.unnamed_volume_at(&self.old.mount.target);
@@ -89,6 +84,12 @@ impl Replacement<'_> {
                 && DataKind::of(spec, new).is_some_and(is_named)
                 && divided(new) != divided(&self.old.mount)
         })
+    }
+
+    /// Returns whether only `stateful` changes the volume's name.
+    #[must_use]
+    pub fn is_divided_or_joined(&self) -> bool {
+        self.new.is_some_and(|new| new.source != self.old.mount.source && divided(new) == divided(&self.old.mount))
     }
 }
 
@@ -385,4 +386,11 @@ impl State {
 pub(crate) fn mounts_anywhere(spec: &ServiceSpec, source: &str) -> bool {
     let sources = spec.task.container.mounts.iter().map(|mount| mount.source.as_str());
     sources.chain(spec.written_folders()).any(|own| own == source || crate::volumes::is_instance_of(own, source))
+}
+
+/// Returns the source that a mount has in a stateful service.
+fn divided(mount: &Mount) -> String {
+    let mut mount = mount.clone();
+    mount.divide();
+    mount.source
 }

@@ -21,13 +21,15 @@ mod heartbeat;
 
 mod home;
 mod locations;
+mod tether;
 pub use home::HomeReason;
+pub use tether::Tether;
 
 mod gate;
 mod settle;
 mod stacks;
 mod twins;
-pub use gate::{Obstacle, ObstacleKind, Replacement, UNKNOWN_PATH};
+pub use gate::{Obstacle, ObstacleKind, Replacement, SLOTS_MAX, UNKNOWN_PATH};
 pub use twins::Twin;
 
 mod volumes;

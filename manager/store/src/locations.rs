@@ -150,9 +150,7 @@ impl State {
 
     /// Returns the node on which a slot, or a removed service before it, has last written to one of its host's folders.
     pub(crate) fn folder_home(&self, slot: Slot, spec: &ServiceSpec) -> Option<NodeId> {
-        let all = spec.written_folders().flat_map(|path| self.candidates(path, spec, slot));
-        let own =
-            all.filter(|one| one.has_run && one.slot == slot && (one.service == spec.name || !self.is_in_use(one)));
+        let own = spec.written_folders().filter_map(|path| self.folder_location(path, slot, spec));
         self.host_of(own.max_by_key(|one| rank(one, spec, slot))?.node)
     }
 

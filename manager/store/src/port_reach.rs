@@ -25,6 +25,7 @@ impl State {
         }
         let is_on_host = self.unfiltered_network(&service.spec) == Some(NetworkDriver::Host);
         let nodes: Vec<&Node> = self.nodes().map(AsRef::as_ref).collect();
-        port_reach::of(service, if is_on_host { &[] } else { self.port_allow() }, &nodes)
+        let runs_on = |node| self.tasks_of_service(service.id).any(|task| task.is_live() && task.node == Some(node));
+        port_reach::of(service, if is_on_host { &[] } else { self.port_allow() }, &nodes, &runs_on)
     }
 }

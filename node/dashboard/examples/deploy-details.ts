@@ -7,7 +7,6 @@ export default [
     "is_refused": false,
     "marks": [],
     "newer": "",
-    "ports_question": "",
     "remarks": [],
   },
   {
@@ -15,7 +14,6 @@ export default [
     "is_refused": false,
     "marks": [{"file":"compose.yml","line":3,"tone":"accent"}],
     "newer": "",
-    "ports_question": "",
     "remarks": [{"place":{"column":5,"file":"compose.yml","line":3},"text":"unused","tone":"warning"}],
   },
 ] satisfies Details[];

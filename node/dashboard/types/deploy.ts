@@ -18,7 +18,6 @@ export type Details = {
   remarks: Remark[];
   newer: string;
   is_refused: boolean;
-  ports_question: string;
   entries: Planned[] | null;
   marks: { file: string; line: number; tone: Tone }[];
 };

@@ -91,8 +91,10 @@ impl LocalApi {
             let (api, builder) = (self.clone(), self.daemon.builder.clone());
             let socket = self.daemon.settings.run_dir.join("rswarm.sock");
             let answering = async move {
-                let pb::enter_order::What::Upkeep(order) = what else {
-                    return builder.answer(worker, what, caller).await;
+                let order = match what {
+                    pb::enter_order::What::Upkeep(order) => order,
+                    pb::enter_order::What::Project(order) => return api.answer_project(order, caller).await,
+                    what => return builder.answer(worker, what, caller).await,
                 };
                 match super::upkeep::perform(
                     &api,

@@ -16,6 +16,7 @@ mod made_images;
 mod mounts;
 mod names;
 mod networks;
+mod project;
 mod project_tasks;
 mod reserve;
 mod roles;

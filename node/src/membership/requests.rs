@@ -235,11 +235,7 @@ impl Daemon {
         if let Some(trouble) = member.worker.network_trouble().filter(|_| !member.worker.has_settled()) {
             warnings.push(format!("this node's container networks do not work yet; retrying: {trouble}"));
         }
-        let request = rswarm_api::pb::LookupRequest { asks_for_ports: true, ..Default::default() };
-        match member.worker.look_up(request).await {
-            Ok(reply) => warnings.extend(Some(reply.open_ports).filter(|text| reply.is_public && !text.is_empty())),
-            Err(error) => tracing::warn!(error, "cannot ask which ports this node opens"),
-        }
+
         Ok(Joined { node, role, warnings, site_note: found.note })
     }
 

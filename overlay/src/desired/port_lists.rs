@@ -3,6 +3,7 @@
 //! The filter runs on the node that a client contacts, before the port's translation, and sees every packet. A change
 //! therefore also stops open connections. It is part of the host's table, so a port never exists without its list.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
@@ -59,23 +60,28 @@ pub(super) fn add(view: &View<'_>, table: &mut Table) {
 fn lists(view: &View<'_>) -> BTreeMap<Vec<Clients>, Vec<PublishedPort>> {
     let (node, mut all) = (&view.assignments.node, BTreeMap::<_, Vec<_>>::new());
     let may_have_list = |access: &PortAccess| !access.is_empty() || !node.port_allow.is_empty();
-    let mut note = |access: &PortAccess, number: u16, port: PublishedPort| {
-        let list =
-            if access.opens_at(&node.site) { access.list(number, &node.port_allow) } else { vec![Clients::None] };
+    let mut note = |access: &PortAccess, is_here: bool, number: u16, port: PublishedPort| {
+        let is_open = is_here && access.opens_at(&node.site);
+        let list = if is_open { access.list(number, &node.port_allow) } else { vec![Clients::None] };
         if !list.is_empty() && !list.contains(&Clients::Any) {
             all.entry(list).or_default().push(port);
         }
     };
-    for service in view.assignments.services.iter().filter(|service| may_have_list(&service.access)) {
+    let running = LazyCell::new(|| BTreeSet::from_iter(view.tasks.iter().map(|task| task.service)));
+    for service in view.assignments.services.iter().filter(|service| !service.ports.is_empty()) {
+        let is_here = service.port_home.is_none_or(|home| home == node.id || running.contains(&service.id));
+        if is_here && !may_have_list(&service.access) {
+            continue;
+        }
         // Another program may have the port on this node.
         for port in service.ingress_ports().map(PublishedPort::of).filter(|port| view.facts.held.contains(port)) {
-            note(&service.access, port.port, port);
+            note(&service.access, is_here, port.port, port);
         }
     }
     for task in view.tasks.iter().filter(|task| may_have_list(&task.access)) {
         for port in task.ports.iter().filter(|port| port.mode == PublishMode::Host) {
             let Some(number) = view.facts.host_ports.get(&(task.id, *port)) else { continue };
-            note(&task.access, port.published, PublishedPort { port: *number, ..PublishedPort::of(port) });
+            note(&task.access, true, port.published, PublishedPort { port: *number, ..PublishedPort::of(port) });
         }
     }
     all

@@ -144,7 +144,11 @@ impl Agent {
             record: Standalone {
                 id,
                 host,
-                restart: if is_compose { restart_rule(&spec.task.restart) } else { RestartRule::default() },
+                restart: if is_compose && !spec.runs_once() {
+                    restart_rule(&spec.task.restart)
+                } else {
+                    RestartRule::default()
+                },
                 spec: Arc::new(spec),
                 image,
                 created: identity.as_ref().map_or(created, |identity| TimestampMs(identity.created_ms)),

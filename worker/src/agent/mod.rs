@@ -112,6 +112,7 @@ enum Done {
     Removed(Result<(), String>),
     /// The container needs no more health checks.
     Watched,
+    Merged,
 }
 
 pub struct Agent {
@@ -399,6 +400,7 @@ impl Agent {
                 local.was_seen_running |= container.as_ref().is_some_and(Container::is_running);
                 local.container = container;
             }
+            self.look_at_mounts(id);
         }
     }
 
@@ -406,6 +408,8 @@ impl Agent {
     fn perform(&mut self, step: Step) -> bool {
         let now = self.now_ms();
         match step {
+            // The next task, and a move of the volumes, begin with this report.
+            Step::Report(id, status) if status.state.is_terminal() && self.begin_merge(id) => {}
             Step::Report(id, status) => {
                 self.report(id, *status);
                 return true;

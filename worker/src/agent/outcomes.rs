@@ -47,7 +47,7 @@ impl Agent {
             self.local(task).work = None;
         }
         match done {
-            Done::Watched | Done::Signalled(Ok(())) => {}
+            Done::Watched | Done::Merged | Done::Signalled(Ok(())) => {}
             Done::Answered => self.local(task).has_answered = true,
             Done::Started(Ok(())) => {
                 self.local(task).is_reviving = false;

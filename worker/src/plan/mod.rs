@@ -134,6 +134,10 @@ pub struct Local {
     pub predecessor: Option<TaskId>,
     /// Set if a failing health check must not stop this container of a project.
     pub is_spared: bool,
+    /// Set when this daemon has looked at the file systems behind the container's mounts.
+    pub has_known_mounts: bool,
+    /// Set when this daemon has called [`crate::Host::merge_inner_volumes`] for the task.
+    pub has_merged_volumes: bool,
 }
 
 impl Local {

@@ -38,7 +38,7 @@ pub(super) fn due(
         // A sidecar has stopped with its leader.
         (DesiredState::Running, TaskState::Shutdown) => leader.is_some_and(|own| keeps_running(own, tasks)),
         (DesiredState::Running, _) => {
-            spec.is_restarted_after(end) && (policy.max_attempts == 0 || local.revivals < policy.max_attempts)
+            spec.is_restarted_with(&local.status) && (policy.max_attempts == 0 || local.revivals < policy.max_attempts)
         }
         // An update has stopped the task, so its restart policy does not apply. The next session brings new orders,
         // which stop it again.
@@ -90,7 +90,7 @@ fn is_restarted(task: &AssignedTask, local: &Local) -> bool {
         TaskState::Shutdown if !task.host.leader.is_empty() => true,
         TaskState::Shutdown => task.spec.is_restarted_after(TaskState::Failed),
         _ if local.status.failure() == TaskFailure::Unhealthy => true,
-        end => task.spec.is_restarted_after(end) && (attempts == 0 || local.revivals < attempts),
+        _ => task.spec.is_restarted_with(&local.status) && (attempts == 0 || local.revivals < attempts),
     }
 }
 

@@ -1,6 +1,8 @@
 //! Keeps containers and `cp` from using the empty mount point of a disk, or the empty place of a project's folder.
 
-use std::path::PathBuf;
+use std::cell::LazyCell;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use rswarm_api::pb::EnterOrder;
 use rswarm_api::pb::enter_order::What;
@@ -9,6 +11,7 @@ use rswarm_runtime::{blocking, disks};
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
 use rswarm_types::spec::{Mount, MountKind};
+use rswarm_types::spec::{is_shared_file_system, system_tree};
 use rswarm_types::{TaskId, shell};
 
 use super::RealHost;
@@ -60,6 +63,38 @@ impl RealHost {
             recorded.map_err(|error| format!("cannot record the disk of {}: {error}", mount.source))?;
         }
         Ok(())
+    }
+
+    /// Returns the paths in a running container whose mounts keep no data on this node, and those that do although they
+    /// come from a system folder.
+    pub(super) fn mounts_unlike_their_specs(&self, task: &AssignedTask, pid: u32) -> (Vec<String>, Vec<String>) {
+        let (mut shared, mut on_disks) = (Vec::new(), Vec::new());
+        // The container's own list needs no answer from a file server, and has the results of links.
+        let kinds = LazyCell::new(|| disks::file_systems_of(pid));
+        for mount in task.spec.task.container.mounts.iter().filter(|mount| mount.is_named_volume() || !mount.read_only)
+        {
+            let tree = mount.host_path().and_then(|path| system_tree(path));
+            if !mount.seems_on_own_disk() && tree.is_none() {
+                continue;
+            }
+            let is_of_plugin = || self.volumes.stored(&mount.source).is_ok_and(|volume| !volume.wish.driver.is_empty());
+            let kind = kinds.get(Path::new(&mount.target));
+            let is_shared =
+                kind.is_some_and(|kind| is_shared_file_system(kind)) || mount.is_named_volume() && is_of_plugin();
+            let found =
+                mount.host_path().filter(|_| kind.is_some() && !is_shared).and_then(|path| fs::metadata(path).ok());
+            let has_files = found.as_ref().map(|found| found.is_dir() || found.is_file());
+            match tree {
+                None if is_shared || has_files == Some(false) => shared.push(mount.target.clone()),
+                Some(tree)
+                    if has_files == Some(true) && found.is_some_and(|found| disks::is_disk_inside(&found, tree)) =>
+                {
+                    on_disks.push(mount.target.clone());
+                }
+                _ => {}
+            }
+        }
+        (shared, on_disks)
     }
 
     /// Fails if a standalone database that has run before would start empty because its disk is missing.

@@ -61,6 +61,7 @@ mod backups;
 mod cgroups;
 mod disks;
 mod images;
+mod inner_volumes;
 mod layers;
 mod logs;
 mod managed;
@@ -163,7 +164,7 @@ impl RealHost {
         let mut plan = container_plan(
             &id,
             &self.local_spec(task, &image.config),
-            &image.config,
+            &inner_volumes::config_for(task, &image.config),
             &image.layers,
             sandbox,
             node,
@@ -267,6 +268,18 @@ impl Host for RealHost {
 
     fn image_volumes(&self, image: &str) -> Vec<String> {
         self.images.get(image).map(|image| image.config.volumes).unwrap_or_default()
+    }
+
+    fn unusual_mounts(&self, task: &AssignedTask, pid: u32) -> (Vec<String>, Vec<String>) {
+        self.expanded(task).map(|task| self.mounts_unlike_their_specs(&task, pid)).unwrap_or_default()
+    }
+
+    fn has_inner_volumes(&self, task: &AssignedTask) -> bool {
+        !self.inner_volumes(task).is_empty()
+    }
+
+    fn merge_inner_volumes<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, ()> {
+        Box::pin(self.merge_volumes(task))
     }
 
     fn devices(&self) -> (Vec<String>, Vec<GenericResource>) {

@@ -33,7 +33,11 @@ impl RealHost {
         let container = task.id.to_string();
         self.volumes.adopt(&container).map_err(|error| PrepareError::Failed(chain(&error)))?;
         let mut names = Vec::new();
-        for mount in all_mounts(&container, &image.config, &self.local_spec(task, &image.config).task.container) {
+        for mount in all_mounts(
+            &container,
+            &super::inner_volumes::config_for(task, &image.config),
+            &self.local_spec(task, &image.config).task.container,
+        ) {
             match mount.kind {
                 MountKind::Volume => {}
                 MountKind::Bind if !mount.bind.create_source && !Path::new(&mount.source).exists() => {

@@ -153,12 +153,7 @@ pub async fn join_token(client: &Client, args: JoinToken) -> Result<()> {
         _ => info.advertise_address,
     };
     out(&format!("To add a {role} to this swarm, run on it:\n\n    rswarm join --token {token} {address}\n\n"))?;
-    let request = pb::LookupRequest { asks_for_ports: true, ..Default::default() };
-    // Ignore errors: the join warns again.
-    let ports = client.node(request, async |mut c, r| c.look_up(r).await).await.unwrap_or_default().open_ports;
-    if !ports.is_empty() {
-        note(&format!("note: {ports}\n"));
-    }
+
     let own = super::node::node_named(client, "self").await.map(|view| view.node);
     if let Ok(own) = own.inspect_err(|error| note(&format!("warning: cannot look up the public address: {error}\n")))
         && let Some((public, control)) = own.public().zip(own.description.control_address)

@@ -6,14 +6,15 @@ use std::path::Path;
 
 use rswarm_api::{Wire as _, pb};
 use rswarm_client::lists::nodes_of;
-use rswarm_types::TimestampMs;
 use rswarm_types::message::TaskFailure;
 use rswarm_types::parse::{fits_container, parse_publish};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{MountKind, PortConfig};
 use rswarm_types::task_state::TaskState;
+use rswarm_types::{NodeId, TimestampMs};
 
 use super::containers::{self, Container};
+use super::nodes;
 use super::project::Project;
 use crate::args::compose::{Ls, Port, Ps};
 use crate::client::Client;
@@ -27,6 +28,7 @@ use crate::json::{Json, Object, list};
 use crate::listing::{ListArgs, Listing, labels_text};
 use crate::output::{line, note, out};
 use crate::template::LABELS;
+use crate::view::NodeView;
 use crate::view::node_names;
 use crate::visible::quoted;
 
@@ -45,13 +47,11 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
         false => project.select(&all, &args.services)?,
     };
     let mut shown = containers::of_services(&services, &tasks);
-    // Only a container's node knows its image's settings and whether it is paused, and not every caller may ask a node.
-    let here = client.node(pb::ContainersRequest { all: true, size: false }, async |mut c, r| c.containers(r).await);
-    let here = here.await.map(|list| list.containers).unwrap_or_default();
+    let nodes = some_nodes(client, nodes_of(&tasks)).await?;
+    let listed = listed_by_nodes(client, project, &shown, &nodes).await?;
     let local = |own: &Container| {
-        let found = own.task.as_ref().and_then(|task| here.iter().find(|it| it.id == task.container().to_string()));
-        // A container that has moved leaves a stopped one with the same id behind.
-        found.filter(|it| !own.is_running() || ["running", "paused"].contains(&it.state.as_str()))
+        let task = own.task.as_ref()?;
+        listed.get(&task.node?)?.iter().find(|it| it.id == task.container().to_string())
     };
     shown.retain(|own| {
         let is_up = matches!(own.state(), "running" | "restarting");
@@ -66,15 +66,7 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
     if args.list.quiet {
         return shown.iter().try_for_each(|own| line(&own.id()));
     }
-    let nodes = some_nodes(client, nodes_of(&tasks)).await?;
-    for node in nodes.iter().map(|view| &view.node).filter(|node| node.is_lost()) {
-        if tasks.iter().any(|task| task.is_active() && task.node == Some(node.id)) {
-            note(&format!(
-                "warning: node {} is down; its containers show their last known state\n",
-                node.display_name()
-            ));
-        }
-    }
+
     let nodes = node_names(&nodes);
     let record = |own: &Container| {
         let node = own.task.as_ref().and_then(|task| nodes.get(&task.node?)).cloned().unwrap_or_default();
@@ -111,10 +103,42 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
     out(&listing.show(&ListArgs { format: args.list.format.clone().or_else(config::ps_format), quiet: false })?)
 }
 
+/// Returns the project's containers on each of its nodes. Only a container's node knows its image's settings, and whether
+/// it is paused.
+async fn listed_by_nodes(
+    client: &Client,
+    project: &Project,
+    shown: &[Container],
+    nodes: &[NodeView],
+) -> Result<BTreeMap<NodeId, Vec<pb::Container>>> {
+    let others = nodes::others(client, shown).await?;
+    let has_any =
+        |view: &&NodeView| shown.iter().any(|own| own.task.as_ref().is_some_and(|it| it.node == Some(view.node.id)));
+    let list = async |view: &NodeView| {
+        let found = match others.contains(&view.node.id) {
+            true => nodes::containers(client, view.node.id, &project.name).await,
+            false => {
+                let request = pb::ContainersRequest { all: true, size: false };
+                client.node(request, async |mut c, r| c.containers(r).await).await.map(|list| list.containers)
+            }
+        };
+        let found = found.unwrap_or_else(|error| {
+            let why = if view.node.is_lost() { "is down".to_owned() } else { format!("does not answer ({error})") };
+            note(&format!(
+                "warning: node {} {why}; its containers show their last known state\n",
+                view.node.display_name()
+            ));
+            Vec::new()
+        });
+        (view.node.id, found)
+    };
+    Ok(futures::future::join_all(nodes.iter().filter(has_any).map(list)).await.into_iter().collect())
+}
+
 fn record(own: &Container, local: Option<&pb::Container>, no_trunc: bool) -> Object {
     let (container, task) = (&own.spec().task.container, own.task.as_ref());
     let words = [container.entrypoint().unwrap_or_default(), &container.args].concat().join(" ");
-    let command = local.map_or(words, |local| local.command.clone());
+    let command = local.map(|local| local.command.clone()).filter(|known| !known.is_empty()).unwrap_or(words);
     let created = task.map_or(own.service.meta.updated_at, |task| task.meta.created_at);
     // A container is older than its present task.
     let created = local.filter(|local| local.created_at > 0).map_or(created, |local| TimestampMs(local.created_at));

@@ -13,6 +13,7 @@ mod events;
 mod images;
 mod list;
 mod logs;
+mod nodes;
 mod processes;
 mod volumes;
 mod wait;

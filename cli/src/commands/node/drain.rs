@@ -85,11 +85,7 @@ async fn left_data(client: &Client, name: &str, plan: &pb::DrainPlan) -> Result<
     let bound = plan.groups.iter().filter(|group| is_bound(group));
     let bound: BTreeSet<&String> = bound.flat_map(|group| &group.volumes).collect_tree();
     let mut warnings = Vec::new();
-    for view in services(client)
-        .await?
-        .iter()
-        .filter(|view| view.service.spec.data().next().is_some() || view.service.spec.loose_folders().next().is_some())
-    {
+    for view in services(client).await?.iter().filter(|view| view.service.spec.data().next().is_some()) {
         let request = pb::ListTasksRequest { service: view.service.id.to_string(), ..Default::default() };
         let list = match client.read(request, async |mut c, r| c.list_tasks(r).await).await {
             Err(Error::NotFound(_)) => continue,
@@ -100,10 +96,7 @@ async fn left_data(client: &Client, name: &str, plan: &pb::DrainPlan) -> Result<
             let mut volumes = task.data_on(&node).into_iter().chain(task.spec.volume_names(task.service, task.slot));
             volumes.any(|volume| bound.contains(&volume))
         };
-        // The plan describes the volumes of these tasks, but not their folders.
-        for task in tasks.iter_mut().filter(|task| is_bound(task)) {
-            std::sync::Arc::make_mut(&mut task.spec).task.container.mounts.clear();
-        }
+        tasks.retain(|task| !is_bound(task));
         warnings.extend(rswarm_client::left_data::warnings(&node, &all, &view.service, &tasks));
     }
     Ok((node.display_name(), warnings))

@@ -1,17 +1,18 @@
 //! The command `node upgrade`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rswarm_api::pb;
-use rswarm_types::NodeId;
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
+use rswarm_types::{NodeId, level};
 
 use super::node_named;
 use crate::args::node::Upgrade;
 use crate::client::Client;
 use crate::commands::cluster::{autolock, doctor};
-use crate::commands::{cluster, nodes};
+use crate::commands::{cluster, nodes, services};
 use crate::errors::{Error, Result};
 use crate::host::Host;
 use crate::install::health::{self, until_healthy};
@@ -26,6 +27,7 @@ const STEADY: Duration = Duration::from_secs(3);
 pub async fn run(client: &Client, args: &Upgrade) -> Result<()> {
     let (programs, mut passwords) = (Programs::read(&args.ssh.program)?, Passwords::new(args.ssh.sudo_password_stdin)?);
     let views = chosen(client, &args.nodes).await?;
+    name_waiting_services(client, &views).await?;
     // Read the keys now: a locked manager cannot tell them.
     let is_locked =
         views.iter().any(|view| view.node.membership.is_voter) && cluster::settings(client).await?.1.autolock;
@@ -76,6 +78,25 @@ pub async fn run(client: &Client, args: &Upgrade) -> Result<()> {
         machine.close().await;
     }
     result
+}
+
+/// Names the services that an older release would start on another node without their data.
+async fn name_waiting_services(client: &Client, views: &[NodeView]) -> Result<()> {
+    if !views.iter().any(|view| level::is_older(&view.node, level::SAFE_DEFAULTS_LEVEL)) {
+        return Ok(());
+    }
+    let all = services(client).await?;
+    let specs = all.iter().map(|view| &view.service.spec);
+    let waiting = specs.filter(|spec| spec.asked_wait().is_none() && spec.own_data().next().is_some());
+    let names: BTreeSet<&str> = waiting.map(|spec| spec.name.as_str()).collect();
+    if !names.is_empty() {
+        note(&format!(
+            "From now on, these services wait for the node with their data, unless it is on a file server: {}\n\
+             To let one start empty on another node instead: rswarm service update --volume-wait 15s SERVICE\n",
+            Vec::from_iter(names).join(", ")
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the nodes with these names, or all that have not left the cluster.

@@ -18,7 +18,7 @@ use crate::args::service_update::Update;
 use crate::client::{Client, reference, retry_stale};
 use crate::commands::image::{credentials, resolve};
 use crate::commands::network::edge;
-use crate::commands::volume::data_checks::{confirm_writers, warn_of_covered};
+use crate::commands::volume::data_checks::{confirm_writers, warn_of_lost_data};
 use crate::commands::{check_level, networks, service_named};
 use crate::errors::{Error, Result};
 use crate::files;
@@ -44,7 +44,7 @@ async fn wait(client: &Client, services: &[Awaited], specs: &[ServiceSpec], flag
         return Ok(());
     }
     let converged = edge::converge(client, services, specs, flags).await;
-    warn_of_covered(client, specs).await;
+    warn_of_lost_data(client, specs).await;
     converged.map(drop)
 }
 

@@ -22,8 +22,7 @@ use crate::builder::Style;
 use crate::client::Client;
 use crate::commands::compose;
 use crate::commands::network::edge;
-use crate::commands::volume::data_checks::{ask, can_ask, confirm_left_data, warn_of_covered};
-use crate::confirm::is_confirmed;
+use crate::commands::volume::data_checks::{ask, can_ask, confirm_left_data, warn_of_lost_data};
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
 use crate::wait::{Awaited, Deployed};
@@ -141,6 +140,7 @@ pub fn typed_options(flags: &ProjectFlags, resolve_image: Option<&str>) -> Optio
         },
         force_recreate: flags.force_recreate,
         replaces_home: flags.here,
+        keep_data: flags.keep_data.clone(),
         starting: Starting::All,
         ..Options::default()
     }
@@ -162,11 +162,6 @@ pub struct DataSteps {
 /// Asks the questions of a deploy, takes the steps with its data, sends it, and waits for its services.
 pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: &WaitFlags) -> Result<()> {
     let mut change = prepared.change;
-    if let Some(ports) = prepared.public_ports
-        && !is_confirmed(&ports.question, "x-rswarm: {port_site: ...}")?
-    {
-        ports.decline(&mut change);
-    }
     ask(&prepared.questions)?;
     let specs = specs_of(&change)?;
     let is_project = specs.iter().any(ServiceSpec::is_compose);
@@ -225,7 +220,6 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     refusal.iter().for_each(|error| note(&format!("warning: the networks cannot be replaced: {error}\n")));
     let awaited = if summary.is_some() { awaited(&answer)? } else { tell(&answer)? };
-    answer.notes.iter().for_each(|text| note(&format!("note: {text}\n")));
     if !answer.unprotected.is_empty() {
         note(&format!(
             "note: this data has no backup: {}\n      \
@@ -249,7 +243,7 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
             // The node refuses the tag if no task has downloaded the image there. The deploy does not need it.
             drop(super::prepare::pull(client, request, true).await);
         }
-        warn_of_covered(client, &specs).await;
+        warn_of_lost_data(client, &specs).await;
         // After Ctrl-C, a backup could save a migration halfway.
         let done = match converged {
             Ok(true) => data::after_deploy(client, &name, &specs, protects, wait).await,

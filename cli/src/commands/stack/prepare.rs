@@ -97,6 +97,21 @@ impl Caller for CommandLine<'_> {
         project_files::pack(path, folders)
     }
 
+    fn has_content(&self, path: &Path) -> bool {
+        match path.read_dir() {
+            Ok(mut entries) => entries.next().is_some(),
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+                path.metadata().is_ok_and(|file| file.len() > 0)
+            }
+            // Databases close their folders to other users.
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
+    }
+
+    fn confirm(&self, question: &str) -> Option<bool> {
+        crate::confirm::is_confirmed(question, "--accept-data PATH or --keep-data PATH").ok()
+    }
+
     fn origin(&self, folder: &Path) -> rswarm_types::stack::ProjectOrigin {
         home::origin(folder)
     }

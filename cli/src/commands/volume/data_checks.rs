@@ -69,9 +69,9 @@ pub fn ask(questions: &[Question]) -> Result<()> {
     Ok(())
 }
 
-/// Names the data that these services lack, and the folders that their images keep out of volumes. Only nodes know, so
+/// Names the data that these services lack, or will lose with their tasks. Only nodes know, so
 /// call this after the tasks have started.
-pub async fn warn_of_covered(client: &Client, specs: &[ServiceSpec]) {
+pub async fn warn_of_lost_data(client: &Client, specs: &[ServiceSpec]) {
     let names: Vec<&str> =
         specs.iter().filter(|spec| spec.writes_data() || spec.is_compose()).map(|spec| spec.name.as_str()).collect();
     if names.is_empty() {
@@ -80,12 +80,11 @@ pub async fn warn_of_covered(client: &Client, specs: &[ServiceSpec]) {
     let request = pb::TroublesRequest { services: names.iter().map(|name| (*name).to_owned()).collect() };
     match client.read(request, async |mut c, r| c.list_troubles(r).await).await {
         Ok(list) => {
-            let covered = list.troubles.iter().filter(|finding| {
-                ["volume-covered", "volume-unnamed", "volume-unmanageable", "data-left-behind"]
-                    .contains(&&*finding.code)
+            let lasting = list.troubles.iter().filter(|finding| {
+                ["volume-unnamed", "volume-unmanageable", "data-left-behind"].contains(&&*finding.code)
             });
             let is_ours = |object: &str| names.iter().any(|name| object == format!("service {name}"));
-            for finding in covered.filter(|finding| is_ours(&finding.object)) {
+            for finding in lasting.filter(|finding| is_ours(&finding.object)) {
                 note(&format!("warning: {}\n         {}\n", finding.problem, finding.advice));
             }
         }

@@ -105,7 +105,9 @@ fn a_folder_and_its_name_stay_together(cluster: &Cluster) {
     let other =
         Project::new(cluster, "other/wiki", "image: 'localhost:5999/app:1', volumes: ['db:/db']", "volumes: {db: {}}");
     other.refuses("rswarm up", "belongs to the project in");
-    other.says("cp ../../wiki/compose.yml .; rswarm up -q", "this copy is not used");
+    other.says("cp ../../wiki/compose.yml .; rswarm up -q; rswarm exec wiki_web ls /pages", "home");
+    other.refuses("mkdir -p pages; touch pages/.gitkeep; rswarm up -q", "--keep-data /pages");
+    other.says("rswarm up -q --keep-data /pages; rswarm up -q; rswarm exec wiki_web ls /pages", "home");
     other.says(
         "sed -i '/web:/s,volumes: .,&./more:/more\\, ,' compose.yml; rswarm up --dry-run",
         "this copy of the project",

@@ -8,9 +8,9 @@ use crate::sequences::rows::{Incident, Loss};
 use crate::sequences::{Finding, Place, Store, Writer};
 
 /// Codes of the findings that say that a task lacks its earlier data.
-const OF_LOSS: &[&str] = &["data-left-behind", "folder-left-behind", "data-replaced"];
+const OF_LOSS: &[&str] = &["data-left-behind", "data-replaced"];
 /// Codes of the findings that say that data will end with its task.
-const OF_FLEETING: &[&str] = &["volume-unnamed", "volume-covered"];
+const OF_FLEETING: &[&str] = &["volume-unnamed"];
 /// Codes of the findings that say that tasks have different volumes of one name.
 const OF_SPLIT: &[&str] = &["volume-split", "volume-writers", "data-left-behind", "data-replaced"];
 
@@ -86,6 +86,10 @@ impl Player<'_> {
                 &describe(&loss),
                 "the rows, a warning, or a refusal or a waiting task with --accept-data",
             );
+        }
+        // No finding excuses a task that has left its data on another host.
+        if loss.before.host != loss.by.host && loss.before.store == loss.by.store {
+            return fault("left its data", &describe(&loss), "the task waits for that host, or takes its volume along");
         }
         if !self.is_reported(place, OF_LOSS).await {
             return fault(kind(&loss), &describe(&loss), &format!("the rows, or one of {OF_LOSS:?} for this data"));

@@ -31,7 +31,8 @@ wire_struct!(Violation => pb::Violation { field, message });
 wire_struct!(Symptom => pb::Symptom { service, task, port });
 wire_struct!(HeldVolume => pb::HeldVolume { name, stack, storage, containers, covered });
 wire_struct!(VolumeLocation => pb::VolumeLocation {
-    volume, service, node, at, has_run, force_update, left, had_data, is_guest, containers, covered, stack, storage; slot
+    volume, service, node, at, has_run, force_update, left, had_data, is_guest, containers, covered, stack, storage,
+    is_on_own_disk; slot
 });
 wire_struct!(Home => pb::Home { node, at, sources });
 wire_struct!(RestartHistory => pb::RestartHistory {

@@ -136,7 +136,7 @@ impl crate::Wire for RunState {
 
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port,
-    image_volumes, fetch, error_kind, container, switched
+    image_volumes, fetch, error_kind, container, switched, shared_mounts, disk_mounts
 });
 wire_struct!(Attachment => pb::Attachment { network, addresses, aliases });
 

@@ -67,7 +67,7 @@ wire_struct!(PortRange => pb::PortRange { first, last });
 wire_struct!(PortConfig => pb::PortConfig { protocol, target, published, mode, address, range });
 wire_struct!(rswarm_types::spec::port_access::LeftAccess => pb::LeftAccess { service, domains; endpoint });
 wire_struct!(EndpointSpec => pb::EndpointSpec { mode, balance, ports, access });
-wire_struct!(rswarm_types::spec::ComposeService => pb::ComposeService { key, container_name, restarts_with, exposed });
+wire_struct!(rswarm_types::spec::ComposeService => pb::ComposeService { key, container_name, restarts_with, exposed, is_single, runs_once });
 wire_struct!(rswarm_types::spec::OneOff => pb::OneOff { service, is_removed_at_end, is_attached });
 wire_struct!(Dependency => pb::Dependency { service, condition });
 wire_enum!(Overlap { Wait = 0, Replace = 1 });

@@ -182,6 +182,8 @@ fn full_spec() -> ServiceSpec {
             container_name: text("www"),
             restarts_with: vec![text("db")],
             exposed: vec![text("80/tcp")],
+            is_single: true,
+            runs_once: true,
         }),
         one_off: Some(OneOff { service: text("app"), is_removed_at_end: true, is_attached: true }),
         is_stateful: true,

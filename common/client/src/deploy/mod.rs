@@ -8,8 +8,8 @@ mod hidden;
 mod home_images;
 mod images;
 mod origin;
+mod places;
 mod project;
-mod public_ports;
 mod selection;
 
 use std::cell::RefCell;
@@ -20,10 +20,10 @@ use std::path::{Path, PathBuf};
 use rswarm_api::{Wire, pb};
 use rswarm_stack::source::{self, Loaded, Uploads};
 use rswarm_stack::{Compose, Home, Pull, Stack, StackError, StackNetwork};
-use rswarm_types::level::{COMMANDS_LEVEL, COMPOSE_LEVEL, HOME_LEVEL, PREFLIGHT_LEVEL};
+use rswarm_types::level::{COMMANDS_LEVEL, COMPOSE_LEVEL, HOME_LEVEL, PREFLIGHT_LEVEL, SAFE_DEFAULTS_LEVEL};
 use rswarm_types::source::StackSource;
 use rswarm_types::spec::{IMAGE_LABEL, ServiceSpec};
-use rswarm_types::stack::Starting;
+use rswarm_types::stack::{ProjectFacts, Starting};
 use rswarm_types::{NetworkId, ServiceId};
 use tonic::Status;
 
@@ -38,7 +38,6 @@ pub use hidden::Hidden;
 use images::Settling;
 pub use images::{Images, Lookup, deployed};
 pub use project::{Caller, Folder, Options, Project};
-pub use public_ports::PublicPorts;
 pub use rswarm_types::spec::BUILT_LABEL;
 pub use rswarm_types::stack::Meaning;
 pub use selection::{Selection, listed, with_dependencies};
@@ -49,7 +48,6 @@ pub struct Prepared {
     pub notes: Vec<String>,
     /// The user must agree to each of these before the deploy.
     pub questions: Vec<Question>,
-    pub public_ports: Option<PublicPorts>,
     /// The settings whose values a plan must not show.
     pub hidden: Hidden,
     pub has_builds: bool,
@@ -214,6 +212,8 @@ struct Converted {
     source: Option<StackSource>,
     meaning: Meaning,
     home: Option<Home>,
+    /// [`Home::mounts_originals`], if the project's folder is the stack's own.
+    may_mount_originals: bool,
     present: Vec<ServiceView>,
     /// The files of the last deploy.
     kept: Option<Opened>,
@@ -224,7 +224,9 @@ struct Converted {
 impl<C: Caller> Preparation<'_, C> {
     async fn run(&mut self) -> Result<Prepared, Reason<C::Error>> {
         let (daemon, options) = (self.daemon, self.options);
-        let Converted { mut stack, mut source, meaning, home, present, kept, outside_git } = self.read().await?;
+        let mut converted = self.read().await?;
+        let choices = self.choose_places(&mut converted).await?;
+        let Converted { mut stack, mut source, meaning, home, present, kept, outside_git, .. } = converted;
         // A selection leaves services out on purpose.
         stack
             .warnings
@@ -296,7 +298,8 @@ impl<C: Caller> Preparation<'_, C> {
             origin::accept_new_folder(&mut stack, own, options, has_old_nodes);
         }
         let mut change = pb::StackChange { looked_up, others: others.to_pb(), ..request(&stack, options, C::login)? };
-        change.project = facts.to_pb();
+        change.project =
+            facts.map(|facts| ProjectFacts { following: choices.following, staying: choices.staying, ..facts }).to_pb();
         if let Project::Stored { basis, .. } = self.project {
             change.basis.clone_from(basis);
         }
@@ -314,9 +317,8 @@ impl<C: Caller> Preparation<'_, C> {
         } else {
             self.notes.extend(questions.drain(..).map(|question| format!("warning: {question}")));
         }
-        let public_ports = if options.can_ask { PublicPorts::find(daemon, &stack, &change).await? } else { None };
         let notes = std::mem::take(&mut self.notes);
-        Ok(Prepared { change, notes, questions, public_ports, hidden, has_builds: !stack.builds.is_empty(), late_tags })
+        Ok(Prepared { change, notes, questions, hidden, has_builds: !stack.builds.is_empty(), late_tags })
     }
 
     /// Converts the files with the meaning that the stack has.
@@ -341,12 +343,9 @@ impl<C: Caller> Preparation<'_, C> {
         if let Some((own, home)) = self.origin().zip(home.as_mut()) {
             origin::follow_move(&own, &self.options.stack, home, self.caller);
         }
-        if let Some(home) = &mut home {
-            // Another copy of the project, as in CI, may be deleted right after the deploy.
-            let known = home.origins.get(&self.options.stack).filter(|_| !home.is_relocated);
-            let is_own = self.origin().is_some_and(|own| known.is_none_or(|known| known.is_same_folder(&own)));
-            home.mounts_originals &= home.is_here && is_own;
-        }
+
+        let may_mount_originals = home.as_ref().is_some_and(|home| home.mounts_originals);
+        home.iter_mut().for_each(|home| home.mounts_originals &= self.is_original(home));
         let kept = self.kept(&present).await?;
         let mut outside_git = BTreeMap::new();
         let loaded = match self.project {
@@ -362,7 +361,33 @@ impl<C: Caller> Preparation<'_, C> {
             Project::Stored { source, .. } => self.load_source(source, kept.as_ref(), home.clone()).await?,
         };
         let (stack, source) = loaded.map_err(Reason::Files)?;
-        Ok(Converted { stack, source, meaning, home, present, kept, outside_git })
+        Ok(Converted { stack, source, meaning, home, may_mount_originals, present, kept, outside_git })
+    }
+
+    /// Returns whether the project's folder is the stack's own. Another copy, as in CI, may be deleted right after the deploy.
+    fn is_original(&self, home: &Home) -> bool {
+        let known = home.origins.get(&self.options.stack).filter(|_| !home.is_relocated);
+        home.is_here && self.origin().is_some_and(|own| known.is_none_or(|known| known.is_same_folder(&own)))
+    }
+
+    /// Lets the mounted paths follow a project that is deployed from another folder on its home.
+    async fn choose_places(&self, converted: &mut Converted) -> Result<places::Choices, Reason<C::Error>> {
+        let home = converted.home.as_mut().filter(|home| home.is_here);
+        let (Project::Folder(folder), Some(own), Some(home)) = (self.project, self.origin(), home) else {
+            return Ok(places::Choices::default());
+        };
+        let mut choices = places::choose(Path::new(&own.folder), &converted.stack, home, self.options, self.caller)
+            .map_err(Reason::Cluster)?;
+        if choices.has_moved {
+            home.mounts_originals = converted.may_mount_originals;
+            (converted.stack, converted.source) =
+                self.load_folder(folder, Some(home.clone())).map_err(Reason::Files)?;
+        }
+        let has_answers = !choices.following.is_empty() || !choices.staying.is_empty();
+        if has_answers && self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await.is_err() {
+            choices = places::Choices::default();
+        }
+        Ok(choices)
     }
 
     /// Returns the files of the stack's last deploy.

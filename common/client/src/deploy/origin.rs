@@ -60,6 +60,7 @@ pub(super) fn facts(
         origin: own,
         port_sites: Vec::new(),
         source_files: stack.source_files.clone(),
+        ..ProjectFacts::default()
     }
 }
 

@@ -88,6 +88,8 @@ pub struct Options {
     pub sends_logins: bool,
     /// The values of `--accept-data`: `[SERVICE:]PATH`.
     pub accept_data: Vec<String>,
+    /// The values of `--keep-data`, in the same form.
+    pub keep_data: Vec<String>,
     /// The value of `--backup`, which overrides the files.
     pub backup: Option<String>,
     /// The stack has the name of the project's folder, because the user gave none.
@@ -125,6 +127,16 @@ pub trait Caller {
     /// If the path is unreadable.
     fn look(&self, _project: &Path, _path: &Path) -> io::Result<Found> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns whether a path on the caller's machine is a folder with entries, or a file with bytes.
+    fn has_content(&self, _path: &Path) -> bool {
+        false
+    }
+
+    /// Asks the user a question. `None`: nobody can answer.
+    fn confirm(&self, _question: &str) -> Option<bool> {
+        None
     }
 
     /// Describes a project's folder on the caller's machine.

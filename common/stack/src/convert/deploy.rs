@@ -79,7 +79,7 @@ pub fn deploy(service: &Entry, is_compose: bool, origins: &mut Origins, report: 
     if let Some(node) = service.value.get("restart").filter(|_| !has_policy) {
         deploy.restart = restart(&format!("services.{}.restart", service.key), node, is_compose, report);
     } else if is_compose && !has_policy {
-        // A program that succeeds stays ended, as in Compose. Others must survive a reboot or the loss of a node.
+        // The container must survive a reboot. `ComposeService::runs_once` says what a failure of its program means.
         deploy.restart.condition = RestartCondition::OnFailure;
     }
     single_limits(service, &mut deploy.resources, origins, report);

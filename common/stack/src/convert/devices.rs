@@ -7,6 +7,8 @@ use crate::report::Report;
 use crate::tree::{Entry, Node, Value};
 
 const REQUEST_KEYS: [&str; 5] = ["capabilities", "count", "device_ids", "driver", "options"];
+/// Maximum `count` of shared devices. No host has more, so a larger one waits for a node.
+const SHARED_MAX: u64 = 1_024;
 
 /// Adds a service's devices to the spec of its tasks.
 pub fn devices(path: &str, service: &Entry, is_compose: bool, task: &mut TaskSpec, report: &mut Report<'_>) {
@@ -14,6 +16,7 @@ pub fn devices(path: &str, service: &Entry, is_compose: bool, task: &mut TaskSpe
         let node = keys.iter().try_fold(&service.value, |node, key| node.get(key))?;
         (node.value != Value::Null).then_some(node)
     };
+    let shares = is_compose && super::compose::keys::is_single(service);
     if let Some(node) = given(&["devices"]) {
         by_name(&format!("{path}.devices"), node, is_compose, task, report);
     }
@@ -21,11 +24,11 @@ pub fn devices(path: &str, service: &Entry, is_compose: bool, task: &mut TaskSpe
         let path = format!("{path}.gpus");
         match &node.value {
             Value::Text(text) if text == ALL => add(&path, node, &DeviceRequest::default(), task, report),
-            _ => requests(&path, node, task, report),
+            _ => requests(&path, node, shares, task, report),
         }
     }
     if let Some(node) = given(&["deploy", "resources", "reservations", "devices"]) {
-        requests(&format!("{path}.deploy.resources.reservations.devices"), node, task, report);
+        requests(&format!("{path}.deploy.resources.reservations.devices"), node, shares, task, report);
     }
 }
 
@@ -46,14 +49,15 @@ fn by_name(path: &str, node: &Node, is_compose: bool, task: &mut TaskSpec, repor
     }
 }
 
-fn requests(path: &str, node: &Node, task: &mut TaskSpec, report: &mut Report<'_>) {
+/// With `shares`, a count reserves nothing, and means the first devices, as in Docker.
+fn requests(path: &str, node: &Node, shares: bool, task: &mut TaskSpec, report: &mut Report<'_>) {
     for item in report.list(path, node) {
         let mut request = DeviceRequest::default();
         for Entry { key, value, .. } in report.map(path, item, &REQUEST_KEYS) {
             let path = format!("{path}.{key}");
             match key.as_str() {
                 "driver" => request.driver = report.text(&path, value).unwrap_or_default(),
-                "count" if matches!(&value.value, Value::Text(text) if text == ALL) => request.wanted = Wanted::All,
+                "count" if matches!(value.scalar(), Some(ALL | "-1")) => request.wanted = Wanted::All,
                 "count" => request.wanted = report.count(&path, value).map_or(Wanted::All, Wanted::Count),
                 "device_ids" => {
                     let names = report.texts(&path, value).into_iter().map(|(_, name)| name);
@@ -62,6 +66,12 @@ fn requests(path: &str, node: &Node, task: &mut TaskSpec, report: &mut Report<'_
                 // Other keys have no effect, because a CDI device always provides all its capabilities.
                 _ => {}
             }
+        }
+        if let Wanted::Count(count @ 1..=SHARED_MAX) = request.wanted
+            && shares
+            && request.driver != "cdi"
+        {
+            request.wanted = Wanted::Named((0..count).map(|index| index.to_string()).collect());
         }
         add(path, item, &request, task, report);
     }

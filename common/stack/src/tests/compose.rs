@@ -94,6 +94,20 @@ fn a_placement_overrides_the_home_except_for_folders_of_the_project() {
 }
 
 #[test]
+fn a_service_without_replicas_or_placement_is_one_container_that_shares_its_gpu() {
+    for (lines, is_single, runs_once) in [
+        ("gpus: [{count: 1}]", true, true),
+        ("gpus: [{count: 1}]\nrestart: on-failure", true, false),
+        ("gpus: [{count: 1}]\ndeploy: {replicas: 1}", false, false),
+        ("gpus: [{count: 1}]\ndeploy: {placement: {constraints: [node.role==worker]}}", false, false),
+    ] {
+        let spec = only(lines, home(true));
+        assert_eq!((spec.is_single(), spec.runs_once(), spec.port_home().is_some()), (is_single, runs_once, is_single));
+        assert_eq!(spec.task.resources.generic.is_empty(), is_single, "{lines}");
+    }
+}
+
+#[test]
 fn an_env_file_loses_its_quotes() {
     assert_eq!(
         only("env_file: app.env", home(true)).task.container.env,

@@ -60,7 +60,10 @@ pub fn of_service(spec: &ServiceSpec, network_name: &dyn Fn(&str) -> String, sel
     all.one("Overlapping runs", &schedule.as_ref().map(|schedule| schedule.overlap).unwrap_or_default());
     all.list("Depends on", depends_on.iter().map(|on| format!("{} ({})", on.service, on.condition)));
 
-    let ComposeService { key, container_name, restarts_with, exposed } = compose.clone().unwrap_or_default();
+    let ComposeService { key, container_name, restarts_with, exposed, is_single, runs_once } =
+        compose.clone().unwrap_or_default();
+    all.flag("One container on one host", is_single);
+    all.flag("Runs once for each up", runs_once);
     all.list("Restarts with", restarts_with);
     all.when("Name in the file", key != spec.name_in_stack(), &key);
     all.one("Container name", &container_name);

@@ -3,7 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::{ANONYMOUS_LABEL, FailureAction, MountKind, NetworkAttachment, STACK_LABEL, ServiceSpec, UpdateOrder};
+use super::{
+    ANONYMOUS_LABEL, FailureAction, MountKind, NetworkAttachment, RestartCondition, STACK_LABEL, ServiceSpec,
+    UpdateOrder,
+};
+use crate::NodeId;
 use crate::network::Addresses;
 use crate::standalone::wanted_addresses;
 use crate::task::Slot;
@@ -32,12 +36,38 @@ pub struct ComposeService {
     pub restarts_with: Vec<String>,
     /// The ports of `expose`, such as `80/tcp`. They open nothing, but proxies choose a port from them.
     pub exposed: Vec<String>,
+    /// The files ask for neither replicas nor placement. Since level 8, like the next field.
+    pub is_single: bool,
+    /// A single service's files have no restart policy, so its program runs once for each `up`.
+    pub runs_once: bool,
 }
 
 impl ServiceSpec {
     #[must_use]
     pub fn is_compose(&self) -> bool {
         self.labels.contains_key(COMPOSE_LABEL)
+    }
+
+    /// Returns whether the service is one container on one host, as in Compose.
+    #[must_use]
+    pub fn is_single(&self) -> bool {
+        self.compose.as_ref().is_some_and(|own| own.is_single) && self.tasks_at_most() <= 1
+    }
+
+    /// Returns whether a failure of the program ends the container. Its restart policy then only covers the failures
+    /// of its host and its health check.
+    #[must_use]
+    pub fn runs_once(&self) -> bool {
+        self.compose.as_ref().is_some_and(|own| own.runs_once)
+            && self.task.restart.condition == RestartCondition::OnFailure
+    }
+
+    /// Returns the project's home, if the published ports open only there and on the nodes that run the service.
+    #[must_use]
+    pub fn port_home(&self) -> Option<NodeId> {
+        let is_limited =
+            self.compose.as_ref().is_some_and(|own| own.is_single) && self.endpoint.access.sites.is_empty();
+        Some(self.labels.get(COMPOSE_LABEL).filter(|_| is_limited)?.parse().unwrap_or_default())
     }
 
     /// Returns the service's name in the stack's files.
@@ -229,7 +259,7 @@ pub fn add_compose_labels(kind: &str, name: &str, labels: &mut BTreeMap<String, 
 pub fn unnamed_volume_owner(volume: &str) -> Option<&str> {
     let (service, rest) = volume.split_once('.')?;
     let (slot, _) = rest.split_once('.')?;
-    (slot.parse::<u64>().is_ok() || slot.parse::<crate::NodeId>().is_ok()).then_some(service)
+    (slot.parse::<u64>().is_ok() || slot.parse::<NodeId>().is_ok()).then_some(service)
 }
 
 fn compose_label(name: &str, value: &str) -> (String, String) {

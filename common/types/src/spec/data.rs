@@ -1,10 +1,10 @@
 //! Data that the tasks of a service keep on their nodes, and how long a slot waits for it.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::{Mount, MountKind, Platform, ServiceSpec, VolumeOptions};
 use crate::id::{NodeId, ServiceId, TaskId};
-use crate::limits::VOLUME_WAIT_MS;
 use crate::parse::{ParseError, format_duration, parse_duration};
 use crate::task::Slot;
 use crate::template::{self, Subject};
@@ -26,6 +26,37 @@ pub fn is_instance_of(source: &str, volume: &str) -> bool {
 const WITHOUT_DATA: [&str; 7] = ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
 /// File systems on a server, with the same content on every node.
 const FILE_SERVERS: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "9p"];
+/// Cluster file systems and further file servers, as the kernel's list of mounts names them.
+#[rustfmt::skip]
+const CLUSTER_FILE_SYSTEMS: [&str; 19] = [
+    "afs", "beegfs", "gfs2", "gpfs", "ocfs2", "virtiofs", "fuse.ceph", "fuse.ceph-fuse", "fuse.gcsfuse", "fuse.glusterfs",
+    "fuse.juicefs", "fuse.lizardfs", "fuse.mfs", "fuse.moosefs", "fuse.rclone", "fuse.s3fs", "fuse.seaweedfs", "fuse.sshfs",
+    "smbfs",
+];
+/// Paths that belong to the system, although the paths inside them may have data.
+const SYSTEM_PATHS: [&str; 4] = ["/", "/etc/hostname", "/etc/localtime", "/etc/timezone"];
+/// Folders whose whole content belongs to the system, except for the disks that are mounted there.
+const SYSTEM_TREES: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/var/lib/docker", "/var/run"];
+
+/// Returns whether other nodes find the same files in a file system of this type.
+#[must_use]
+pub fn is_shared_file_system(kind: &str) -> bool {
+    FILE_SERVERS.contains(&kind) || CLUSTER_FILE_SYSTEMS.contains(&kind)
+}
+
+/// Returns the folder of the system that contains a path of the host.
+#[must_use]
+pub fn system_tree(path: &str) -> Option<&'static str> {
+    SYSTEM_TREES.into_iter().find(|tree| Path::new(path).starts_with(tree))
+}
+
+/// Returns whether a path of the host has no user's data, as far as its name shows that.
+#[must_use]
+pub fn is_system_path(path: &str) -> bool {
+    SYSTEM_PATHS.iter().any(|own| Path::new(path) == Path::new(own))
+        || system_tree(path).is_some()
+        || path.ends_with(".sock")
+}
 
 impl ServiceSpec {
     /// Returns the mounts whose data stays on the node when a task moves to another one.
@@ -108,22 +139,33 @@ impl ServiceSpec {
 
     /// Returns the host's folders in which tasks may keep data.
     pub fn written_folders(&self) -> impl Iterator<Item = &str> {
-        let paths = self.task.container.mounts.iter().filter(|mount| !mount.read_only).filter_map(|mount| match mount
-            .kind
-        {
-            MountKind::Bind => Some(&mount.source),
-            MountKind::Volume if mount.volume.content() == Content::HostFolder => mount.volume.options.get("device"),
-            _ => None,
-        });
-        let is_of_system =
-            |path: &str| WITHOUT_DATA.iter().any(|system| std::path::Path::new(path).starts_with(system));
+        let paths = self.task.container.mounts.iter().filter(|mount| !mount.read_only).filter_map(Mount::host_path);
+        let is_of_system = |path: &str| WITHOUT_DATA.iter().any(|system| Path::new(path).starts_with(system));
         paths.map(String::as_str).filter(move |path| *path != "/" && !path.ends_with(".sock") && !is_of_system(path))
     }
 
-    /// Returns the written folders that probably hold the only copy of their data, although no task waits for them.
-    pub fn loose_folders(&self) -> impl Iterator<Item = &str> {
-        let has_own = !self.mode.is_global() && (self.tasks_at_most() == 1 || self.is_stateful);
-        self.written_folders().filter(move |_| has_own && self.task.placement.volume_wait.is_none())
+    /// Returns whether each slot is the only one with the data of a mount. Interchangeable replicas can do without
+    /// the volume of their node.
+    pub fn has_slots_own(&self, mount: &Mount) -> bool {
+        let is_alone = self.tasks_at_most() <= 1 || self.mode == super::ServiceMode::Replicated { replicas: 1 };
+        !self.mode.is_global()
+            && (is_alone || self.is_stateful && !mount.read_only || mount.source.contains(".Task.Slot"))
+            && self.volume_name(mount, ServiceId::NONE, Slot::Number(1)).is_some()
+    }
+
+    /// Returns the mounts in which each slot writes data of its own to its node's disk, as far as the spec shows that.
+    pub fn own_data(&self) -> impl Iterator<Item = &Mount> {
+        let written = self.task.container.mounts.iter().filter(|mount| !mount.read_only);
+        written.filter(|mount| mount.seems_on_own_disk() && self.has_slots_own(mount))
+    }
+
+    /// Returns the writable named volume that an image's `VOLUME` is a part of. A project keeps such a `VOLUME` apart.
+    pub fn volume_around(&self, path: &str) -> Option<&Mount> {
+        let path = Path::new(path);
+        let around = self.task.container.mounts.iter().filter(|mount| path.starts_with(&mount.target));
+        let nearest = around.max_by_key(|mount| Path::new(&mount.target).components().count())?;
+        let is_inside = nearest.is_named_volume() && !nearest.read_only && Path::new(&nearest.target) != path;
+        (is_inside && !self.is_compose()).then_some(nearest)
     }
 
     /// Returns whether a slot of this spec and one of another write the same volume or folder, if they are on one node.
@@ -195,13 +237,6 @@ impl ServiceSpec {
         self.data().any(|mount| !mount.read_only)
     }
 
-    /// Returns how long a task waits for its node when the node is down.
-    pub fn volume_wait(&self) -> Duration {
-        let default =
-            || if self.data().next().is_some() { Duration::from_millis(VOLUME_WAIT_MS) } else { Duration::ZERO };
-        self.asked_wait().unwrap_or_else(default)
-    }
-
     /// Returns how long a slot waits for its data if the user made its node unavailable, for example with `drain`.
     /// `None` = it does not wait.
     ///
@@ -225,6 +260,24 @@ impl ServiceSpec {
 }
 
 impl Mount {
+    /// Returns the path of the host behind a bind mount, or behind a volume with `o=bind`.
+    pub fn host_path(&self) -> Option<&String> {
+        match self.kind {
+            MountKind::Bind => Some(&self.source),
+            MountKind::Volume if self.volume.content() == Content::HostFolder => self.volume.options.get("device"),
+            MountKind::Volume | MountKind::Tmpfs => None,
+        }
+    }
+
+    /// Returns whether the mount's data is on its node's own disk. Only the node sees what a path really leads to.
+    pub fn seems_on_own_disk(&self) -> bool {
+        if let Some(path) = self.host_path() {
+            return !is_system_path(path) && !self.is_time_zone();
+        }
+        let is_shared = self.volume.options.get("type").is_some_and(|kind| is_shared_file_system(kind));
+        self.is_named_volume() && self.volume.driver.is_empty() && self.volume.content() == Content::Node && !is_shared
+    }
+
     /// Returns the volume that the mount's data belongs to, or else its source.
     pub fn volume_source(&self) -> &String {
         if self.bind.volume.is_empty() { &self.source } else { &self.bind.volume }
@@ -232,7 +285,7 @@ impl Mount {
 
     /// Returns a text that is equal for mounts of the same data; empty = the data has no name.
     pub fn data_name(&self) -> String {
-        let whole = std::path::Path::new(&self.source).join(&self.volume.subpath);
+        let whole = Path::new(&self.source).join(&self.volume.subpath);
         whole.components().collect::<std::path::PathBuf>().display().to_string()
     }
 
@@ -243,7 +296,7 @@ impl Mount {
     }
 
     pub fn is_at(&self, path: &str) -> bool {
-        std::path::Path::new(&self.target) == std::path::Path::new(path)
+        Path::new(&self.target) == Path::new(path)
     }
 
     /// Returns whether this mounts the host's time zone, which every node has.
@@ -332,23 +385,46 @@ mod tests {
     }
 
     #[test]
-    fn named_volumes_are_data_and_host_folders_where_the_service_says_so() {
-        let (none, hour) = (Duration::ZERO, Duration::from_secs(3_600));
-        for (mount, default, is_data_with_wait) in [
-            ("src=db,target=/data", Duration::from_secs(15), true),
-            ("target=/cache", none, false),
-            ("type=tmpfs,target=/run", none, false),
-            ("type=bind,src=/srv/db,target=/data", none, true),
-            ("src=db,target=/data,volume-opt=type=nfs,volume-opt=device=:/db,volume-opt=o=addr=nas", none, false),
-            ("src=db,target=/data,volume-opt=type=none,volume-opt=device=/srv,volume-opt=o=bind", none, true),
-            ("src=db,target=/data,volume-opt=type=ext4,volume-opt=device=/dev/vdb", Duration::from_secs(15), true),
-            ("src=db,target=/data,volume-driver=rexray", Duration::from_secs(15), true),
+    fn a_single_replica_owns_what_it_writes_to_its_nodes_disk() {
+        for (mount, is_own, is_data_with_wait) in [
+            ("src=db,target=/data", true, true),
+            ("src=db,target=/data,readonly", false, false),
+            ("src=db-{{.Node.Hostname}},target=/data", false, true),
+            ("target=/cache", false, false),
+            ("type=tmpfs,target=/run", false, false),
+            ("type=bind,src=/srv/db,target=/data", true, true),
+            ("type=bind,src=/etc/app,target=/data", true, true),
+            ("type=bind,src=/,target=/host", false, true),
+            ("type=bind,src=/etc/hostname,target=/name", false, true),
+            ("type=bind,src=/var/lib/docker/volumes,target=/volumes", false, true),
+            ("type=bind,src=/srv/agent.sock,target=/agent.sock", false, true),
+            ("src=db,target=/data,volume-opt=type=nfs,volume-opt=device=:/db,volume-opt=o=addr=nas", false, false),
+            ("src=db,target=/data,volume-opt=type=gfs2,volume-opt=device=/dev/san", false, true),
+            ("src=db,target=/data,volume-opt=type=none,volume-opt=device=/srv,volume-opt=o=bind", true, true),
+            ("src=db,target=/data,volume-opt=type=ext4,volume-opt=device=/dev/vdb", true, true),
+            ("src=db,target=/data,volume-driver=rexray", false, true),
         ] {
-            assert_eq!(spec(mount, None).volume_wait(), default, "{mount}");
-            assert_eq!(spec(mount, Some(hour)).volume_wait(), hour, "{mount}");
-            assert_eq!(spec(mount, Some(hour)).writes_data(), is_data_with_wait, "{mount}");
+            assert_eq!(spec(mount, None).own_data().count(), usize::from(is_own), "{mount}");
+            assert_eq!(spec(mount, Some(FOREVER)).writes_data(), is_data_with_wait, "{mount}");
         }
-        assert!(!spec("src=db,target=/data,readonly", None).writes_data());
+        let replicas = ServiceSpec {
+            mode: super::super::ServiceMode::Replicated { replicas: 2 },
+            ..spec("src=db,target=/data", None)
+        };
+        assert_eq!(replicas.own_data().count(), 0);
+    }
+
+    #[test]
+    fn an_images_volume_is_a_part_of_the_writable_named_volume_around_it() {
+        for (mount, is_part) in [
+            ("src=db,target=/var/lib", true),
+            ("src=db,target=/var/lib/data/", false),
+            ("src=db,target=/var/li", false),
+            ("src=db,target=/var/lib,readonly", false),
+            ("type=bind,src=/srv,target=/var/lib", false),
+        ] {
+            assert_eq!(spec(mount, None).volume_around("/var/lib/data").is_some(), is_part, "{mount}");
+        }
     }
 
     #[test]
@@ -368,12 +444,8 @@ mod tests {
         }
         let mut db = spec("src=data,target=/data", None);
         db.make_stateful("db");
-        assert_eq!((db.volume_wait(), db.asked_wait()), (FOREVER, Some(FOREVER)));
-        db.task.placement.volume_wait = Some(Duration::ZERO);
-        assert_eq!(db.volume_wait(), Duration::ZERO, "it may be told to let go");
-        db.task.container.mounts.clear();
-        db.task.placement.volume_wait = None;
-        assert_eq!((db.volume_wait(), db.asked_wait()), (Duration::ZERO, None));
+        db.mode = super::super::ServiceMode::Replicated { replicas: 3 };
+        assert_eq!((db.own_data().count(), db.asked_wait()), (1, Some(FOREVER)));
     }
 
     #[test]

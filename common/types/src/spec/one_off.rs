@@ -66,7 +66,11 @@ impl ServiceSpec {
                 ..EndpointSpec::default()
             },
             depends_on: self.depends_on.clone(),
-            compose: Some(ComposeService { key: self.key().to_owned(), ..ComposeService::default() }),
+            compose: Some(ComposeService {
+                key: self.key().to_owned(),
+                is_single: self.is_single(),
+                ..ComposeService::default()
+            }),
             one_off: Some(OneOff { service: self.name.clone(), ..OneOff::default() }),
             ..Self::default()
         }

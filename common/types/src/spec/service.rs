@@ -10,6 +10,8 @@ use super::canary::Canary;
 use super::container::ContainerSpec;
 use crate::constraint::go_arch;
 use crate::limits;
+use crate::message::TaskFailure;
+use crate::task::TaskStatus;
 use crate::task_state::TaskState;
 use crate::units::{Bytes, NanoCpus, Ratio};
 
@@ -67,6 +69,12 @@ impl ServiceSpec {
             RestartCondition::Any | RestartCondition::OnFailure => end != TaskState::Complete,
             RestartCondition::None => false,
         }
+    }
+
+    /// Like [`Self::is_restarted_after`], for a task with this last status.
+    #[must_use]
+    pub fn is_restarted_with(&self, end: &TaskStatus) -> bool {
+        self.is_restarted_after(end.state) && !(self.runs_once() && end.failure() == TaskFailure::Exit)
     }
 
     /// Returns whether the service is a recurring job in Swarm's style, which restarts after a long delay. The result
@@ -287,7 +295,7 @@ pub struct Placement {
     pub platforms: Vec<Platform>,
     /// How long a slot waits for the node with its data before it moves to another node; [`super::FOREVER`] = no limit.
     ///
-    /// `None` = the default of [`ServiceSpec::volume_wait`].
+    /// `None` = a slot with [data of its own](ServiceSpec::own_data) waits without a limit, and others do not wait.
     pub volume_wait: Option<Duration>,
 }
 

@@ -28,6 +28,8 @@ pub struct VolumeLocation {
     pub had_data: bool,
     /// The slot only reads, or has started apart from another service's data. Other services do not follow it.
     pub is_guest: bool,
+    /// See [`crate::task::TaskStatus::is_on_own_disk`]. Since level 8.
+    pub is_on_own_disk: Option<bool>,
     /// See [`HeldVolume::containers`]; only in a node's report.
     pub containers: Vec<String>,
     /// See [`HeldVolume::covered`]; only in a node's report.
@@ -48,7 +50,7 @@ pub struct HeldVolume {
     pub storage: String,
     /// Running containers outside services that write the volume, if it allows only one writer.
     pub containers: Vec<String>,
-    /// Folders below the volume's mount point in which a task's image puts an anonymous volume.
+    /// Only the logs of 0.5.0 to 0.7.0 have this: the anonymous volumes that hid a folder of the volume.
     pub covered: Vec<String>,
 }
 

@@ -186,6 +186,7 @@ pub(in crate::control) fn of_order(what: &What) -> OrderNeed {
     match what {
         What::Usage(_) => quiet("container.stats", Viewer),
         What::Ports(_) => quiet("container.port", Viewer),
+        What::Project(_) => quiet("container.list", Viewer),
         What::Exec(exec) if exec.is_privileged => noted("container.exec-privileged", Admin),
         What::Exec(_) => noted("container.exec", Deployer),
         What::Attach(_) => noted("container.attach", Deployer),

@@ -167,6 +167,9 @@ impl ControlService {
         self.await_demotion(&message.name, this).await;
         let decide = |state: &State| {
             let node = node_named(state, &message.name, this)?.id;
+            if !message.force {
+                crate::admit::kept_data::check_node_removal(state, node).map_err(refuse)?;
+            }
             Ok(Body::RemoveNode { node, force: message.force })
         };
         self.change(ask, decide).await?;

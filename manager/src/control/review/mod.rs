@@ -59,10 +59,6 @@ impl Review {
         self.with(Reaction::Warn).map(|concern| concern.text.clone()).collect()
     }
 
-    pub fn notes(&self) -> Vec<String> {
-        self.with(Reaction::Note).map(|concern| concern.text.clone()).collect()
-    }
-
     pub fn questions(&self, service: ServiceId) -> Vec<pb::LeftData> {
         let question = |concern: &Concern| {
             let (_, path) = concern.place.as_ref().filter(|(id, _)| *id == service)?;
@@ -82,7 +78,7 @@ impl Review {
             Subject::Deploy(StackChange { name, .. }, _) | Subject::Rollback(StackRollback { name, .. }) => {
                 review.add(Code::EndedProtection, protection::ended(before, after, name));
                 review.add(Code::Undone, crate::follow::undone_variables(after, name));
-                review.add(Code::MovableDatabase, data::movable_databases(before, after, name));
+
                 (Some(name.as_str()), after.services_labelled_with_stack(name).collect())
             }
             Subject::Service(id) => {
@@ -109,7 +105,7 @@ impl Review {
         match subject {
             Subject::Deploy(change, token) => {
                 self.add(Code::NoEffect, no_effect::unchanged(before, after, change));
-                self.add(Code::NoEffect, no_effect::published_although_internal(before, after, &change.name));
+
                 self.add(Code::SharedPayload, stack::payloads::overwritten(before, change));
                 self.add(Code::Undone, replaced_by_commit(before, change, token));
                 self.add(Code::Roles, deployers::capability_warning(before, after, &change.name));

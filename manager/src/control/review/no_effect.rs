@@ -5,7 +5,6 @@ use rswarm_types::command::StackChange;
 use rswarm_types::service::Service;
 use rswarm_types::settings;
 use rswarm_types::spec::NetworkSpec;
-use rswarm_types::spec::{NetworkAttachment, ServiceSpec};
 
 use crate::control::services::port_access;
 
@@ -26,26 +25,6 @@ pub(super) fn unchanged(state: &State, after: &State, change: &StackChange) -> V
     });
     let others = kept.chain(port_access::kept(state, change)).chain(still_saved(after, change));
     unchanged_networks(after, change).into_iter().chain(others).collect()
-}
-
-/// Returns warnings for a project's new or changed services that publish ports from internal networks alone. Docker
-/// publishes none of these, so their user may believe them closed.
-pub(super) fn published_although_internal(state: &State, after: &State, stack: &str) -> Vec<String> {
-    let is_internal =
-        |own: &NetworkAttachment| after.find_network(&own.target).is_ok_and(|network| network.spec.internal);
-    let is_concerned = |spec: &&ServiceSpec| {
-        let (networks, ports) = (&spec.task.networks, &spec.endpoint.ports);
-        let old = state.service_named(&spec.name).map(|old| (&old.spec.task.networks, &old.spec.endpoint.ports));
-        let is_closed = !networks.is_empty() && networks.iter().all(is_internal);
-        spec.is_compose() && is_closed && !ports.is_empty() && old != Some((networks, ports))
-    };
-    let warning = |spec: &ServiceSpec| {
-        format!(
-            "{} publishes its ports although all its networks are internal; to close them, remove its ports",
-            spec.name
-        )
-    };
-    after.members(stack).into_iter().map(|service| &*service.spec).filter(is_concerned).map(warning).collect()
 }
 
 /// Returns warnings for the volumes that stay in their groups' backups despite `backup: none`.

@@ -54,6 +54,9 @@ pub(super) fn prepare(
     }
     if state.level() < level::PROJECT_LABELS_LEVEL {
         spec.compose.iter_mut().for_each(|own| own.exposed.clear());
+    }
+    if state.level() < level::SAFE_DEFAULTS_LEVEL {
+        spec.compose.iter_mut().for_each(|own| (own.is_single, own.runs_once) = (false, false));
         spec.compose.take_if(|own| *own == Default::default());
     }
     // Files for version 0.4.0 may say `prefer: any`, which makes no difference at one site.

@@ -158,21 +158,13 @@ fn names_beyond_sites(before: &State, after: &State, service: &Service) -> Optio
     ))
 }
 
-/// Returns whether a stack runs without any port or domain, so that nobody has chosen their sites yet.
-pub(in crate::control) fn is_unpublished(state: &State, stack: &str) -> bool {
-    let is_closed =
-        |own: &Arc<Service>| own.spec.endpoint.ports.is_empty() && domain::labels(&own.spec.labels).next().is_none();
-    state.stack(stack).is_some_and(|record| record.port_sites.is_empty() && record.left_ports.is_empty())
-        && state.users_of_data(stack).next().is_some()
-        && state.users_of_data(stack).all(is_closed)
-}
-
 /// Returns a warning for each port that a change has opened further, or has opened to the internet without a list.
 pub(in crate::control) fn warnings(before: &State, after: &State, service: &Service) -> Vec<String> {
     let (name, endpoint) = (&service.spec.name, &service.spec.endpoint);
     let old = before.service(service.id);
     let mut all = Vec::from_iter(names_beyond_sites(before, after, service));
-    if old.is_some_and(|old| old.spec.endpoint == *endpoint) {
+    let reaches_all_nodes = old.is_some_and(|old| old.spec.port_home().is_some()) && service.spec.port_home().is_none();
+    if old.is_some_and(|old| old.spec.endpoint == *endpoint) && !reaches_all_nodes {
         return all;
     }
     let was = old.map(|old| before.port_reach(old)).unwrap_or_default();
@@ -181,7 +173,8 @@ pub(in crate::control) fn warnings(before: &State, after: &State, service: &Serv
             |number| old.is_some_and(|old| old.spec.endpoint.is_widened_by(endpoint, number, after.port_allow()));
         let narrower =
             was.iter().find(|was| was.ports.iter().any(|port| now.ports.contains(port) && is_widened(port.published)));
-        let is_new = now.ports.iter().any(|port| was.iter().all(|was| !was.ports.contains(port)));
+        let is_new = now.ports.iter().any(|port| was.iter().all(|was| !was.ports.contains(port)))
+            || reaches_all_nodes && was.iter().all(|was| was.public != now.public);
         if let Some(was) = narrower {
             all.push(format!("service {name}: {now}; before, it was {}", was.audience()));
         } else if is_new && now.is_public_without_list() && !service.spec.is_one_off() {

@@ -191,23 +191,19 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_an_outage_took_from_their_site_are_reported_and_move_back() {
+    fn replicas_that_an_outage_took_from_their_site_move_back() {
         let (mut lab, home, web) = project_at_home(2, Vec::new());
-        let is_reported = |lab: &Lab| {
-            let found = crate::troubles::all(&lab.state, TimestampMs(lab.now));
-            found.iter().any(|one| one.advice.ends_with("rswarm service rebalance shop_web"))
-        };
+
         lab.lose(home);
         lab.run_for(Duration::from_secs(60));
-        assert!(!is_reported(&lab) && ask(&mut lab, &[]).moves.is_empty());
+        assert!(ask(&mut lab, &[]).moves.is_empty());
         lab.connect(home);
         lab.run_for(Duration::from_secs(10));
-        assert!(is_reported(&lab));
         ask(&mut lab, &["shop_web"]);
         lab.run_for(Duration::from_secs(60));
         assert_eq!(over(&lab, web), Some((2, String::new())));
         assert!(lab.running(web).iter().all(|task| task.node == Some(home)));
-        assert!(!is_reported(&lab) && ask(&mut lab, &[]).moves.is_empty());
+        assert!(ask(&mut lab, &[]).moves.is_empty());
     }
 
     #[test]

@@ -40,18 +40,7 @@ impl ControlService {
         };
         let others = state.stacks().filter(is_other).map(brief).collect();
         let home = home(&state, &stack, first.map(|node| node.id).unwrap_or_default());
-        let own = match state.stack(&stack) {
-            Some(record) => record
-                .home
-                .and_then(|id| state.node(id))
-                .filter(|_| crate::control::services::port_access::is_unpublished(&state, &stack)),
-            None => first,
-        };
-        let own = own.filter(|_| has_records && state.port_allow().is_empty());
-        let far = state.nodes().filter(|node| own.is_some_and(|own| own.site != node.site));
-        let far_addresses = far.flat_map(|node| node.public_addresses().take(1)).map(|one| one.to_string()).collect();
-        let site = own.map_or("", |own| rswarm_types::site::shown(&own.site)).to_owned();
-        Ok(pb::StackHome { others, stays_together: home.stays_together && has_records, site, far_addresses, ..home })
+        Ok(pb::StackHome { others, stays_together: home.stays_together && has_records, ..home })
     }
 
     /// Refuses an external volume that no node has. A mistyped name would start a service on empty data.
@@ -113,8 +102,7 @@ fn home(state: &State, name: &str, first: NodeId) -> pb::StackHome {
         record: state.stack(name).map(Wire::to_pb),
         others: Vec::new(),
         is_only_node: state.nodes().nth(1).is_none(),
-        site: String::new(),
-        far_addresses: Vec::new(),
+
         stays_together: state.stack(name).is_none_or(|stack| stack.stays_together),
     }
 }
@@ -139,6 +127,22 @@ fn project_volumes(state: &State, name: &str, stack: &StackRecord) -> Vec<String
     }
     all.extend(stack.folders.iter().filter(|folder| folder.state.is_volume()).map(|folder| stack.volume_of(folder)));
     all.into_iter().collect()
+}
+
+/// Takes the ports from a project's services whose networks are all internal. Docker publishes none of them.
+pub(in crate::control) fn close_internal_ports(state: &State, change: &mut StackChange) {
+    let is_internal = |name: &str| match change.networks.iter().find(|new| new.spec.name == name) {
+        Some(new) => new.spec.internal,
+        None => state.find_network(name).is_ok_and(|network| network.spec.internal),
+    };
+    for new in change.services.iter_mut().filter(|new| new.spec.is_compose() && !new.spec.endpoint.ports.is_empty()) {
+        let networks = &new.spec.task.networks;
+        if !networks.is_empty() && networks.iter().all(|own| is_internal(&own.target)) {
+            let endpoint = &mut Arc::make_mut(&mut new.spec).endpoint;
+            endpoint.ports.clear();
+            endpoint.access.allow.clear();
+        }
+    }
 }
 
 /// Keeps the originals of unchanged files through a deploy from a client that cannot see them.

@@ -57,8 +57,8 @@ impl ControlService {
         });
         let (version, answer, of_nodes) = answer.await?;
         let review = Review::of(&before, &self.state_at(version).await, Subject::Deploy(&asked, token));
-        let (warnings, notes) = ([of_nodes, review.warnings()].concat(), review.notes());
-        Ok(pb::StackAnswer { warnings, notes, version, unprotected, ..stack_answer(answer)? })
+        let warnings = [of_nodes, review.warnings()].concat();
+        Ok(pb::StackAnswer { warnings, version, unprotected, ..stack_answer(answer)? })
     }
 
     /// Reads a deploy, limits it to the caller's rights, and waits for the objects that it needs.
@@ -231,6 +231,7 @@ fn resolve(
     environment: &Environment,
     is_unattended: bool,
 ) -> Result<(), Status> {
+    compose::close_internal_ports(state, change);
     check_ports(state, change).map_err(refuse)?;
     change.stop_grace.take_if(|_| state.level() < rswarm_types::level::REPLACE_LEVEL);
     change.source.take_if(|_| state.level() < rswarm_types::level::SOURCES_LEVEL);

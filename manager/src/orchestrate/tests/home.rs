@@ -11,7 +11,7 @@ use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::DrainPolicy;
 use rswarm_types::{NanoCpus, NodeId, ServiceId, TaskId, TimestampMs};
 
-use crate::orchestrate::harness::{Fate, Lab, database, global, replicated};
+use crate::orchestrate::harness::{Fate, Lab, cache, database, global, replicated};
 use crate::orchestrate::home::remark;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -49,10 +49,32 @@ fn force(lab: &mut Lab, service: ServiceId) {
     lab.update(service, |spec| spec.task.force_update += 1);
     lab.run_for(20 * SECOND);
 }
+#[test]
+fn only_data_on_a_nodes_own_disk_ties_a_single_replica() {
+    for (mount, waits) in [
+        ("src=rows,dst=/data", true),
+        ("type=bind,src=/srv/db,dst=/data", true),
+        ("src=rows,dst=/data,volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/srv/db", true),
+        ("type=bind,src=/srv/db,dst=/data,readonly", false),
+        ("type=bind,src=/var/run/docker.sock,dst=/data", false),
+        ("src=rows,dst=/data,volume-opt=type=nfs,volume-opt=device=:/db,volume-opt=o=addr=nas", false),
+    ] {
+        let mut spec = replicated("db", 1);
+        spec.task.container.mounts = vec![rswarm_types::parse::parse_mount(mount).unwrap()];
+        let (mut lab, db, home) = lab(2, spec);
+        lab.lose(home);
+        lab.run_for(HOUR);
+        assert_eq!(newest(&lab, db).node == Some(home), waits, "{mount}");
+        assert_eq!(crate::admit::kept_data::check_node_removal(&lab.state, home).is_err(), waits, "{mount}");
+        lab.run(Body::RemoveNode { node: home, force: true }).unwrap();
+        lab.run_for(20 * SECOND);
+        assert_ne!(node_of(&lab, db), home, "{mount}");
+    }
+}
 
 #[test]
-fn a_task_stays_with_its_data_while_its_node_is_down_for_a_moment() {
-    for (wait, down) in [(None, 14), (Some(40 * SECOND), 39), (Some(FOREVER), 80_000)] {
+fn a_task_stays_with_its_data_while_its_node_is_down() {
+    for (wait, down) in [(None, 80_000), (Some(40 * SECOND), 39), (Some(FOREVER), 80_000)] {
         let mut spec = database(1);
         spec.task.placement.volume_wait = wait;
         let (mut lab, db, home) = lab(3, spec);
@@ -73,7 +95,7 @@ fn a_task_stays_with_its_data_while_its_node_is_down_for_a_moment() {
 
 #[test]
 fn a_task_that_moves_away_from_its_data_reports_where_it_is_and_does_not_move_back_and_forth() {
-    let (mut lab, db, home) = lab(3, database(1));
+    let (mut lab, db, home) = lab(3, cache());
     let before = only(&lab, db).id;
     lab.lose(home);
     lab.run_for(16 * SECOND);
@@ -213,7 +235,7 @@ fn a_host_that_left_and_rejoined_still_counts_as_holding_the_data() {
 
 #[test]
 fn a_new_task_waits_for_a_data_node_that_has_just_gone_silent() {
-    let (mut lab, db, home) = lab(3, database(1));
+    let (mut lab, db, home) = lab(3, cache());
     lab.scale(db, 0);
     lab.run_for(10 * SECOND);
     lab.lose(home);
@@ -227,7 +249,7 @@ fn a_new_task_waits_for_a_data_node_that_has_just_gone_silent() {
 
 #[test]
 fn a_node_that_comes_back_keeps_its_tasks_while_their_replacements_do_not_run() {
-    for spec in [replicated("web", 1), database(1)] {
+    for spec in [replicated("web", 1), cache()] {
         let (mut lab, web, lost) = lab(3, spec);
         let before = only(&lab, web).id;
         lab.lose(lost);
@@ -252,7 +274,7 @@ fn a_node_that_comes_back_keeps_its_tasks_while_their_replacements_do_not_run() 
 #[test]
 fn a_task_that_fits_nowhere_else_goes_on_when_its_node_is_back() {
     for volume in [false, true] {
-        let mut spec = if volume { database(1) } else { replicated("web", 1) };
+        let mut spec = if volume { cache() } else { replicated("web", 1) };
         spec.task.placement.constraints = vec!["node.hostname == n2".into()];
         let (mut lab, web, lost) = lab(3, spec);
         let other = lab.create(60, replicated("other", 0));
@@ -288,7 +310,7 @@ fn a_node_that_returns_without_its_containers_does_not_get_its_tasks_back() {
     lab.assert_converged();
 
     // The replacement also stays if it can only run on that node and is waiting for its restart delay.
-    for mut spec in [replicated("web", 1), database(1)] {
+    for mut spec in [replicated("web", 1), cache()] {
         spec.task.placement.constraints = vec!["node.hostname == n2".into()];
         let (mut lab, web, lost) = self::lab(3, spec);
         let before = only(&lab, web).id;
@@ -356,7 +378,7 @@ fn two_tasks_of_a_slot_never_write_the_same_data() {
 
 #[test]
 fn a_short_visit_on_another_node_does_not_lead_a_renamed_service_away_from_its_data() {
-    for (read_only, is_removed_first) in [(true, false), (true, true), (false, false), (false, true)] {
+    for (read_only, is_removed_first) in [(true, false), (true, true), (false, false)] {
         let (mut lab, db, home) = lab(2, database(1));
         let remove = |lab: &mut Lab, id| {
             lab.run(Body::RemoveService { id }).expect("removed");

@@ -60,6 +60,51 @@ fn live_nodes(lab: &Lab) -> Vec<u128> {
     nodes
 }
 
+/// Makes a service one that asks for neither replicas, nor placement, nor a restart.
+fn single(spec: &mut ServiceSpec) {
+    spec.compose = Some(rswarm_types::spec::ComposeService { is_single: true, runs_once: true, ..Default::default() });
+    spec.task.restart.condition = RestartCondition::OnFailure;
+}
+
+#[test]
+fn a_projects_only_container_waits_for_its_home_but_leaves_for_a_drain() {
+    let mut lab = project(single);
+    let own = lab.running(WEB)[0].id;
+    lab.lose(HOME);
+    lab.run_for(10 * MINUTE);
+    assert_eq!(lab.tasks(WEB).len(), 1);
+    lab.connect(HOME);
+    lab.run_for(MINUTE);
+    assert_eq!(lab.running(WEB)[0].id, own);
+    lab.avail(HOME, Availability::Drain);
+    lab.run_for(MINUTE);
+    assert_eq!(lab.running_nodes(WEB), [3]);
+    lab.avail(HOME, Availability::Active);
+    lab.run_for(MINUTE);
+    assert_eq!(lab.running_nodes(WEB), [2]);
+}
+
+#[test]
+fn a_projects_only_container_starts_whatever_it_reserves() {
+    project(|spec| {
+        single(spec);
+        spec.task.resources.reserve_cpu = NanoCpus(u64::MAX / 2);
+    });
+}
+
+#[test]
+fn a_failed_program_without_a_restart_policy_runs_again_only_for_up() {
+    let mut lab = project(single);
+    let own = lab.running(WEB)[0].clone();
+    let error_kind = Some(rswarm_types::message::TaskFailure::Exit);
+    let failed = TaskStatus { state: TaskState::Failed, sandbox_gone: true, error_kind, ..TaskStatus::default() };
+    report(&mut lab, &own, failed);
+    lab.run_for(MINUTE);
+    assert_eq!(lab.running(WEB).len(), 0);
+    assert!(deploy(&mut lab, "shop", WEB, single));
+    assert_eq!(lab.running_nodes(WEB), [2]);
+}
+
 #[test]
 fn the_task_that_served_through_an_outage_stays_and_its_stand_in_goes() {
     let mut lab = project(|_| {});

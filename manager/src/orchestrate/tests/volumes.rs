@@ -156,6 +156,21 @@ fn a_drain_moves_the_volume_and_stops_the_task_only_for_the_last_pass() {
 }
 
 #[test]
+fn a_constraint_takes_the_volume_along() {
+    let (mut lab, db) = lab(database(1));
+    lab.update(db, |spec| spec.task.placement.constraints = vec!["node.hostname == n3".into()]);
+    lab.settle();
+    mark(&mut lab, DATA);
+    lab.run_for(MINUTE);
+    assert_eq!((lab.running_nodes(db), group(&lab, DATA).target()), (vec![2], Some(TARGET)));
+    stop(&mut lab, DATA);
+    switch(&mut lab, DATA);
+    lab.run_for(MINUTE);
+    assert_eq!((lab.running_nodes(db), group(&lab, DATA).owner), (vec![3], Some(TARGET)));
+    lab.assert_converged();
+}
+
+#[test]
 fn data_that_was_left_behind_stays_reported_while_the_new_volume_is_managed_and_moves() {
     let (mut lab, db) = lab(database(1));
     let advice = |lab: &Lab| {
@@ -259,7 +274,7 @@ fn volumes_that_cannot_or_should_not_move_stay_unmanaged_in_a_drain() {
     let device = mounting("db", &["src=disk,dst=/a,volume-opt=type=ext4,volume-opt=device=/dev/vdb"]);
     let local = mounting("db", &["src=data-{{.Node.Hostname}},dst=/a"]);
     for (case, (spec, waits)) in
-        [(stateful, true), (with_folder, true), (agent, true), (database(2), false), (device, false), (local, false)]
+        [(stateful, true), (with_folder, true), (agent, true), (database(2), false), (device, true), (local, false)]
             .into_iter()
             .enumerate()
     {

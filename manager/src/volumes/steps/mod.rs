@@ -230,6 +230,9 @@ impl Moment<'_> {
         if moving.is_drain && owner.is_some_and(|owner| owner.spec.availability == Availability::Active) {
             return Next::Take(cancel("its node is active again".into()));
         }
+        if super::constrained::must_leave(state, &group.volumes, moving.to) {
+            return Next::Take(cancel(format!("a service may no longer run on node {}", state.node_name(moving.to))));
+        }
         let away = group.owner.into_iter().chain([moving.to]).find(|node| !is_ready(state, *node));
         match away {
             Some(node) => self.wait_for(node),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_types::NodeId;
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::level::{DATA_LEVEL, RECORD_LEVEL};
 use rswarm_types::node::NodeDescription;
 use rswarm_types::sort::SortExt;
@@ -49,6 +50,27 @@ impl Draft {
         // A replacement is stopped again if the node of its predecessor comes back.
         if let Some(survivor) = survivor.filter(|mate| !task.is_live() && mate.created < task.created) {
             self.note_start(&survivor, self.at, false);
+        }
+        if self.state.level() >= SAFE_DEFAULTS_LEVEL {
+            self.note_disks(task);
+        }
+    }
+
+    /// Records whether a task's data is on its node's own disk. The node has looked before it reports that the task runs.
+    fn note_disks(&mut self, task: &Task) {
+        let Some(node) = task.node.filter(|_| task.is_live() && has_started(task)) else { return };
+        for mount in task.spec.task.container.mounts.iter().filter(|mount| task.spec.has_slots_own(mount)) {
+            let is_on_own_disk = task.status.is_on_own_disk(mount);
+            let name = mount.host_path().cloned().or_else(|| task.spec.volume_name(mount, task.service, task.slot));
+            let Some(volume) = name.filter(|_| is_on_own_disk.is_some() || task.has_run()) else { continue };
+            let (service, slot) = (task.spec.name.clone(), task.slot);
+            let known = self.state.location(&volume, &service, slot).filter(|known| known.node == node).cloned();
+            // The spec does not show a disk inside a system folder, so the task's start has not recorded it.
+            let new =
+                || VolumeLocation { volume, service, slot, node, at: self.at, has_run: true, ..Default::default() };
+            if let Some(location) = known.or_else(|| (is_on_own_disk == Some(true)).then(new)) {
+                self.state.locations.put(VolumeLocation { is_on_own_disk, ..location });
+            }
         }
     }
 
@@ -124,6 +146,7 @@ impl Draft {
             let mut all = state.candidates(&new.volume, &task.spec, task.slot);
             all.retain(|other| other.has_run);
             let own = all.iter().copied().find(|other| key(other) == key(&new));
+            new.is_on_own_disk = own.and_then(|own| own.is_on_own_disk);
             all.retain(|other| other.service != new.service || other.slot != new.slot);
             // Another service that still has the data elsewhere is reported as a split instead. A reader succeeds nobody.
             let ended: Vec<_> = all.iter().copied().filter(|other| !new.is_guest && !state.is_in_use(other)).collect();
@@ -155,6 +178,7 @@ impl Draft {
             let reads_the_data = new.is_guest && hosts.clone().any(is_here);
             new.is_guest |= misses_report || !hosts.clone().any(is_here) && hosts.clone().any(is_away);
             match former.filter(|_| !reads_the_data) {
+                Some(former) if former.is_on_own_disk == Some(false) => {}
                 // A managed volume comes along with its task.
                 Some(former) if !is_here(former) && may_leave && state.group_of_volume(&new.volume).is_none() => {
                     new.left = Some(former.node);

@@ -1,6 +1,7 @@
 //! Applies the task statuses that agents report. States only move forward, and an agent can only report its own tasks,
 //! in its latest session.
 
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::level::{FETCH_LEVEL, HEALING_LEVEL, HOME_LEVEL, RECORD_LEVEL};
 use rswarm_types::limits::{FAULT_THRESHOLD, FAULT_WINDOW_MS};
 use rswarm_types::service_data::IMAGE_VOLUMES_MAX;
@@ -63,7 +64,13 @@ impl Draft {
         };
         let has_container = task.spec.is_compose() && self.state.level() >= HOME_LEVEL;
         let container = reported.container.filter(is_of_slot).or(task.status.container).filter(|_| has_container);
+        // A node that has lost its ledger looks at the mounts again only while the container runs.
+        let has_looked = !(reported.shared_mounts.is_empty() && reported.disk_mounts.is_empty());
+        let mounts = if has_looked && self.state.level() >= SAFE_DEFAULTS_LEVEL { reported } else { &task.status };
+        let of_spec = |paths: &[String]| paths.iter().take(task.spec.task.container.mounts.len()).cloned().collect();
         let reported = &TaskStatus {
+            shared_mounts: of_spec(&mounts.shared_mounts),
+            disk_mounts: of_spec(&mounts.disk_mounts),
             switched: task.status.switched,
             container,
             error_kind,

@@ -77,6 +77,14 @@ fn with_number(mut spec: Arc<ServiceSpec>, current: Option<&ServiceSpec>) -> Arc
     spec
 }
 
+/// Keeps a project's service on one host through a rollback, which would otherwise open its ports on every node.
+fn with_single_host(mut spec: Arc<ServiceSpec>, current: &ServiceSpec) -> Arc<ServiceSpec> {
+    if current.compose.as_ref().is_some_and(|own| own.is_single) && spec.is_compose() {
+        Arc::make_mut(&mut spec).compose.get_or_insert_default().is_single = true;
+    }
+    spec
+}
+
 /// The origin of a rollback, with the message for the service's update status.
 #[derive(Clone, Copy)]
 pub(super) enum Rollback<'a> {
@@ -245,6 +253,7 @@ impl Draft {
         let spec = with_uname(self.state.settled(&self.resolved(spec)?), service.spec.shows_uname);
         let spec = with_number(spec, Some(&service.spec));
         let spec = if rollback.is_some() { self.with_restored_files(spec) } else { spec };
+        let spec = if rollback.is_some() { with_single_host(spec, &service.spec) } else { spec };
         if service.spec.is_one_off() != spec.is_one_off() {
             return Err(Refusal::Conflict(format!(
                 "only the command run makes or changes one-off jobs: {}",

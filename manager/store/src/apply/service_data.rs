@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::level::{DROPPED_VOLUME_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData, accepted_paths};
 use rswarm_types::spec::{Healthcheck, Mount, STACK_LABEL, ServiceMode, ServiceSpec};
+use rswarm_types::task::Slot;
 use rswarm_types::task::{Task, TaskStatus};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::VolumeLocation;
@@ -365,6 +367,10 @@ impl Draft {
         );
         needed.extend(state.obstacles(service).into_iter().map(|obstacle| obstacle.consent));
         needed.extend(state.twins(service).into_iter().map(|twin| twin.obstacle.consent));
+        if state.level() >= SAFE_DEFAULTS_LEVEL {
+            let slots = (1..=spec.tasks_at_most().clamp(1, crate::SLOTS_MAX)).map(Slot::Number);
+            needed.extend(slots.flat_map(|slot| state.excluded_data(service, slot)).map(|tether| tether.consent()));
+        }
         needed
     }
 

@@ -56,6 +56,12 @@ impl Draft {
             stack.port_sites.clone_from(sites);
         }
         if let Some(project) = &change.project {
+            for folder in &mut stack.folders {
+                let follows = project.following.contains(&folder.path);
+                if follows || project.staying.contains(&folder.path) {
+                    folder.follows_project = Some(follows);
+                }
+            }
             // A deploy from another copy, as in CI, must not hide a later rename of the folder with the data.
             let is_copy = stack.origin.as_ref().is_some_and(|old| !old.is_same_folder(&project.origin));
             if !is_copy || relocates || stack.folders.iter().all(|folder| !folder.is_written) {

@@ -58,7 +58,7 @@ records! {
     CleanupSpec { clean_at, keep_logs }
     SitePath { site, state }
     HeldVolume { name, stack, storage, containers, covered }
-    VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered;;; stack, storage }
+    VolumeLocation { volume, service, slot, node, at, has_run, force_update, left, had_data, is_guest, containers, covered; is_on_own_disk;; stack, storage }
     HostNetwork { routes, resolvers, gateways }
     Roots { trusted, signed_by }
     GenericResource { kind, count, names }

@@ -33,7 +33,7 @@ records! {
     Attachment { network, addresses, aliases }
     TaskStatus {
         state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port;
-        fetch, error_kind, container, switched;; image_volumes
+        fetch, error_kind, container, switched;; image_volumes, shared_mounts, disk_mounts
     }
     Home { node, at, sources }
     RestartHistory { service, slot, spec_version, attempts, times, failures, full_nodes, home, succeeded_at, failed_at }

@@ -74,7 +74,7 @@ records! {
         name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname;
         autoscale, canary, compose, one_off; starts_in_parallel; priority
     }
-    ComposeService { key, container_name, restarts_with;;; exposed }
+    ComposeService { key, container_name, restarts_with;; is_single, runs_once; exposed }
     OneOff { service, is_removed_at_end, is_attached }
     Original { node, path, is_writable }
 }

@@ -25,7 +25,7 @@ records! {
     RemovedGroup { volumes, target, repositories, node, writers }
     ProjectOrigin { host, folder, identity }
     ListedService { name, image_name }
-    ProjectFolder { path, source, is_file, is_written, state;; is_returning; binds, why_away }
+    ProjectFolder { path, source, is_file, is_written, state; follows_project; is_returning; binds, why_away }
     FolderBind { service, mount }
     SavePoint { deploy, holds_from, asked, backups;;; lacks }
     SavedGroup { volumes, target, snapshot, wall; restored }

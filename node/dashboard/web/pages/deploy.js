@@ -25,7 +25,6 @@ function fresh() {
     isCompose: false,
     accepted: "",
     prunes: false,
-    opensPorts: false,
     request: "",
     opened: "",
     rollsBack: false,
@@ -112,7 +111,6 @@ function request() {
       ...flags,
       is_compose: state.isCompose,
       accept_data: accepted,
-      opens_ports: state.opensPorts,
     },
   };
 }
@@ -218,7 +216,7 @@ function head(view) {
 }
 
 /**
- * @param {"isCompose" | "prunes" | "rollsBack" | "opensPorts"} flag
+ * @param {"isCompose" | "prunes" | "rollsBack"} flag
  * @param {string} label
  */
 function check(flag, label) {
@@ -296,9 +294,7 @@ function content({ details, refusal, is_incomplete }) {
     title: "Nothing would change",
     text: "The stack matches these files.",
   });
-  const question = details?.ports_question;
-  const ports = question && h("div", { class: "card-body" }, check("opensPorts", question));
-  return [remarks, ports, details?.entries?.length ? details.entries.map(change) : same];
+  return [remarks, details?.entries?.length ? details.entries.map(change) : same];
 }
 
 /** The field for the values of `--accept-data`. */

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::convert::EXTENSION;
 use rswarm_types::host_access::{HostAccess, OF_LEADER};
 use rswarm_types::parse::parse_publish;
 use rswarm_types::seccomp;
@@ -116,6 +117,8 @@ pub fn apply(
         container_name: given.unwrap_or_default().to_owned(),
         restarts_with: dependencies.iter().filter(restarts).map(|on| context.service_name(&on.key)).collect(),
         exposed: exposed(service),
+        is_single: is_single(service),
+        runs_once: is_single(service) && !has(service, &["restart"]) && !has(service, &["deploy", "restart_policy"]),
     };
     spec.compose = (own != ComposeService::default()).then_some(own);
     let name = given.map_or_else(|| format!("{}-{}-1", context.name, service.key), str::to_owned);
@@ -137,6 +140,17 @@ pub fn apply(
         spec.endpoint.mode = EndpointMode::DnsRr;
         spec.endpoint.ports.iter_mut().for_each(|port| port.mode = PublishMode::Host);
     }
+}
+
+/// Returns whether a service asks for neither replicas nor placement.
+pub fn is_single(service: &Entry) -> bool {
+    let asks: [&[&str]; 5] =
+        [&["scale"], &["deploy", "replicas"], &["deploy", "mode"], &["deploy", "placement"], &[EXTENSION, "autoscale"]];
+    !asks.iter().any(|keys| has(service, keys))
+}
+
+fn has(service: &Entry, keys: &[&str]) -> bool {
+    keys.iter().try_fold(&service.value, |node, key| node.get(key)).is_some_and(|node| node.value != Value::Null)
 }
 
 /// Returns the ports of `expose`. They open nothing, so an invalid one is no error.

@@ -246,7 +246,7 @@ impl Paths<'_> {
                     Source::Folder(old) if !home.is_here && *old == full => {
                         warn(format!("stays {} on {node}", old.display()))
                     }
-                    Source::Folder(old) if *old != full => {
+                    Source::Folder(old) if !home.is_here => {
                         warn(format!("stays {} on {node}; this copy is not used", old.display()))
                     }
                     // A deploy on the home returns the data to its path, and warns later if it cannot.

@@ -35,8 +35,6 @@ struct Details {
     newer: String,
     /// The managers have refused the plan, which a consent to other data may change.
     is_refused: bool,
-    /// The question whether the ports open at other sites too; empty = none.
-    ports_question: String,
 }
 
 /// The files and logins on the server's machine belong to somebody else, so this caller has none.
@@ -102,13 +100,7 @@ async fn plan_with(context: &Context, dialog: &mut Dialog, details: &mut Details
     let (Ok(Prepared { notes, .. }) | Err(Refused { notes, .. })) = &mut result;
     details.remarks.extend(notes.drain(..).flat_map(|note| source::warnings(&note)));
     dialog.command = command(&project, &options, result.as_ref().is_ok_and(|prepared| prepared.has_builds));
-    let mut prepared = result.map_err(|refused| show_refusal(refused.reason, dialog, details))?;
-    if let Some(ports) = prepared.public_ports.take() {
-        details.ports_question.clone_from(&ports.question);
-        if !is_set(dialog, "opens_ports")? {
-            ports.decline(&mut prepared.change);
-        }
-    }
+    let prepared = result.map_err(|refused| show_refusal(refused.reason, dialog, details))?;
     let (run, entries, notes) = planned(context, dialog, prepared).await.inspect_err(|_| details.is_refused = true)?;
     details.remarks.extend(notes.iter().flat_map(|note| source::warnings(note)));
     for file in &upload.compose {

@@ -40,11 +40,16 @@ pub fn view(scene: &Scene<'_>, view: &ServiceView) -> Vec<Hop> {
     let is_on_host = networks.map(|network| network.spec.driver).any(|driver| driver == NetworkDriver::Host);
     let default = if is_on_host { &[][..] } else { &mirror.cluster.traffic.port_allow };
     let nodes: Vec<_> = mirror.nodes.values().map(|row| &row.view.node).collect();
-    let reach = rswarm_types::port_reach::of(service, default, &nodes);
-    for (mode, note) in [
-        (PublishMode::Ingress, "Every node accepts connections, and passes them to a task"),
-        (PublishMode::Host, "Only the nodes of the tasks accept connections"),
-    ] {
+    let runs_on =
+        |node| mirror.tasks_of(service.id).iter().any(|row| row.task.is_live() && row.task.node == Some(node));
+    let reach = rswarm_types::port_reach::of(service, default, &nodes, &runs_on);
+    let of_mesh = match service.spec.port_home() {
+        Some(_) => "The project's home and the task's node accept connections",
+        None => "Every node accepts connections, and passes them to a task",
+    };
+    for (mode, note) in
+        [(PublishMode::Ingress, of_mesh), (PublishMode::Host, "Only the nodes of the tasks accept connections")]
+    {
         let ports = human::ports(&service.ports, Some(mode));
         if !ports.is_empty() {
             let own = reach.iter().filter(|own| own.ports[0].mode == mode && !own.is_plain());
