@@ -224,7 +224,8 @@ impl Passes {
         };
         let answer = read_token(endpoint, request).await?;
         state.identity = answer.refresh_token.filter(|token| !token.is_empty()).or(state.identity.take());
-        let token = answer.access_token.or(answer.token).filter(|token| !token.is_empty());
+        // Harbor sends both fields, and leaves one of them empty.
+        let token = [answer.access_token, answer.token].into_iter().flatten().find(|token| !token.is_empty());
         token.map(Into::into).ok_or_else(|| protocol(endpoint, "its token service answered without a token"))
     }
 }

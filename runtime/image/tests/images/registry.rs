@@ -441,7 +441,10 @@ async fn a_token_that_expires_during_a_pull_is_renewed() {
             let token = given.fetch_add(1, Ordering::Relaxed);
             // An identity token can be used only once. The answer contains the next one.
             let is_next = request.method == "GET" || request.body.contains(&format!("refresh_token=identity{token}"));
-            let body = format!(r#"{{"access_token":"t{token}","refresh_token":"identity{}"}}"#, token + 1);
+            // Harbor leaves the field that it does not use empty.
+            let (used, empty) =
+                if request.method == "GET" { ("token", "access_token") } else { ("access_token", "token") };
+            let body = format!(r#"{{"{used}":"t{token}","{empty}":"","refresh_token":"identity{}"}}"#, token + 1);
             return if is_next { Answer::ok(body.as_bytes()) } else { Answer::status(401) };
         }
         let shown = request.headers.get("authorization").cloned();
