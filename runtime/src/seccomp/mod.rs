@@ -51,6 +51,8 @@ struct Look {
 const CLONE: Look = Look { mask: 0x7e02_0000, values: &[0], is_allowed_among: true };
 /// Forbids the address families for kernel crypto and hypervisor sockets, which containers do not need.
 const SOCKET: Look = Look { mask: u32::MAX, values: &[38, 40], is_allowed_among: false };
+/// Limit of the numbers of address families. Linux 6.17 uses those below 46.
+const ADDRESS_FAMILIES_MAX: u32 = 64;
 /// Allows only personalities that change the reported machine or kernel version. The last value only queries the
 /// personality.
 const PERSONALITY: Look =
@@ -119,7 +121,7 @@ pub(crate) fn oci(capabilities: &[String]) -> Value {
             Verdict::Allowed => names.push(name),
             Verdict::Refused => {}
             // OCI runtimes differ in how they combine overlapping rules, so the audit log stays visible.
-            Verdict::SocketWithoutAudit => special.push(allow_others(name, SOCKET)),
+            Verdict::SocketWithoutAudit => special.extend(allow_others(name, SOCKET)),
             Verdict::Hidden => special.push(json!({"names": [name], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS})),
             // A call is allowed if one of its rules matches, and a rule matches if all of its conditions do. So create
             // one rule for each allowed value.
@@ -130,16 +132,24 @@ pub(crate) fn oci(capabilities: &[String]) -> Value {
                 };
                 json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": [argument]})
             })),
-            Verdict::Looked(look) => special.push(allow_others(name, look)),
+            Verdict::Looked(look) => special.extend(allow_others(name, look)),
         }
     }
     special.push(json!({"names": names, "action": "SCMP_ACT_ALLOW"}));
     json!({"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": EPERM, "architectures": OCI_ABIS, "syscalls": special})
 }
 
-fn allow_others(name: &str, look: Look) -> Value {
-    let others = look.values.iter().map(|value| json!({"index": 0, "value": value, "op": "SCMP_CMP_NE"}));
-    json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": others.collect::<Vec<_>>()})
+/// Returns rules that allow the values which are not listed. Each has one condition, because runc accepts a call if any of
+/// a rule's conditions for one argument holds.
+///
+/// No rule says "greater than": runtimes compare 64 bits, and the kernel ignores the upper 32.
+fn allow_others(name: &str, look: Look) -> impl Iterator<Item = Value> {
+    let lowest = look.values.iter().copied().min().unwrap_or_default();
+    let above = (lowest..ADDRESS_FAMILIES_MAX).filter(move |value| !look.values.contains(value));
+    let conditions = [(lowest, "SCMP_CMP_LT")].into_iter().chain(above.map(|value| (value, "SCMP_CMP_EQ")));
+    conditions.map(move |(value, op)| {
+        json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": [{"index": 0, "value": value, "op": op}]})
+    })
 }
 
 #[cfg(test)]
@@ -200,7 +210,16 @@ mod tests {
             json!({"index": 0, "value": CLONE.mask, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ"})
         );
         assert_eq!(of("personality").len(), 5);
-        assert_eq!(of("socket")[0]["args"].as_array().unwrap().len(), 2);
+        assert!(calls.iter().all(|call| call["args"].as_array().is_none_or(|all| all.len() == 1)));
+        let is_allowed = |family: &u64| {
+            of("socket").iter().map(|rule| &rule["args"][0]).any(|one| match one["op"].as_str().unwrap() {
+                "SCMP_CMP_LT" => *family < one["value"].as_u64().unwrap(),
+                "SCMP_CMP_EQ" => *family == one["value"],
+                other => panic!("{other}"),
+            })
+        };
+        let families = (0..46).chain([(1 << 32) + 38]);
+        assert_eq!(Vec::from_iter(families.filter(|family| !is_allowed(family))), [38, 40, (1 << 32) + 38]);
         assert_eq!(of("read")[0]["action"], "SCMP_ACT_ALLOW");
         assert!(of("mount").is_empty() && of("keyctl").is_empty());
     }
