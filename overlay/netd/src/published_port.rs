@@ -22,7 +22,7 @@ pub struct PublishedPort {
     #[serde(with = "protocol_text")]
     pub protocol: Protocol,
     pub port: u16,
-    /// `None` = all addresses.
+    /// See [`PortConfig::address`].
     #[serde(default)]
     pub address: Option<IpAddr>,
 }
@@ -40,7 +40,7 @@ impl PublishedPort {
 
     /// Returns whether netd accepts connections to this port on `[::1]`.
     pub fn is_at_loopback_v6(self) -> bool {
-        self.address.is_none_or(|address| address == Ipv6Addr::LOCALHOST)
+        share_address(self.address, Some(Ipv6Addr::LOCALHOST.into()))
     }
 
     /// Returns whether the two ports conflict: one connection could match both.

@@ -13,7 +13,7 @@ use rswarm_types::spec::PublishMode;
 use super::bridges::{self, host_address};
 use super::network::carrier;
 use super::nodes::Nodes;
-use super::pools::{Backend, Frontend, translated};
+use super::pools::{Backend, Frontend, versions};
 use super::reach::Reach;
 use super::rules::{self, HostSets};
 use super::sandbox::GATEWAY_MTU;
@@ -248,12 +248,6 @@ fn add_target(view: &View<'_>, task: &AssignedTask, sets: &mut HostSets) {
         let ports = task.ports.iter().filter(|p| p.mode == PublishMode::Ingress);
         sets.targets.extend(ports.map(|p| (inside, p.protocol, p.target)));
     }
-}
-
-/// Returns the port for each IP version in which clients can connect to it.
-pub(super) fn versions(port: PublishedPort) -> impl Iterator<Item = Frontend> {
-    let is_it = move |version: &Version| port.address.is_none_or(|a| Version::of(translated(a)) == *version);
-    Version::BOTH.into_iter().filter(is_it).map(move |version| (port, version))
 }
 
 /// Returns the host-mode ports of this node's tasks, with their backends.

@@ -9,13 +9,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::rules::{
-    HOOK_OUTPUT, PRIORITY_DNAT, TCP, VERDICT, asked_again, base, key, kind, map, noted, number, of, plain, protocol,
-    rule,
+    HOOK_OUTPUT, PRIORITY_DNAT, TCP, VERDICT, asked_again, base, key, kind, map, number, of, plain, protocol, rule,
 };
 use crate::model::ruleset::{Chain, ChainKind, RulesetChange, Set, Table, Value};
 use crate::model::{Version, from_octets, octets};
 use crate::nfnl::expression::{Draw, Expressions, Front};
-use crate::nfnl::notation::Part;
 use rswarm_netd::{LOOPBACK_STAND_IN, PublishedPort};
 
 /// Address and port of a server behind a virtual address or a published port.
@@ -34,6 +32,17 @@ pub struct Pool<T> {
 
 /// A published port in one IP version.
 pub type Frontend = (PublishedPort, Version);
+
+/// Returns the port for each IP version in which clients can connect to it.
+pub fn versions(port: PublishedPort) -> impl Iterator<Item = Frontend> {
+    let is_wildcard = port.address.is_some_and(|address| address.is_unspecified());
+    let is_it = move |version: &Version| port.address.is_none_or(|a| Version::of(translated(a)) == *version);
+    let in_table = PublishedPort { address: port.address.filter(|_| !is_wildcard), ..port };
+    // netd passes connections to `::1` on over IPv4.
+    let loopback = PublishedPort { address: Some(Ipv6Addr::LOCALHOST.into()), ..port };
+    let loopback = (is_wildcard && port.is_at_loopback_v6()).then_some((loopback, Version::V4));
+    Version::BOTH.into_iter().filter(is_it).map(move |version| (in_table, version)).chain(loopback)
+}
 
 /// Names of the maps of published ports and of their backends: for ports on all addresses, and for ports on one
 /// address.
@@ -230,12 +239,10 @@ fn drawn(size: u32, to_one_of: impl Fn(u32) -> Expressions) -> Chain {
 
 /// Returns the empty maps of ports and of their backends.
 pub(super) fn port_maps(version: Version, front: Front) -> (Set, Set) {
-    let mut kinds = vec![kind::address(version), kind::PROTOCOL, kind::SERVICE, kind::INTEGER];
-    let mut parts = vec![Part::Address(version), Part::Protocol, Part::Port, Part::Slot];
+    let mut kinds = vec![kind::address(version), kind::PROTOCOL, kind::SERVICE, kind::CLASS];
     let mut bytes = version.octets() + 12;
     if front == Front::Port {
         kinds.remove(0);
-        parts.remove(0);
         bytes = 12;
     }
     let backend_type = kind::concatenation(&[kind::address(version), kind::SERVICE]);
@@ -243,7 +250,7 @@ pub(super) fn port_maps(version: Version, front: Front) -> (Set, Set) {
     let backends = map(kind::concatenation(&kinds), bytes, value, Default::default());
     kinds.pop();
     let ports = map(kind::concatenation(&kinds), bytes - 4, VERDICT, Default::default());
-    (ports, noted(&parts, &[Part::Address(version), Part::Port], backends))
+    (ports, backends)
 }
 
 /// Returns the addresses to which a table of virtual addresses or of published ports sends new connections.

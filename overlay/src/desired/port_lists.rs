@@ -10,8 +10,7 @@ use rswarm_netd::PublishedPort;
 use rswarm_types::spec::{Clients, PortAccess, PublishMode};
 
 use super::View;
-use super::host::versions;
-use super::pools::{port_key, port_maps};
+use super::pools::{port_key, port_maps, versions};
 use super::rules::{HOOK_PREROUTING, PRIORITY_DNAT, asked_again, base, kind, of, plain, rule, set};
 use crate::model::ruleset::{Chain, ChainKind, Rule, Table, Value};
 use crate::model::{Version, names, octets};

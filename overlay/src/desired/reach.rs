@@ -19,10 +19,10 @@ use rswarm_types::table::Row;
 use rswarm_types::{NetworkId, NodeId, ServiceId, Table as Rows, TaskId};
 
 use super::claims::{ClaimedMap, ClaimedSet, Claims, Turned};
-use super::host::{ingress_route, reachable, versions};
+use super::host::{ingress_route, reachable};
 use super::nodes::Nodes;
 use super::order::{Slots, known, settle};
-use super::pools::{self, Backend, Frontend, Pool, Pools};
+use super::pools::{self, Backend, Frontend, Pool, Pools, versions};
 use super::port_backends::{PortBackends, listed};
 use super::{View, draw_of, network_balancer};
 use crate::gateway::Gateway;

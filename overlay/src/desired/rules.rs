@@ -58,6 +58,7 @@ pub(super) mod kind {
     pub const PROTOCOL: u32 = 12;
     pub const SERVICE: u32 = 13;
     pub const MARK: u32 = 19;
+    pub const CLASS: u32 = 23;
     pub const INTERFACE: u32 = 41;
 
     pub fn address(version: super::Version) -> u32 {
@@ -157,7 +158,7 @@ pub(super) fn map(key_type: u32, key_bytes: u32, value: (u32, u32), elements: El
 }
 
 /// Tells `nft` what a set of the host contains, if the numbers of its types are not enough.
-pub(super) fn noted(key: &[Part], value: &[Part], mut set: Set) -> Set {
+pub(super) fn noted(key: Part, value: Option<Part>, mut set: Set) -> Set {
     set.shape.notes = notation::notes(key, value);
     set
 }
@@ -331,7 +332,7 @@ fn vni_word(vni: u32) -> Vec<u8> {
 
 fn host_maps(sets: &HostSets) -> BTreeMap<String, Set> {
     let vnis = |all: &BTreeSet<u32>| {
-        noted(&[Part::Vni], &[], set(kind::INTEGER, 4, all.iter().map(|vni| (vni_word(*vni), Value::None)).collect()))
+        noted(Part::Vni, None, set(kind::INTEGER, 4, all.iter().map(|vni| (vni_word(*vni), Value::None)).collect()))
     };
     let zones = map(kind::ETHER, 6, (kind::INTEGER, 2), sets.zones.clone());
     let marks = map(kind::INTEGER, 2, (kind::MARK, 4), sets.marks.clone());
@@ -339,12 +340,12 @@ fn host_maps(sets: &HostSets) -> BTreeMap<String, Set> {
     let shared = sets.shared_ports.iter().map(|(protocol, port)| key(&[&[number(*protocol)], &port.to_be_bytes()]));
     let shared = shared.map(|port| (port, Value::None)).collect();
     let mut found = BTreeMap::from([
-        ("node_id".to_owned(), noted(&[Part::Mac], &[Part::Zone], zones)),
-        ("zone_mark".to_owned(), noted(&[Part::Zone], &[Part::Mark], marks)),
+        ("node_id".to_owned(), noted(Part::Mac, Some(Part::Zone), zones)),
+        ("zone_mark".to_owned(), noted(Part::Zone, Some(Part::Mark), marks)),
         ("encrypted".to_owned(), vnis(&sets.encrypted)),
         ("plain".to_owned(), vnis(&sets.plain)),
         ("shared".to_owned(), set(kind::concatenation(&[kind::PROTOCOL, kind::SERVICE]), 8, shared)),
-        ("outside".to_owned(), noted(&[Part::Interface], &[], set(kind::INTERFACE, 16, outside.collect()))),
+        ("outside".to_owned(), noted(Part::Interface, None, set(kind::INTERFACE, 16, outside.collect()))),
     ]);
     for version in Version::BOTH {
         found.extend(versioned_maps(version, sets).map(|(name, set)| (of(version, name), set)));
@@ -523,4 +524,9 @@ pub fn accepts(place: ChainPosition, listed: Sides) -> Vec<Rule> {
     let to_us =
         (place == ChainPosition::Forward && !listed.output).then(|| rule().output_begins(names::FORWARD_PREFIX));
     from_us.into_iter().chain(to_us).map(|matched| matched.count().accept().rule()).collect()
+}
+
+/// Returns the rule that sends the packets for containers through Docker's chain for administrators.
+pub fn user_chain_call() -> Rule {
+    rule().output_begins(names::FORWARD_PREFIX).count().jump_to(names::USER_CHAIN).rule()
 }

@@ -139,7 +139,7 @@ pub(super) fn add_to_table(view: &View<'_>, table: &mut Table) {
 /// Returns the netdev table that sends the frames of replies to the node through which the connection arrived. `macs` maps
 /// the marks to the nodes' MAC addresses.
 pub fn egress(macs: Elements) -> Table {
-    let node_mac = noted(&[Part::Mark], &[Part::Mac], map(kind::MARK, 4, (kind::ETHER, 6), macs));
+    let node_mac = noted(Part::Mark, Some(Part::Mac), map(kind::MARK, 4, (kind::ETHER, 6), macs));
     // Remove the mark, which could affect the routing of the VXLAN packets that carry the replies, or the rules of
     // other programs.
     let rules = vec![

@@ -15,6 +15,8 @@ pub const HOST_PREFIX: &str = "rsw";
 pub const FORWARD_PREFIX: &str = "rswarm_";
 /// Start of the names of the chains and sets that hold the lists of a port's clients.
 pub const CLIENTS_PREFIX: &str = "allow";
+/// The chain in which administrators and fail2ban filter Docker's published ports.
+pub const USER_CHAIN: &str = "DOCKER-USER";
 /// Interface between this host and its containers: the host's end of a pair.
 pub const GATEWAY: &str = "rswarm_gw";
 /// The other end of this pair, on which the containers' interfaces are created.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use super::kernel::{Kernel, KernelError, open_sockets};
 use super::{messages, namespaces, notes, readings, thresholds};
-use crate::desired::rules;
 use crate::model::ruleset::RulesetChange;
 use crate::model::{Change, ForeignChain, Link, LinkKind, NamespaceKey, Op, Route, names};
 use crate::netlink::{Message, NetlinkError};
@@ -257,12 +256,11 @@ impl Kernel {
                 let found = self.foreign_chains(key)?;
                 let opening = found.openings.get(chain).copied().unwrap_or_default();
                 let mut changes = close_chain(&found, chain);
-                changes.push(RulesetChange::InsertRules {
-                    table: chain.table.clone(),
-                    chain: chain.chain.clone(),
-                    rules: rules::accepts(chain.place, opening.listed),
-                    after: opening.after,
-                });
+                let [first, later] = opening.rules(chain.place);
+                for (rules, after) in [(later, opening.after), (first, None)] {
+                    let (table, chain) = (chain.table.clone(), chain.chain.clone());
+                    changes.push(RulesetChange::InsertRules { table, chain, rules, after });
+                }
                 self.commit(key, &changes.into())
             }
             Change::CloseChain(chain) => {

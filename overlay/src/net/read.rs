@@ -13,7 +13,6 @@ use rswarm_types::spec::MacvlanMode;
 use super::kernel::{Kernel, KernelError};
 use super::readings::Links;
 use super::{namespaces, readings, routing, thresholds};
-use crate::desired::rules;
 use crate::model::ruleset::{Table, TableName};
 use crate::model::{BEHIND_TAP, ForeignChain, Link, LinkKind, Mac, Namespace, NamespaceKey, names, setup};
 use crate::nfnl::foreign::ForeignChains;
@@ -269,7 +268,7 @@ fn normal(name: &str, link: &Link) -> Link {
 fn opened(foreign: &ForeignChains) -> BTreeSet<ForeignChain> {
     let is_open = |(chain, rules): &(&ForeignChain, &Vec<(u64, u64)>)| {
         let opening = foreign.openings.get(*chain).copied().unwrap_or_default();
-        let mut wanted: Vec<_> = rules::accepts(chain.place, opening.listed).iter().map(|r| r.fingerprint()).collect();
+        let mut wanted: Vec<_> = opening.rules(chain.place).concat().iter().map(|r| r.fingerprint()).collect();
         let mut is: Vec<_> = rules.iter().map(|(_, fingerprint)| *fingerprint).collect();
         wanted.order();
         is.order();

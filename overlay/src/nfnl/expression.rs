@@ -41,12 +41,13 @@ const BASE_NETWORK: u32 = 1;
 const BASE_TRANSPORT: u32 = 2;
 
 const META_PROTOCOL: u32 = 1;
+const META_PRIORITY: u32 = 2;
 pub(super) const META_MARK: u32 = 3;
 pub(super) const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const META_IIFTYPE: u32 = 8;
 const META_NFPROTO: u32 = 15;
-pub(super) const META_L4PROTO: u32 = 16;
+const META_L4PROTO: u32 = 16;
 const META_PKTTYPE: u32 = 19;
 
 const PACKET_HOST: u8 = 0;
@@ -485,6 +486,11 @@ impl Expressions {
         self.verdict(VERDICT_GOTO, Some(chain))
     }
 
+    /// Calls a chain. Packets that it neither accepts nor drops continue with the next rule.
+    pub fn jump_to(self, chain: &str) -> Self {
+        self.verdict(super::foreign_rule::VERDICT_JUMP, Some(chain))
+    }
+
     /// Sends a TCP reset to the sender.
     pub fn reset(self) -> Self {
         self.add("reject", |a| {
@@ -676,9 +682,15 @@ impl Expressions {
     }
 
     /// Sets the destination and port to map(key of the published port, selected position).
+    ///
+    /// The position passes through the packet's priority, because `nft` 1.0.2 cannot load a key that contains a drawn
+    /// number, and would reject the host's whole saved firewall. Only a connection's first packet comes here.
     pub fn dnat_by_port_slot(self, version: Version, front: Front, draw: Draw, slots: u32, map: &str) -> Self {
-        let (loaded, at) = self.is_version(version).front(version, front);
-        loaded.draw(version, draw, slots, at).look_up(map, Some(register(0))).dnat(version, true)
+        let drawn = self.is_version(version).draw(version, draw, slots, 0).add("meta", |a| {
+            a.be32(2, META_PRIORITY).be32(3, register(0));
+        });
+        let (loaded, at) = drawn.front(version, front);
+        loaded.meta(META_PRIORITY, at).look_up(map, Some(register(0))).dnat(version, true)
     }
 
     fn load(self, value: &[u8], to: u32) -> Self {

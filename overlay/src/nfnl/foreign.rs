@@ -10,9 +10,9 @@ use super::dump::{hook, is_in, number, rest, table_name, text};
 use super::foreign_rule::{Interface, ReadRule, Scope, Sides, Verdict, is_our_interface, read};
 use super::nftables;
 use super::transaction::{GET_CHAIN, GET_ELEMENTS, GET_RULE, GET_TABLE};
-use crate::desired::rules::accepts;
-use crate::model::Version;
-use crate::model::ruleset::{ChainKind, Family, Hook, TableName};
+use crate::desired::rules::{accepts, user_chain_call};
+use crate::model::ruleset::{ChainKind, Family, Hook, Rule, TableName};
+use crate::model::{Version, names};
 use crate::netlink::{Attributes, NetlinkError, Socket, Writer, attribute};
 
 const HOOK_PREROUTING: u32 = 0;
@@ -64,12 +64,24 @@ pub struct Opening {
     pub listed: Sides,
     /// Whether one of our rules stands before such a rule.
     pub is_overriding: bool,
+    /// Whether the chain drops our packets, so that it needs rules that accept them.
+    pub drops: bool,
+    /// Whether the chain needs a first rule that calls [`names::USER_CHAIN`].
+    pub calls_user_chain: bool,
+}
+
+impl Opening {
+    /// Returns our rules for the start of a chain, and those that follow the administrator's.
+    pub fn rules(self, place: ChainPosition) -> [Vec<Rule>; 2] {
+        let first = self.calls_user_chain.then(user_chain_call).into_iter().collect();
+        [first, if self.drops { accepts(place, self.listed) } else { Vec::new() }]
+    }
 }
 
 /// Relevant chains of other programs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForeignChains {
-    /// Chains that drop our packets.
+    /// Chains that need rules of ours, usually because they drop our packets.
     pub dropping: BTreeSet<ForeignChain>,
     /// Chains that contain our rules, with the handle and fingerprint of each.
     pub opened: BTreeMap<ForeignChain, Vec<(u64, u64)>>,
@@ -130,7 +142,11 @@ impl Forwarded {
 pub fn foreign_chains(socket: &mut Socket, ours: &[TableName], links: &[u32]) -> Result<ForeignChains, NetlinkError> {
     let mut found = ForeignChains::default();
     for family in [Family::Ip, Family::Ip6, Family::Inet] {
-        for body in socket.dump(&nftables(GET_CHAIN, 0, family.number(), &[]))? {
+        let chains = socket.dump(&nftables(GET_CHAIN, 0, family.number(), &[]))?;
+        let is_for_users = |body: &&Vec<u8>| text(body, 3).as_deref() == Some(names::USER_CHAIN);
+        let with_user_chain: Vec<_> =
+            chains.iter().filter(is_for_users).filter_map(|body| table_name(body, 1)).collect();
+        for body in chains {
             let (Some(table), Some(chain)) = (table_name(&body, 1), text(&body, 3)) else { continue };
             let place = hook(&body).as_ref().and_then(ChainPosition::of);
             let Some(place) = place.filter(|_| !ours.contains(&table) && table.family == family) else { continue };
@@ -160,12 +176,17 @@ pub fn foreign_chains(socket: &mut Socket, ours: &[TableName], links: &[u32]) ->
                 }
                 ChainPosition::Arrival => reader.checks_way_back(&rules, &mut BTreeSet::new())?,
             };
-            let (opening, knows_us) = reader.opening(&rules)?;
+            let (mut opening, knows_us) = reader.opening(&rules)?;
             let is_locked = drops && reader.is_owned()?;
+            opening.drops = drops;
+            // Without our accepting rules, the packets reach the host's own call.
+            opening.calls_user_chain = place == ChainPosition::Forward
+                && with_user_chain.contains(&table)
+                && (drops || !rules.iter().any(calls_user_chain));
             let which = ForeignChain { table, chain, place };
             if is_locked {
                 found.locked.extend((place == ChainPosition::Forward && !knows_us).then(|| which.clone()));
-            } else if drops && !accepts(place, opening.listed).is_empty() {
+            } else if opening.rules(place).iter().any(|rules| !rules.is_empty()) {
                 found.dropping.insert(which.clone());
             }
             found.openings.insert(which.clone(), opening);
@@ -175,6 +196,11 @@ pub fn foreign_chains(socket: &mut Socket, ours: &[TableName], links: &[u32]) ->
         }
     }
     Ok(found)
+}
+
+/// Returns whether another program's rule sends all packets through [`names::USER_CHAIN`].
+fn calls_user_chain(rule: &ReadRule) -> bool {
+    rule.scope == Scope::All && matches!(&rule.verdict, Verdict::Jump(chain) if chain == names::USER_CHAIN)
 }
 
 /// Result of a chain for an arbitrary forwarded packet of a container.
@@ -241,7 +267,7 @@ impl Reader<'_> {
         let (mut opening, mut knows_us, mut has_ours) = (Opening::default(), false, false);
         for rule in rules {
             if rule.ours.is_some() {
-                has_ours = true;
+                has_ours |= rule.verdict == Verdict::Accept;
                 continue;
             }
             let mut about_us = Vec::new();

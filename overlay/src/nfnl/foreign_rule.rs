@@ -7,7 +7,7 @@ use crate::netlink::{Attributes, attribute};
 
 const VERDICT_DROP: u32 = 0;
 const VERDICT_ACCEPT: u32 = 1;
-const VERDICT_JUMP: u32 = -3i32 as u32;
+pub(super) const VERDICT_JUMP: u32 = -3i32 as u32;
 const VERDICT_RETURN: u32 = -5i32 as u32;
 
 /// `meta` keys that match many packets: the index, name and type of the input and output interface, and the protocol.

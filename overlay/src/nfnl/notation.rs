@@ -2,21 +2,19 @@
 //!
 //! Administrators save their firewall with `nft list ruleset`. If `nft` cannot read one of our sets back, it loads
 //! nothing at the next boot. The numbers are those that `nft` stores for `typeof`.
+//!
+//! Keys with several parts get no notes. Before version 1.0.3, `nft` aborts if such a part is a plain number.
 
-use super::expression::{CT_ORIGINAL, CT_ZONE, META_IIFNAME, META_L4PROTO, META_MARK};
+use super::expression::{CT_ORIGINAL, CT_ZONE, META_IIFNAME, META_MARK};
 use crate::model::Version;
 
-/// A part of a set's key or value, named by the expression that loads it.
+/// A set's key or value, named by the expression that loads it.
 #[derive(Clone, Copy, Debug)]
 pub enum Part {
     Address(Version),
     Interface,
     Mac,
     Mark,
-    Port,
-    Protocol,
-    /// The position of a backend.
-    Slot,
     /// The word of a VXLAN frame that has the VNI.
     Vni,
     Zone,
@@ -33,21 +31,14 @@ const WRITTEN_BY_US: u8 = 0xf0;
 const EXPRESSION_PAYLOAD: u32 = 7;
 const EXPRESSION_META: u32 = 9;
 const EXPRESSION_CT: u32 = 12;
-const EXPRESSION_CONCATENATION: u32 = 13;
-const EXPRESSION_NUMGEN: u32 = 23;
 
-/// Returns the notes of a set, or of a map if `value` has parts.
-pub fn notes(key: &[Part], value: &[Part]) -> Vec<u8> {
+/// Returns the notes of a set, or of a map if it has a `value`.
+pub fn notes(key: Part, value: Option<Part>) -> Vec<u8> {
     let mut all = note(WRITTEN_BY_US, &[]);
-    for (order, kind, parts) in [(KEY_ORDER, KEY, key), (VALUE_ORDER, VALUE, value)] {
-        const UNKNOWN: u32 = 0;
-        let (byte_order, encoded) = match parts {
-            [] => continue,
-            [one] => (one.byte_order(), one.encode()),
-            _ => (UNKNOWN, expression(EXPRESSION_CONCATENATION, parts.iter().map(|part| part.encode()))),
-        };
-        all.extend(note(order, &byte_order.to_ne_bytes()));
-        all.extend(note(kind, &encoded));
+    for (order, kind, part) in [(KEY_ORDER, KEY, Some(key)), (VALUE_ORDER, VALUE, value)] {
+        let Some(part) = part else { continue };
+        all.extend(note(order, &part.byte_order().to_ne_bytes()));
+        all.extend(note(kind, &part.encode()));
     }
     all
 }
@@ -56,7 +47,7 @@ impl Part {
     fn byte_order(self) -> u32 {
         const HOST: u32 = 1;
         const NETWORK: u32 = 2;
-        if matches!(self, Self::Interface | Self::Mark | Self::Slot | Self::Zone) { HOST } else { NETWORK }
+        if matches!(self, Self::Interface | Self::Mark | Self::Zone) { HOST } else { NETWORK }
     }
 
     fn encode(self) -> Vec<u8> {
@@ -66,14 +57,10 @@ impl Part {
             Self::Address(Version::V4) => of(EXPRESSION_PAYLOAD, &[12, 12]),
             Self::Address(Version::V6) => of(EXPRESSION_PAYLOAD, &[13, 9]),
             Self::Mac => of(EXPRESSION_PAYLOAD, &[17, 2]),
-            Self::Port => of(EXPRESSION_PAYLOAD, &[11, 2]),
-            // Raw bits have no protocol or field. They have a base (3 = transport header), a bit offset and a bit length.
-            Self::Vni => of(EXPRESSION_PAYLOAD, &[0, 0, 3, 96, 32]),
+            // Older versions of nft cannot name raw bits. `tcp sequence` is a number of the same size and byte order.
+            Self::Vni => of(EXPRESSION_PAYLOAD, &[8, 3]),
             Self::Interface => of(EXPRESSION_META, &[META_IIFNAME]),
             Self::Mark => of(EXPRESSION_META, &[META_MARK]),
-            Self::Protocol => of(EXPRESSION_META, &[META_L4PROTO]),
-            // The numbers mean `numgen random mod 1 offset 0`.
-            Self::Slot => of(EXPRESSION_NUMGEN, &[1, 1, 0]),
             Self::Zone => of(EXPRESSION_CT, &[CT_ZONE, CT_ORIGINAL.into()]),
         }
     }

@@ -51,7 +51,7 @@ fn works(hosts: &[Host], cluster: &Cluster) {
 }
 
 /// Returns a folder that `cargo xtask tools` has unpacked.
-fn unpacked(name: &str) -> String {
+pub fn unpacked(name: &str) -> String {
     let folder = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().join("unpacked").join(name);
     assert!(folder.exists(), "{name} is not unpacked: cargo xtask tools");
     folder.display().to_string()
@@ -224,6 +224,32 @@ fn traffic_passes_beside_docker() {
             .contains("up")
         });
         assert!(sh_in(&host.namespace, "iptables -S FORWARD").contains("DOCKER-USER"));
+    });
+}
+
+#[test]
+fn published_ports_pass_dockers_chain_for_administrators() {
+    alone("firewalls::published_ports_pass_dockers_chain_for_administrators", || {
+        let (hosts, mut cluster) = hosts(1);
+        let (_, _, tasks) = web(&mut cluster, &[0]);
+        converge_all(&hosts, &cluster);
+        let (host, _server) = (&hosts[0], Server::start(&hosts[0].sandbox(tasks[0]), "one", 80));
+        let run = |line: &str| sh_in(&host.namespace, line);
+        run("iptables -N DOCKER-USER; iptables -A FORWARD -i other -j ACCEPT");
+        for change in [
+            "-P FORWARD ACCEPT",
+            "-I FORWARD -j DOCKER-USER",
+            "-P FORWARD DROP",
+            "-A FORWARD -o rswarm_+ -d 192.0.2.1 -j DROP",
+        ] {
+            run(&format!("iptables {change}; iptables -I DOCKER-USER -s {CLIENT} -j REJECT"));
+            host.repair();
+            assert!(get(None, "10.99.0.1:8080").contains("refused"), "{}", run("iptables -S"));
+            run("iptables -F DOCKER-USER");
+            assert_eq!(get(None, "10.99.0.1:8080"), format!("one {CLIENT}"), "{change}");
+            host.repair();
+            assert!(!host.repair(), "{change}");
+        }
     });
 }
 

@@ -38,6 +38,11 @@ fn a_saved_ruleset_loads_at_boot_and_is_written_again() {
         for part in ["typeof ip6 daddr", "jhash", "\"eth0\"", "@encrypted"] {
             assert!(booted.contains(part), "{part} is not in {booted}");
         }
+        // This is nft 0.9.8. Like 1.0.2, it aborts on a key with several parts if one of them is a plain number.
+        let old = crate::firewalls::unpacked("old-nft/usr");
+        let listed = sh_in(host, &format!("LD_LIBRARY_PATH=$(echo {old}/lib/*-linux-gnu) {old}/sbin/nft list ruleset"));
+        assert!(listed.contains("tcp . 8080 . 0:1 : ") && listed.contains("typeof tcp sequence"), "{listed}");
+        assert!(!saved.contains(". numgen") && !saved.contains(". jhash"), "nft 1.0.2 cannot load {saved}");
         let sets = |ruleset: &str| ruleset.split("\tchain ").next().unwrap().to_owned();
         assert_eq!(pieces(&sets(&booted)), pieces(&sets(&saved)));
 

@@ -99,6 +99,7 @@ pub fn for_hosts() -> Result<()> {
     docker::unpack()?;
     unpacked::folder("busybox", &["busybox-static"])?;
     unpacked::folder("sshd", &["openssh-server"])?;
+    unpacked::folder_of("bullseye", "old-nft", &["nftables", "libnftables1", "libnftnl11"])?;
     for release in ["bookworm", "trixie"] {
         unpacked::system_of(release, &format!("firewalls-{release}"), FIREWALLS)?;
     }
