@@ -7,7 +7,7 @@ use rswarm_client::shell;
 use rswarm_types::finding::Code;
 use rswarm_types::spec::STACK_LABEL;
 
-use super::docker_firewall::{Table, filtering_chain};
+use super::docker_firewall::{Table, filtering_chain, reaches_our_ports};
 use super::docker_project::{ONE_OFF_LABEL, stop_command};
 use super::docker_state::{Container, Docker, State};
 use super::stack::home::{PROJECT_LABEL, local_node};
@@ -74,10 +74,8 @@ async fn unfiltered_ports(client: &Client, running: &[&ServiceView]) -> Result<V
         return Ok(Vec::new());
     }
     let tables = Table::read_both().await?;
-    let mut rules = tables
-        .iter()
-        .filter(|table| !table.filters_ours())
-        .flat_map(|table| table.drops(filtering_chain(), &[]).closing);
+    let closing = tables.iter().flat_map(|table| table.drops(filtering_chain(), &[]).closing);
+    let mut rules = closing.filter(|rule| !reaches_our_ports(rule));
     let Some(rule) = rules.next() else { return Ok(Vec::new()) };
     if !default_clients(client).await?.is_empty() {
         return Ok(Vec::new());

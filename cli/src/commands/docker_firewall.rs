@@ -1,4 +1,4 @@
-//! Finds the rules with which a host filters Docker's published ports. rswarm's ports can bypass them.
+//! Finds the rules with which a host filters Docker's published ports. rswarm's ports bypass some of them.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -26,6 +26,15 @@ pub fn is_dockers_bridge(name: &str) -> bool {
         (digits.len() == 12 || digits != id) && digits.bytes().all(|c| c.is_ascii_hexdigit())
     };
     name.starts_with("docker") || name.strip_prefix("br-").is_some_and(is_id)
+}
+
+/// Returns whether a rule from [`Table::drops`] filters rswarm's ports too. They pass `DOCKER-USER`, but their containers
+/// have other interfaces and addresses than Docker's.
+pub fn reaches_our_ports(rule: &str) -> bool {
+    let rule = Rule::of(rule);
+    filtering_chain() == USER_CHAIN
+        && rule.value(&["-o", "-d", "--dst-range"]).is_none()
+        && !rule.value(&["-i"]).is_some_and(is_dockers_bridge)
 }
 
 /// The table `filter` of one IP version, as `iptables-save` prints it.
@@ -123,13 +132,6 @@ impl Table {
             }
         }
         false
-    }
-
-    /// Returns whether a rule sends the packets for rswarm's containers through Docker's chain for administrators.
-    pub fn filters_ours(&self) -> bool {
-        self.rules("FORWARD").map(Rule::of).any(|rule| {
-            rule.value(&["-j"]) == Some(USER_CHAIN) && rule.value(&["-o"]).is_some_and(|name| name == "rswarm_+")
-        })
     }
 
     fn rules<'a>(&'a self, chain: &str) -> impl Iterator<Item = &'a str> + use<'a> {
@@ -261,5 +263,11 @@ mod tests {
     fn a_policy_closes_ports_too() {
         let table = Table::parse("ip6tables", "*filter\n:INPUT DROP [0:0]\nCOMMIT");
         assert_eq!(table.drops("INPUT", &[]).closing, ["ip6tables -P INPUT DROP"]);
+    }
+
+    #[test]
+    fn a_rule_misses_our_ports_if_it_names_dockers_containers() {
+        let reaches = |rule| reaches_our_ports(&format!("iptables -A DOCKER-USER {rule} -j DROP"));
+        assert_eq!(["-i eth0", "-s 1.2.3.4", "-o br-+", "-d 172.17.0.2"].map(reaches), [true, true, false, false]);
     }
 }

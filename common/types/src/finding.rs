@@ -106,7 +106,7 @@ codes! {
     PortPublic = "port-public":
         "a database's port is published on a public address, and has no [list](../guides/ports.md)";
     PortUnfiltered = "port-unfiltered":
-        "a port has no list, and the host has rules in `DOCKER-USER` that it can bypass; only root on that host \
+        "a port has no list, and the host has firewall rules that close only Docker's ports; only root on that host \
          sees this";
     FirewallUnloadable = "firewall-unloadable":
         "a [saved firewall](../guides/networks.md#ports-between-nodes) has tables of rswarm that `nft` cannot load; only root on \

@@ -7,6 +7,7 @@ mod differences;
 mod docker;
 mod dockerd;
 mod images;
+mod nftables;
 mod plan;
 mod ports;
 mod projects;

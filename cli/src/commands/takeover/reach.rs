@@ -1,11 +1,15 @@
 //! Keeps a takeover from opening a port that Docker's firewall has closed. It translates no rule.
 
+use std::collections::BTreeSet;
+use std::net::Ipv6Addr;
+
 use rswarm_types::spec::{Clients, PortAccess, PortConfig, ServiceSpec};
 
 use super::docker::Docker;
+use super::nftables::Ruleset;
 use super::plan::Plan;
-use crate::commands::docker_firewall::{Table, filtering_chain, is_dockers_bridge};
-use crate::commands::docker_state::text;
+use crate::commands::docker_firewall::{Table, filtering_chain, is_dockers_bridge, reaches_our_ports};
+use crate::commands::docker_state::{leaves_iptables_alone, text};
 use crate::errors::Result;
 
 impl Plan {
@@ -21,30 +25,43 @@ impl Plan {
         let bridges: Vec<String> = named.map(|name| text(name).to_owned()).collect();
         let (tables, mut closing) = (Table::read_both().await?, Vec::new());
         for drops in tables.iter().map(|table| table.drops(filtering_chain(), &bridges)) {
-            let all = drops.closing.iter().chain(&drops.others);
+            let all = drops.closing.iter().chain(&drops.others).filter(|rule| !reaches_our_ports(rule));
             self.staying.extend(all.map(|rule| format!("- rule \"{rule}\" stays: rswarm's containers can bypass it")));
             closing.extend(drops.closing);
         }
-        let mut open = self.without_list(default, |_| true);
-        // For a container without IPv6, a proxy on the host accepts Docker's IPv6 clients.
-        let of_ipv6 = tables.iter().find(|table| table.program == "ip6tables").filter(|_| has_ipv6_clients());
-        if let Some(table) = of_ipv6.filter(|_| closing.is_empty()) {
-            let is_closed =
-                |port: &&PortConfig| port.address.is_none_or(|own| own.is_ipv6()) && !table.accepts("INPUT", port);
-            let (closed, drops) = (self.without_list(default, is_closed), table.drops("INPUT", &bridges).closing);
-            if !closed.is_empty() && !drops.is_empty() {
-                (open, closing) = (format!("{closed}, over IPv6"), drops);
-            }
+        let ruleset = Ruleset::read().await?;
+        if !leaves_iptables_alone() {
+            closing.extend(ruleset.closing_forwarded(&bridges));
         }
-        if of_ipv6.is_some()
-            && self.services.iter().flat_map(|spec| &spec.endpoint.ports).any(|port| port.address.is_none())
-        {
+        let mut open = self.without_list(default, |_| true);
+        // A proxy on the host accepts the IPv6 clients of a container without IPv6, and all clients if Docker has no rules.
+        let of_ipv6 = tables.iter().find(|table| table.program == "ip6tables");
+        let has_ipv6 = has_ipv6_clients();
+        let closing_input = |port: &PortConfig| {
+            let mut rules = Vec::new();
+            if has_ipv6 && port.address.is_none_or(|own| own.is_ipv6()) {
+                let table = of_ipv6.filter(|table| !table.accepts("INPUT", port));
+                rules.extend(table.into_iter().flat_map(|table| table.drops("INPUT", &bridges).closing));
+                rules.extend(ruleset.closing_input(port, &["ip6", "inet"], &bridges));
+            }
+            if leaves_iptables_alone() {
+                rules.extend(ruleset.closing_input(port, &["ip", "inet"], &bridges));
+            }
+            rules
+        };
+        let ports = || self.services.iter().flat_map(|spec| &spec.endpoint.ports);
+        let closed = self.without_list(default, |port| !closing_input(port).is_empty());
+        if closing.is_empty() && !closed.is_empty() {
+            open = if leaves_iptables_alone() { closed } else { format!("{closed}, over IPv6") };
+            closing.extend(BTreeSet::from_iter(ports().flat_map(closing_input)));
+        }
+        if has_ipv6 && ports().any(|port| port.address.is_none_or(|own| own == Ipv6Addr::UNSPECIFIED)) {
             self.notes.push("IPv6 clients will reach a port only if its server listens on IPv6.".into());
         }
         match (open.is_empty(), closing.is_empty()) {
             (true, _) => {}
             (false, true) => self.notes.push(format!(
-                "These ports have no list, and open on IPv4 and IPv6{}: {open}. rswarm accepts them in the chain FORWARD, \
+                "These ports have no list, and open to everyone{}: {open}. rswarm accepts them in the chain FORWARD, \
                  and they do not pass INPUT.",
                 if has_other_nodes { ", also on the other nodes" } else { "" }
             )),

@@ -148,6 +148,9 @@ fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
     let protected = "cp plain.yml compose.yml; echo 'x-rswarm: {backup: spare}' >>compose.yml";
     old.refuses(&format!("{protected}; rswarm takeover --dry-run"), "names the backup target spare");
     old.says("mv plain.yml compose.yml", "");
+    let table = "table ip own { chain closing { type filter hook forward priority 0; oifname \"br-*\" drop; }; }";
+    old.refuses(&format!("nft '{table}'; rswarm takeover --dry-run"), "nft table ip own, chain closing");
+    old.says("nft delete table ip own", "");
     old.says("iptables -I DOCKER-USER -i eth0 -p tcp --dport 5432 -j DROP", "");
     old.refuses("rswarm takeover --yes --port-allow 8081=any", "open to everyone: 8082 of new_web");
     let lists = "--port-allow 8081=any --port-allow 8082=none";
@@ -171,17 +174,18 @@ fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
 
     // Findings appear later, and change no exit code.
     assert!(!old.says("rswarm status", "").contains("Docker"));
+    assert!(!old.says("rswarm service update -q --port-allow-rm all old_web; rswarm status", "").contains("no list"));
+    let of_docker = "DOCKER-USER -o br-+ -p tcp --dport 5432 -j DROP";
     old.says(
-        "rswarm service update -q --port-allow-rm all old_web; rswarm status",
+        &format!("iptables -I {of_docker}; rswarm status; iptables -D {of_docker}"),
         "old_web has no list for port 8081",
     );
-    let ban = format!("iptables -I DOCKER-USER -s {} -j REJECT", client.address());
-    old.says(&format!("{ban}; iptables -I FORWARD -o rswarm_+ -j DOCKER-USER"), "");
+    old.says(&format!("iptables -I DOCKER-USER -s {} -j REJECT", client.address()), "");
     assert_eq!(page(client, 8_081), "");
     let saved = "nft list table inet rswarm";
     let said = old.says(&with_etc_file("nftables.conf", saved, "rswarm doctor"), "");
     assert!(!said.contains("port-unfiltered") && !said.contains("firewall-unloadable"), "{said}");
-    let older = format!("{saved} | sed 's/typeof @th.*/type 0/'");
+    let older = format!("{saved} | sed 's/typeof tcp.*/type 0/'");
     old.says(&with_etc_file("nftables.conf", &older, "rswarm doctor"), "firewall-unloadable");
     old.says(
         &format!("sed -i s/8081/8083/ compose.yml; {up}; rswarm doctor"),
