@@ -65,7 +65,7 @@ fn open_ports(state: &State) -> String {
     };
     let line = |service: &Arc<Service>| {
         let everywhere =
-            service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && port.address.is_none());
+            service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && port.single_address().is_none());
         let ports: Vec<String> = everywhere.map(|port| format!("{}/{}", port.published, port.protocol)).collect();
         let home = state.stack_of(&service.spec).and_then(|stack| state.node(state.host_of(stack.home?)?));
         let site = home.map(|node| node.site.as_str()).filter(|site| !site.is_empty()).unwrap_or("SITE");

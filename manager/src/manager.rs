@@ -147,6 +147,8 @@ impl Manager {
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(alerts)));
         let sites = ControlService::new(core.clone(), peers.clone(), config.node).follow_sites();
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(sites)));
+        let encryption = ControlService::new(core.clone(), peers.clone(), config.node).encrypt_when_possible();
+        core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(encryption)));
         core.tasks().spawn(announce(
             core.consensus.clone(),
             core.announcements.clone(),

@@ -65,7 +65,7 @@ pub fn plan(
     };
     let mut all: Vec<(Owner, PortConfig)> = tasks.iter().flat_map(|t| host_ports(t)).collect();
     all.retain(|(owner, port)| {
-        let Some(missing) = port.address.filter(|address| !has_address(*address)) else { return true };
+        let Some(missing) = port.single_address().filter(|address| !has_address(*address)) else { return true };
         planning.refuse(*owner, *port, format!("no interface of this host has the address {missing}"));
         false
     });
@@ -75,7 +75,7 @@ pub fn plan(
     });
     let has_ingress = assignments.node.number > 0 && !assignments.node.ingress.is_empty();
     for service in assignments.services.iter().filter(|_| has_ingress) {
-        for port in service.ingress_ports().filter(|p| p.address.is_none_or(&has_address)) {
+        for port in service.ingress_ports().filter(|p| p.single_address().is_none_or(&has_address)) {
             planning.take((service.id, None), *port);
         }
     }

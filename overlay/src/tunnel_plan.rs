@@ -34,11 +34,11 @@ pub fn plan(
     };
     let encrypted: Vec<_> =
         assignments.networks.iter().filter(uses_tunnels).filter(|n| n.ingress || used.contains(&n.id)).collect();
-    if encrypted.is_empty() && !has_sites {
+    let mut nodes = tried(assignments, data_path);
+    if encrypted.is_empty() && !has_sites && nodes.is_empty() {
         return None;
     }
     let peers = peers(assignments, data_path);
-    let mut nodes = BTreeSet::new();
     let mut networks = Vec::new();
     for network in encrypted {
         let remotes = remotes(assignments, network, &peers);
@@ -76,6 +76,15 @@ pub fn plan(
         peers: peers.into_values().filter(|peer| nodes.contains(&peer.inner)).collect(),
         networks,
     })
+}
+
+/// Returns the inner addresses of the nodes that get a tunnel only to find out whether it works.
+fn tried(assignments: &Assignments, data_path: IpAddr) -> BTreeSet<Ipv4Addr> {
+    use rswarm_types::site::is_public;
+    let own = &assignments.node;
+    let others = assignments.peers.iter().take_while(|_| own.tries_tunnels).filter(|peer| peer.id != own.id);
+    let exposed = others.filter(|peer| peer.site == own.site && (is_public(data_path) || is_public(peer.address)));
+    exposed.map(|peer| inner_address(peer.number)).collect()
 }
 
 /// Returns this node's part in the relay, or `None` if the cluster has one site.

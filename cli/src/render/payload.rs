@@ -105,6 +105,7 @@ mod tests {
             spec: PayloadSpec { kind, name: name.into(), labels },
             versions: vec![Version { number: 2, content, made_at: TimestampMs(0) }],
             replaced_deploy: String::new(),
+            updated_by_hand: None,
         }
     }
 

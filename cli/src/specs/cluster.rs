@@ -120,6 +120,7 @@ pub fn change_cluster(args: &Update, spec: &mut ClusterSpec, around: &Surroundin
     spec.autolock = args.autolock.unwrap_or(spec.autolock);
     spec.encrypted_port = args.encrypted_port.unwrap_or(spec.encrypted_port);
     spec.traffic.encrypts_public = args.encrypt_public.unwrap_or(spec.traffic.encrypts_public);
+    spec.traffic.awaits_tunnels &= args.encrypt_public.is_none();
     if !args.port_allow.is_empty() {
         let lists: Vec<String> = args.port_allow.iter().filter(|text| !text.is_empty()).cloned().collect();
         spec.traffic.port_allow =

@@ -1537,6 +1537,8 @@ pub struct BackupTarget {
     pub is_default: bool,
     #[prost(bool, tag = "7000")]
     pub is_claimed: bool,
+    #[prost(bool, tag = "8100")]
+    pub holds_alerts: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupStatus {
@@ -2394,6 +2396,8 @@ pub struct TrafficSpec {
     pub port_allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "2")]
     pub encrypts_public: bool,
+    #[prost(bool, tag = "8100")]
+    pub awaits_tunnels: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeftAccess {
@@ -3533,6 +3537,8 @@ pub struct Payload {
     pub versions: ::prost::alloc::vec::Vec<PayloadVersion>,
     #[prost(string, tag = "5")]
     pub replaced_deploy: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "8100")]
+    pub updated_by_hand: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateStatus {
@@ -4150,6 +4156,8 @@ pub struct StackRecord {
     pub operation: ::core::option::Option<StackOperation>,
     #[prost(bool, tag = "7005")]
     pub is_changed_by_deployer: bool,
+    #[prost(message, repeated, tag = "8100")]
+    pub admin_lists: ::prost::alloc::vec::Vec<AdminList>,
 }
 /// Nested message and enum types in `StackRecord`.
 pub mod stack_record {
@@ -4189,6 +4197,13 @@ pub mod stack_record {
             }
         }
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdminList {
+    #[prost(string, tag = "1")]
+    pub place: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SourceFile {
@@ -6203,6 +6218,8 @@ pub struct NodeOrders {
     pub port_allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "6100")]
     pub cleanup: ::core::option::Option<CleanupSpec>,
+    #[prost(bool, tag = "8100")]
+    pub tries_tunnels: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignmentChanges {

@@ -246,7 +246,9 @@ fn published(node: &Node) -> Vec<(u16, u16, String, Option<IpAddr>)> {
     };
     let of = |port: rswarm_types::spec::PortConfig| {
         let target = if port.published == 0 { port.target } else { 0 };
-        (port.published, target, port.protocol.to_string(), port.address.or(address))
+        // As in Compose, a port on 0.0.0.0 replaces the same port without an address.
+        let address = port.address.or(address).filter(|address| *address != std::net::Ipv4Addr::UNSPECIFIED);
+        (port.published, target, port.protocol.to_string(), address)
     };
     ports.unwrap_or_default().into_iter().map(of).collect()
 }

@@ -199,6 +199,8 @@ pub struct NodeOrders {
     /// The list of published ports without one.
     pub port_allow: Vec<Clients>,
     pub cleanup: crate::pressure::CleanupSpec,
+    /// The node opens idle tunnels for [`crate::spec::TrafficSpec::awaits_tunnels`].
+    pub tries_tunnels: bool,
 }
 
 /// Complete desired state of a node at one log position.

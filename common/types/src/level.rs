@@ -72,7 +72,7 @@ pub const RECORD_LEVEL: u32 = 6;
 
 /// Level from which published ports have lists and sites, and the ingress network can get another subnet.
 pub const PORTS_LEVEL: u32 = 6;
-/// Level from which a new name for local networks, such as `nas.lan`, answers only clients in such networks.
+/// Level from which a name for local networks, such as `nas.lan`, answers only clients in such networks.
 pub const LAN_NAMES_LEVEL: u32 = 6;
 /// Level from which a node proves its site after each move, and nodes of one site can use the tunnels.
 pub const PROOF_LEVEL: u32 = 6;
@@ -536,6 +536,7 @@ impl ServiceSpec {
             mount.source.is_empty() && !(mount.volume.driver.is_empty() && mount.volume.options.is_empty())
         };
         match is_new {
+            _ if ports.iter().any(|port| port.address != port.single_address()) => SAFE_DEFAULTS_LEVEL,
             _ if self.home_bridges().next().is_some() => HOME_LEVEL,
             _ if !self.exposed().is_empty() => PROJECT_LABELS_LEVEL,
             _ if !access.is_empty() => PORTS_LEVEL,
@@ -592,6 +593,9 @@ impl ClusterSpec {
             task_history_limit: _, snapshot_interval: _, heartbeat, moves_per_hour, autolock, notify, entries_kept,
             roots_counted, edge, ui, traffic, cleanup,
         } = self;
+        if traffic.awaits_tunnels {
+            return SAFE_DEFAULTS_LEVEL;
+        }
         if !cleanup.is_empty() {
             return PRESSURE_LEVEL;
         }

@@ -87,6 +87,8 @@ pub struct Payload {
     /// Digest of the content that the stack's last deploy brought, if `secret update` or `config update` has replaced
     /// that content since. Otherwise empty. The API never returns it.
     pub replaced_deploy: String,
+    /// Number of the last version that no deploy has brought. Since level 8.
+    pub updated_by_hand: Option<u64>,
 }
 
 impl Payload {

@@ -55,8 +55,7 @@ pub fn of(service: &Service, default: &[Clients], nodes: &[&Node]) -> Vec<PortRe
         };
         let admits_public = clients.is_empty() || clients.iter().any(|entry| !entry.is_within(&[Clients::Private]));
         let public = nodes.iter().filter(is_open).flat_map(|node| node.public_addresses());
-        let public: BTreeSet<IpAddr> =
-            public.filter(|address| admits_public && port.address.is_none_or(|own| own == *address)).collect();
+        let public: BTreeSet<IpAddr> = public.filter(|address| admits_public && port.opens_on(*address)).collect();
         let sites = if access.opens_at(ALL_SITES) { Vec::new() } else { access.sites.clone() };
         let is_unknown =
             |name: &&String| !nodes.is_empty() && nodes.iter().all(|node| site::shown(&node.site) != *name);

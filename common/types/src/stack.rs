@@ -64,6 +64,8 @@ pub struct StackRecord {
     pub operation: Option<Operation>,
     /// A deployer has changed a container since an admin's last deploy, so no folder returns to its path.
     pub is_changed_by_deployer: bool,
+    /// The lists of clients that deployers cannot widen, sorted by their places. Since level 8.
+    pub admin_lists: Vec<crate::spec::port_access::AdminList>,
 }
 
 /// The file from which an admin's deploy on a project's home has read a secret or config.

@@ -2,39 +2,23 @@
 //! address. The limit depends only on the client, so it also holds on nodes that join later, and behind a router's
 //! forwarded port. Pure.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use rswarm_store::State;
-use rswarm_types::command::Body;
 use rswarm_types::edge::domain::{is_lan_name, is_local};
 use rswarm_types::edge::table::Middleware;
 use rswarm_types::level::LAN_NAMES_LEVEL;
-use rswarm_types::sort::CollectExt as _;
 
-use crate::routes::{Entry, Routing};
-
-/// Returns the command that raises the feature level. It records the names that answer all clients so far, so that
-/// they continue to do so.
-pub fn raise_level(state: &State, level: u32) -> Body {
-    let mut names = BTreeSet::new();
-    if (state.level() + 1..=level).contains(&LAN_NAMES_LEVEL) {
-        let entries = Routing::of(state).entries.into_iter().filter(|entry| !entry.is_dashboard());
-        names = entries.flat_map(|entry| entry.hosts).filter(|host| is_lan_name(host)).collect_tree();
-    }
-    Body::RaiseLevel { level, open_names: names.into_iter().collect() }
-}
+use crate::routes::Entry;
 
 /// Returns the names of an entry that answer only clients in local networks.
 pub(crate) fn limited_names(state: &State, entry: &Entry) -> Vec<String> {
-    let Some(cluster) = state.cluster() else { return Vec::new() };
     // Only a list chooses the clients. Users add a login or a site to close a service, so neither may open its name.
     let has_list = steps(entry).any(|step| matches!(step, Middleware::AllowClients(_)));
-    if state.level() < LAN_NAMES_LEVEL || has_list {
+    if state.level() < LAN_NAMES_LEVEL || has_list || entry.is_dashboard() {
         return Vec::new();
     }
-    let is_limited = |host: &&String| is_lan_name(host) && cluster.open_names.binary_search(host).is_err();
-    entry.hosts.iter().filter(is_limited).cloned().collect()
+    entry.hosts.iter().filter(|host| is_lan_name(host)).cloned().collect()
 }
 
 fn steps(entry: &Entry) -> impl Iterator<Item = &Middleware> {
@@ -56,7 +40,7 @@ pub fn note(state: &State, entry: &Entry, public: IpAddr) -> Option<String> {
         let names = limited.join(", ");
         return Some(format!("only local networks reach {names}; allow=CIDR admits other clients"));
     }
-    let seems_closed = entry.hosts.iter().any(|host| is_lan_name(host) || is_local(host) && state.has_sites());
+    let seems_closed = entry.hosts.iter().any(|host| is_local(host) && state.has_sites());
     let is_open = service.spec.endpoint.access.sites.is_empty() && !steps(entry).any(Middleware::protects);
     (seems_closed && is_open)
         .then(|| format!("everyone reaches it, also on the public address {public}; allow=CIDR limits that"))
@@ -67,7 +51,7 @@ mod tests {
     use std::sync::Arc;
 
     use rswarm_types::ServiceId;
-    use rswarm_types::command::{StackChange, StackService};
+    use rswarm_types::command::{Body, StackChange, StackService};
     use rswarm_types::limits::FEATURE_LEVEL;
     use rswarm_types::node::NodeDescription;
     use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
@@ -75,6 +59,7 @@ mod tests {
     use super::*;
     use crate::Edge;
     use crate::fixture::{Fixture, NODES, USER};
+    use crate::routes::Routing;
 
     const ROUTER: [&str; 2] = ["traefik.enable=true", "traefik.http.routers.r.rule=Host(`a.org`) || Host(`r.lan`)"];
 
@@ -92,7 +77,9 @@ mod tests {
             ("nas.lan,auth=admins", true),
             ("nas.lan,allow=0.0.0.0/0,allow=::/0", false),
             ("nas.lan,rule=office", false),
-            ("shop.localhost,shop.test,shop.example,shop.example.org", false),
+            ("shop.localhost", true),
+            ("shop.test", true),
+            ("shop.example.org", false),
         ] {
             let mut fixture = Fixture::new();
             fixture.secret("admins", USER);
@@ -126,28 +113,18 @@ mod tests {
     }
 
     #[test]
-    fn names_from_before_the_upgrade_stay_open_also_in_a_new_service() {
+    fn a_name_that_an_older_release_has_left_open_is_limited() {
         let mut fixture = Fixture::at_level(LAN_NAMES_LEVEL - 1);
-        fixture.settings(|edge| edge.reads_traefik_labels = true);
-        let old = fixture.service("old", &["rswarm.domain=old.lan"]);
-        fixture.service("router", &ROUTER);
-        assert!(limited(&fixture).is_empty());
+        fixture.service("old", &["rswarm.domain=old.lan"]);
         for node in NODES {
             let known = fixture.state.node(node).unwrap().description.clone();
             let description = Box::new(NodeDescription { feature_range: (1, FEATURE_LEVEL), ..known });
             let (boot_id, sandboxes) = (String::new(), Vec::new());
             fixture.must(Body::OpenSession { node, boot_id, description, address: None, raft_lost: false, sandboxes });
         }
-        fixture.must(raise_level(&fixture.state, FEATURE_LEVEL));
-        fixture.must(Body::RemoveService { id: old });
-        fixture.service("renamed", &["rswarm.domain=old.lan,new.lan"]);
-        // A new leader may repeat the command.
-        fixture.must(raise_level(&fixture.state, FEATURE_LEVEL));
-        assert_eq!(limited(&fixture), ["new.lan"]);
-
-        let entries = Routing::of(&fixture.state).entries;
-        let said = |entry| note(&fixture.state, entry, [203, 0, 113, 1].into()).unwrap();
-        assert!(said(&entries[0]).starts_with("everyone reaches it"));
-        assert!(said(&entries[1]).starts_with("only local networks reach new.lan"));
+        fixture.must(Body::RaiseLevel { level: FEATURE_LEVEL, open_names: vec!["old.lan".into()] });
+        assert_eq!(limited(&fixture), ["old.lan"]);
+        let said = note(&fixture.state, &Routing::of(&fixture.state).entries[0], [203, 0, 113, 1].into());
+        assert!(said.unwrap().starts_with("only local networks reach old.lan"));
     }
 }

@@ -14,10 +14,16 @@ pub use pace::{Retries, delivered, is_allowed};
 pub use watch::{Look, Watch};
 pub use webhook::{Failure, Webhook};
 
+/// Returns whether this is a restored cluster that may be a rehearsal, whose problems must not wake anybody.
+pub fn are_held(state: &State) -> bool {
+    state.backup_targets().any(|target| target.holds_alerts)
+}
+
 /// Says where alerts go; empty if they are turned off.
 pub fn summary(state: &State) -> String {
     let secret = state.cluster().map(|cluster| &cluster.spec.notify.secret).filter(|name| !name.is_empty());
-    secret.map(|name| format!("to the webhook in secret {name}")).unwrap_or_default()
+    let when = if are_held(state) { ", as soon as a backup target is resumed" } else { "" };
+    secret.map(|name| format!("to the webhook in secret {name}{when}")).unwrap_or_default()
 }
 
 /// Reports that alerts cannot be delivered.

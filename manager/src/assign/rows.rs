@@ -44,6 +44,7 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
         site: node.site.clone(),
         has_sites: state.has_far_nodes(),
         is_apart: node.is_apart(state.encrypts_public()),
+        tries_tunnels: state.tries_tunnels(),
         port_allow: state.port_allow().to_vec(),
         cleanup: state.cluster().map(|cluster| cluster.spec.cleanup).unwrap_or_default(),
     }

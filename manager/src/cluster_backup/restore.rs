@@ -8,7 +8,7 @@ use std::io;
 use rswarm_store::State;
 use rswarm_types::cluster::{GossipKeys, JoinTokens, RootCa};
 use rswarm_types::command::{Body, NewPayload, Record};
-use rswarm_types::level::RECORD_LEVEL;
+use rswarm_types::level::{RECORD_LEVEL, SAFE_DEFAULTS_LEVEL};
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::port_access::ALL_SITES;
 use rswarm_types::stack::{Meaning, StackEdit, StackVerb};
@@ -46,6 +46,8 @@ impl Saved {
         random: &dyn Fn() -> u128,
     ) -> Result<Self, RecoverError> {
         let former: Vec<NodeId> = self.state.nodes().map(|node| node.id).collect();
+        // The saved nodes may run a release that does not know this mark.
+        let holds_alerts = source.root.is_some() || self.state.level() >= SAFE_DEFAULTS_LEVEL;
         let changed = |record: Record| match (record, &source.root) {
             (Record::Cluster(mut cluster), Some(root)) => {
                 let token = || token::make(&root.certificate, random());
@@ -60,7 +62,7 @@ impl Saved {
                 Record::VolumeGroup(group)
             }
             (Record::BackupTarget(mut target), _) => {
-                target.is_paused = true;
+                (target.is_paused, target.holds_alerts) = (true, holds_alerts);
                 // The first backup in a repository was taken before the state knew of it.
                 if target.name == source.target {
                     target.cluster.repositories = vec![target.name.clone()];
@@ -86,7 +88,7 @@ impl Saved {
     fn assign_homes(&mut self, node: NodeId, wall: TimestampMs) -> Result<(), Refusal> {
         let homeless = self.state.with_records();
         for stack in homeless.stacks().filter(|stack| stack.home.is_some()) {
-            self.apply(rswarm_domains::lan::raise_level(&self.state, RECORD_LEVEL), wall)?;
+            self.apply(Body::RaiseLevel { level: RECORD_LEVEL, open_names: Vec::new() }, wall)?;
             let edit = StackEdit {
                 stack: stack.name.clone(),
                 verb: StackVerb::SetHome,
@@ -252,6 +254,18 @@ mod tests {
         let step =
             VolumeChange::Step { group: group.id, after: group.entry, step: Step::BeginRestore { to: NEW, source } };
         saved.apply(Body::Volume(Box::new(step)), WALL).unwrap();
+    }
+
+    #[test]
+    fn a_restored_cluster_holds_its_alerts_until_a_target_is_resumed() {
+        let (original, mut saved) = restored("/new", Some(ca::new_root(WALL).unwrap()));
+        assert!(!crate::alerts::are_held(&original));
+        // An ordinary pause holds no alerts.
+        for (is_paused, are_held) in [(true, true), (false, false), (true, false)] {
+            let target = BackupTarget { is_paused, ..BackupTarget::clone(saved.state.backup_target("spare").unwrap()) };
+            saved.apply(Body::Volume(Box::new(VolumeChange::SetTarget(Box::new(target)))), WALL).unwrap();
+            assert_eq!(crate::alerts::are_held(&saved.state), are_held);
+        }
     }
 
     #[test]

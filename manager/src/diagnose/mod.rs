@@ -147,6 +147,8 @@ pub struct Observed {
     /// UDP port for encrypted networks.
     pub encrypted_port: u16,
     pub encrypts_public: bool,
+    /// Nodes have tunnels within their sites only to try them; no encrypted network uses them.
+    pub has_idle_tunnels: bool,
     /// The findings about databases that everyone reaches.
     pub open_databases: Vec<Finding>,
     /// Standings of all managers except the leader.
@@ -199,6 +201,7 @@ impl Observed {
             data_path_port: state.cluster().map_or(0, |cluster| cluster.spec.data_path_port),
             encrypted_port: state.cluster().map_or(0, |cluster| cluster.spec.encrypted_port),
             encrypts_public: state.encrypts_public(),
+            has_idle_tunnels: state.tries_tunnels() && !state.networks().any(|network| network.spec.is_encrypted()),
             ..Self::default()
         }
     }

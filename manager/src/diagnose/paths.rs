@@ -69,6 +69,10 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             // Another program uses the VXLAN port on one of the nodes. Do not blame a firewall for this.
             findings.retain(|finding| finding.code != Code::VxlanBlocked);
         }
+        if observed.has_idle_tunnels && !pair.is_far {
+            // No traffic depends on this tunnel yet, and the warning about clear text names its port.
+            findings.retain(|finding| finding.code != Code::TunnelBlocked);
+        }
         gossips += usize::from(pair.way.gossip.is_some() || pair.back.gossip.is_some());
         tunnels += usize::from(pair.way.tunnel.is_some() || pair.back.tunnel.is_some());
         has_only_handshakes |= !pair.is_far && pair.way.tunnel.is_some();

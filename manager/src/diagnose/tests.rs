@@ -472,6 +472,9 @@ fn a_blocked_tunnel_is_reported_unless_all_traffic_is_blocked() {
         (way(o, 1, 2).tunnel, way(o, 2, 1).tunnel) = (Some(SHUT), Some(SHUT));
     };
     check(tunnel, "tunnel-blocked", true, &["n1", "n2"], &["UDP 51820 is blocked between n1 and n2", "encrypted"]);
+    let mut trying = Observed { has_idle_tunnels: true, ..healthy() };
+    tunnel(&mut trying);
+    assert_eq!(diagnose(&trying).findings, [], "no traffic uses the tunnel yet");
     let none = |o: &mut Observed| {
         (way(o, 1, 2).tunnel, way(o, 2, 1).tunnel) = (None, None);
     };

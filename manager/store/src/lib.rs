@@ -38,6 +38,7 @@ mod audit_log;
 mod apply;
 pub use apply::{Applied, kept_spec, makes_same_tasks};
 
+mod admin_lists;
 mod allocate;
 
 pub mod rules;

@@ -94,6 +94,15 @@ impl State {
         self.cluster().is_some_and(|cluster| cluster.spec.traffic.encrypts_public)
     }
 
+    /// Returns whether the nodes try the tunnels that [`Self::encrypts_public`] would need.
+    #[must_use]
+    pub fn tries_tunnels(&self) -> bool {
+        self.cluster().map(|cluster| &cluster.spec).is_some_and(|spec| {
+            let mut publishers = self.services_of_port(spec.encrypted_port, rswarm_types::spec::Protocol::Udp);
+            spec.traffic.awaits_tunnels && !spec.traffic.encrypts_public && publishers.next().is_none()
+        })
+    }
+
     /// Returns whether two nodes reach each other only through the tunnels.
     #[must_use]
     pub fn has_far_nodes(&self) -> bool {

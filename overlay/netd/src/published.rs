@@ -173,10 +173,13 @@ impl Sockets {
     fn open(port: PublishedPort) -> io::Result<Self> {
         let open = |address: IpAddr| open(port.protocol, SocketAddr::new(address, port.port));
         Ok(match port.address {
-            None => {
+            None | Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED)) => {
                 let v4 = open(Ipv4Addr::UNSPECIFIED.into());
                 let is_shared = v4.as_ref().is_err_and(is_in_use) && is_at_loopback_alone(&entries(port));
                 let v4 = if is_shared { None } else { v4? };
+                if port.address.is_some() {
+                    return Ok(Self { v4, v6: None, is_shared });
+                }
                 let v6 = match open(Ipv6Addr::UNSPECIFIED.into()) {
                     Err(error) if is_in_use(&error) && entries(port).iter().any(|entry| entry.is_called_by_v6) => {
                         return Err(error);
@@ -269,6 +272,7 @@ pub(crate) fn part_in_use(port: PublishedPort) -> Option<PublishedPort> {
     let addresses: Vec<IpAddr> = entries(port).iter().filter_map(|entry| entry.serves).collect();
     let covers = |used: &IpAddr| match port.address {
         None => !used.is_loopback(),
+        Some(own) if own.is_unspecified() => used.is_unspecified() || used.is_ipv4() == own.is_ipv4(),
         Some(own) => used.is_unspecified() || *used == own || used.is_loopback() && own.is_loopback(),
     };
     if addresses.iter().any(covers) {

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
+use rswarm_netd::PublishedPort;
 use rswarm_types::TaskId;
 use rswarm_types::spec::PublishMode;
 
@@ -75,9 +76,10 @@ impl Shell {
                 own == *address || task.attachments.iter().any(|a| a.addresses.of_family(own) == Some(own))
             };
             for port in task.ports.iter().filter(|p| p.mode == PublishMode::Host) {
-                let is_it = |((published, _), backends): &(&Frontend, &Vec<Backend>)| {
-                    let fits = port.allows(published.port);
-                    let rest = (published.protocol, published.address) == (port.protocol, port.address);
+                let is_it = |(frontend, backends): &(&Frontend, &Vec<Backend>)| {
+                    let numbered = PublishedPort { port: frontend.0.port, ..PublishedPort::of(port) };
+                    let (fits, rest) =
+                        (port.allows(numbered.port), pools::versions(numbered).any(|own| own == **frontend));
                     fits && rest && matches!(backends[..], [one] if is_own(one.address) && one.port == port.target)
                 };
                 let number = published.iter().find(is_it).map(|((published, _), _)| published.port);

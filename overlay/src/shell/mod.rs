@@ -9,7 +9,7 @@ mod sealing;
 mod self_managed;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -176,7 +176,7 @@ impl Shell {
     pub fn published_at(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let of_services = self.assignments.services.iter().flat_map(|service| &service.ports);
         let of_tasks = self.assignments.tasks.iter().flat_map(|task| &task.ports);
-        of_services.chain(of_tasks).filter_map(|port| port.address)
+        of_services.chain(of_tasks).filter_map(|port| port.single_address())
     }
 
     /// Returns the assigned tasks that have or need a sandbox.
@@ -301,7 +301,12 @@ impl Shell {
 
 /// Returns the ports that the host's table translates. netd holds their sockets.
 fn held(table: &Table) -> OrdSet<PublishedPort> {
-    pools::published_in(table).into_keys().map(|(port, _)| port).collect()
+    // The table does not tell a port on all addresses of one IP version from a port without an address.
+    let both = |(port, version): pools::Frontend| {
+        let wildcard = if version == Version::V4 { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        [port, PublishedPort { address: port.address.or(Some(wildcard)), ..port }]
+    };
+    pools::published_in(table).into_keys().flat_map(both).collect()
 }
 
 /// Removes the host-mode ports of tasks from `held`, so that only ports of the routing mesh remain. Returns the

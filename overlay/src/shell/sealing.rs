@@ -22,7 +22,9 @@ const NETDS_NAMESPACE: &str = "/proc/self/ns/net";
 impl Shell {
     /// Returns the tunnels that the tasks need, for either implementation.
     fn tunnel_plan(&self) -> Option<TunnelPlan> {
-        if !self.assignments.node.has_sites && !self.assignments.networks.iter().any(|network| network.encrypted) {
+        let node = &self.assignments.node;
+        if !node.has_sites && !node.tries_tunnels && !self.assignments.networks.iter().any(|network| network.encrypted)
+        {
             return None;
         }
         let made = |network| {

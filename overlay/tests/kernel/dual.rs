@@ -169,3 +169,29 @@ fn frames_travel_over_ipv6_as_over_ipv4() {
         hosts[0].with(|o| Box::pin(async move { o.teardown().await.unwrap() }));
     });
 }
+
+#[test]
+fn a_port_on_all_addresses_of_one_ip_version_is_closed_in_the_other() {
+    alone("dual::a_port_on_all_addresses_of_one_ip_version_is_closed_in_the_other", || {
+        let (hosts, mut cluster) = hosts(1);
+        let at = |address: &str, mode, port| PortConfig { address: address.parse().ok(), ..tcp(mode, port, 80) };
+        let network = cluster.network("back");
+        let four = [at("0.0.0.0", PublishMode::Ingress, 8080), at("0.0.0.0", PublishMode::Host, 8081)];
+        let six = [at("::", PublishMode::Ingress, 8080), at("::", PublishMode::Host, 8082)];
+        let tasks = [("four", four), ("six", six)].map(|(name, ports)| {
+            let service = cluster.service(name, &[network], &ports);
+            (name, cluster.task(service, 0))
+        });
+        converge_all(&hosts, &cluster);
+        let host = &hosts[0];
+        let _servers = tasks.map(|(name, task)| Server::start(&host.sandbox(task), name, 80));
+        for (port, expected) in [(8080, ["four", "six"]), (8081, ["four", "failed:"]), (8082, ["failed:", "six"])] {
+            let from_outside = ["10.99.0.1", "[fd99::1]"].map(|to| first_word(&get(None, &format!("{to}:{port}"))));
+            assert_eq!(from_outside, expected, "{port}");
+            let local =
+                ["127.0.0.1", "[::1]"].map(|to| first_word(&get(Some(&host.namespace), &format!("{to}:{port}"))));
+            assert_eq!(local, expected, "{port}");
+        }
+        assert!(!host.repair());
+    });
+}

@@ -117,7 +117,11 @@ async fn say_ports(client: &Client, id: &ServiceId) {
     // Ignore errors: the service has already been created.
     let Ok(view) = service_named(client, &id.to_string()).await else { return };
     for port in view.service.ports.iter().filter(|port| port.mode == PublishMode::Ingress) {
-        let at = port.address.map(|address| format!(", at {address} alone")).unwrap_or_default();
+        let at = port.address.map(|address| match address.is_unspecified() {
+            true => format!(", over IPv{} alone", if address.is_ipv4() { 4 } else { 6 }),
+            false => format!(", at {address} alone"),
+        });
+        let at = at.unwrap_or_default();
         note(&format!("port {}/{} answers as {} on every node{at}\n", port.target, port.protocol, port.published));
     }
 }

@@ -40,7 +40,8 @@ pub async fn locations(client: &Client, stack: &str) -> Result<Vec<Location>> {
             };
             let of_mesh = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress);
             let shown = |port: &PortConfig| {
-                let address = SocketAddr::new(port.address.or(node.status.address)?, port.published);
+                let own = node.status.address.filter(|address| port.opens_on(*address));
+                let address = SocketAddr::new(port.single_address().or(own).or(port.address)?, port.published);
                 Some(format!("{address}/{}", port.protocol))
             };
             all.extend(of_mesh.chain(&task.status.host_ports).take(SHOWN_MAX).filter_map(shown));

@@ -147,7 +147,7 @@ fn bindings(docker: &Docker, container: &Container) -> Vec<Binding> {
             let published = text(&asked["HostPort"]).parse().ok().filter(|port| *port > 0);
             let is_its = |got: &&Value| published.is_none() || got["HostPort"] == asked["HostPort"];
             let address = match items(&settings["Ports"][target]).iter().find(is_its) {
-                _ if !text(&asked["HostIp"]).is_empty() => specific(&asked["HostIp"]),
+                _ if !text(&asked["HostIp"]).is_empty() => text(&asked["HostIp"]).parse().ok(),
                 Some(got) => specific(&got["HostIp"]),
                 None => of_network,
             };
@@ -160,7 +160,7 @@ fn bindings(docker: &Docker, container: &Container) -> Vec<Binding> {
 fn ports(wanted: &[PortConfig], actual: &[Binding]) -> Vec<String> {
     let wanted = wanted.iter().map(|port| Binding {
         target: format!("{}/{}", port.target, port.protocol),
-        address: port.address.filter(|address| !address.is_unspecified()),
+        address: port.address,
         published: Some(port.published).filter(|port| *port > 0),
     });
     let wanted: Vec<Binding> = wanted.collect();

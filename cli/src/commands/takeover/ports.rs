@@ -1,11 +1,11 @@
 //! Checks that published ports still answer. Docker's firewall rules can outlive its containers.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use futures::future::join_all;
-use rswarm_types::spec::{Protocol, ServiceSpec};
+use rswarm_types::spec::{PortConfig, Protocol, ServiceSpec};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -32,8 +32,13 @@ pub async fn answering<'a>(services: impl Iterator<Item = &'a ServiceSpec>, own:
     let ports = services.flat_map(|spec| {
         spec.endpoint.ports.iter().filter(|port| port.protocol == Protocol::Tcp && port.published != 0).take(PORTS_MAX)
     });
-    let addresses = ports
-        .map(|port| SocketAddr::new(port.address.filter(|it| !it.is_unspecified()).unwrap_or(own), port.published));
+    let address_of = |port: &PortConfig| match port.single_address() {
+        Some(address) => address,
+        None if port.opens_on(own) => own,
+        None if own.is_ipv4() => Ipv6Addr::LOCALHOST.into(),
+        None => Ipv4Addr::LOCALHOST.into(),
+    };
+    let addresses = ports.map(|port| SocketAddr::new(address_of(port), port.published));
     join_all(addresses.map(async |address| connect(address).await.ok().map(|()| address)))
         .await
         .into_iter()

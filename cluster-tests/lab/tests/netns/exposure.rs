@@ -174,9 +174,9 @@ fn a_name_for_local_networks_refuses_the_internet(world: &World) {
     let [server, friend, stranger] = VERSIONS[0];
     let from = |client: &str| get("admin.home.arpa", client, server);
     let update = |flags: &str| world.run(&format!("service update -d --no-resolve-image {flags} admin"));
-    world.serve("admin", "w2", "--label rswarm.domain=admin.home.arpa,admin.test,tls=off");
-    world.shows("client", &get("admin.test", stranger, server), "[200]");
-    for name in ["admin.home.arpa", "ADMIN.home.arpa.:80"] {
+    world.serve("admin", "w2", "--label rswarm.domain=admin.home.arpa,admin.test,admin.example.org,tls=off");
+    world.shows("client", &get("admin.example.org", stranger, server), "[200]");
+    for name in ["admin.test", "admin.home.arpa", "ADMIN.home.arpa.:80"] {
         let said = world.sh("client", &get(name, stranger, server));
         assert!(said.contains("allow= admits other clients") && said.ends_with("[403]"), "{said}");
     }

@@ -241,7 +241,7 @@ fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
     assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
     // Turn autolock off, so that the restarts below do not need the unlock key.
     must(m1, "swarm update --autolock=false");
-    // Only the names from these releases stay open to the internet.
+    // These releases have left private names open to the internet.
     let has_open_name = (level::EDGE_LEVEL..level::LAN_NAMES_LEVEL).contains(&release.level);
     if has_open_name {
         must(m1, "service update --detach --domain-add old.lan,tls=off idle");
@@ -249,23 +249,21 @@ fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
     upgrades(cluster, release);
     assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
     if has_open_name {
-        only_a_new_name_refuses_the_internet(cluster);
+        an_old_name_refuses_the_internet(cluster);
     }
 }
 
-fn only_a_new_name_refuses_the_internet(cluster: &Cluster) {
+fn an_old_name_refuses_the_internet(cluster: &Cluster) {
     const PUBLIC: &str = "203.0.113.100";
     let (m1, client) = (cluster.host("m1"), cluster.lab.client());
     client.exec(&["ip", "address", "add", PUBLIC, "dev", "eth0"]).unwrap().text().unwrap();
     m1.exec(&["ip", "route", "add", PUBLIC, "dev", "eth0"]).unwrap().text().unwrap();
-    must(m1, "service update --detach --domain-add new.lan,tls=off idle");
     let status = |name: &str| {
         let line =
             format!("curl -sm30 -o /dev/null -w %{{http_code}} --interface {PUBLIC} -H Host:{name} {}", m1.address());
         client.exec(&["sh", "-c", &line]).unwrap().stdout
     };
-    cluster.until("the new name is refused", || status("new.lan") == "403");
-    assert_eq!(status("old.lan"), "503", "the request passes, but the service has no task");
+    cluster.until("the name is refused", || status("old.lan") == "403");
 }
 
 fn unlock(host: &Host, key: &str) {

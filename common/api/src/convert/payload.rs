@@ -15,7 +15,7 @@ wire_struct!(FileRef => pb::FileRef { kind, source, id, version, target, uid, gi
 wire_struct!(rswarm_types::spec::Original => pb::Original { node, path, is_writable });
 wire_struct!(PayloadSpec => pb::PayloadSpec { kind, name, labels });
 wire_struct!(Version => pb::PayloadVersion { number, made_at; content });
-wire_struct!(Payload => pb::Payload { id, versions, replaced_deploy; meta, spec });
+wire_struct!(Payload => pb::Payload { id, versions, replaced_deploy, updated_by_hand; meta, spec });
 wire_struct!(NewPayload => pb::NewPayload { id; spec, content });
 wire_struct!(AssignedPayload => pb::AssignedPayload { id, version; content });
 

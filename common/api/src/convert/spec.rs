@@ -146,12 +146,12 @@ impl Wire for PortAccess {
 impl Wire for TrafficSpec {
     type Pb = Option<pb::TrafficSpec>;
     fn to_pb(&self) -> Self::Pb {
-        let (port_allow, encrypts_public) = (self.port_allow.to_pb(), self.encrypts_public);
-        (*self != Self::default()).then_some(pb::TrafficSpec { port_allow, encrypts_public })
+        let (port_allow, Self { encrypts_public, awaits_tunnels, .. }) = (self.port_allow.to_pb(), self.clone());
+        (*self != Self::default()).then_some(pb::TrafficSpec { port_allow, encrypts_public, awaits_tunnels })
     }
     fn from_pb(pb: Self::Pb) -> Result<Self, WireError> {
-        let pb::TrafficSpec { port_allow, encrypts_public } = pb.unwrap_or_default();
-        Ok(Self { port_allow: Wire::from_pb(port_allow)?, encrypts_public })
+        let pb::TrafficSpec { port_allow, encrypts_public, awaits_tunnels } = pb.unwrap_or_default();
+        Ok(Self { port_allow: Wire::from_pb(port_allow)?, encrypts_public, awaits_tunnels })
     }
 }
 

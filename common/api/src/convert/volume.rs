@@ -38,7 +38,7 @@ wire_struct!(KeptCopy => pb::KeptCopy { id, node, volumes, wall, size, reason, i
 wire_struct!(Progress => pb::Progress { pass, done, total, last_pass });
 wire_struct!(Outcome => pb::Outcome { at, is_success, message; began });
 
-wire_struct!(BackupTarget => pb::BackupTarget { name, url, node, credentials, image, is_paused, is_default, is_claimed; recovery_key, cluster });
+wire_struct!(BackupTarget => pb::BackupTarget { name, url, node, credentials, image, is_paused, is_default, is_claimed, holds_alerts; recovery_key, cluster });
 wire_struct!(BackupStatus => pb::BackupStatus {
     running, last, last_success, scheduled_from, maintained, repositories, damage, shared_on, repeats, restless, folders,
     pinned, keeps_failing

@@ -369,7 +369,8 @@ fn new_payload() -> NewPayload {
 fn secrets_and_configs_survive() {
     let NewPayload { id, spec, content } = new_payload();
     let versions = vec![Version { number: 3, content: content.clone(), made_at: TimestampMs(5) }];
-    let payload = Payload { id, meta: Default::default(), spec, versions, replaced_deploy: "d".into() };
+    let payload =
+        Payload { id, meta: Default::default(), spec, versions, replaced_deploy: "d".into(), updated_by_hand: Some(2) };
     check(&Record::Payload(Box::new(payload)));
     check(&Assignments { payloads: [AssignedPayload { id, version: 3, content }].into(), ..Assignments::default() });
     let fate = Fate::Updated;

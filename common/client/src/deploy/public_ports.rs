@@ -47,7 +47,7 @@ impl PublicPorts {
 fn is_open(spec: &ServiceSpec) -> bool {
     // A port in host mode follows its task to other sites. On the host's network, sites have no effect.
     let is_on_host = rswarm_types::parse::network::names_host(&spec.task.networks);
-    let is_everywhere = |port: &PortConfig| !is_on_host && port.address.is_none();
+    let is_everywhere = |port: &PortConfig| !is_on_host && port.single_address().is_none();
     spec.endpoint.access.is_empty() && spec.endpoint.ports.iter().any(is_everywhere)
 }
 

@@ -16,10 +16,21 @@ pub const KEYS: [&str; 11] =
     ["affinity", "drain", "name", "path", "port", "redirect_to", "rule", "scheme", "strip_path", "tls", "tls_default"];
 /// Keys that are reserved for later releases.
 pub const LATER_KEYS: [&str; 2] = ["proxy_protocol", "weight"];
-/// Endings of names that are reserved for local networks, or that are commonly used there.
-const LAN_ENDINGS: [&str; 8] = ["corp", "home", "home.arpa", "internal", "intranet", "lan", "local", "localdomain"];
-/// Endings of names that are reserved for tests and examples (RFC 2606).
-const TEST_ENDINGS: [&str; 4] = ["example", "invalid", "localhost", "test"];
+/// Endings of names that are reserved for local networks or for tests (RFC 2606), or that are commonly used there.
+const PRIVATE_ENDINGS: [&str; 12] = [
+    "corp",
+    "example",
+    "home",
+    "home.arpa",
+    "internal",
+    "intranet",
+    "invalid",
+    "lan",
+    "local",
+    "localdomain",
+    "localhost",
+    "test",
+];
 
 /// Name and path that a service answers, with options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +94,13 @@ impl Domain {
     #[must_use]
     pub fn meets(&self, other: &Self) -> bool {
         self.name == other.name && self.path == other.path
+    }
+
+    /// Returns the name with the next shorter path, if the domain has a path.
+    #[must_use]
+    pub fn parent(&self) -> Option<Self> {
+        let (path, _) = self.path.rsplit_once('/')?;
+        Some(Self { name: self.name.clone(), path: path.into(), ..Self::default() })
     }
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
@@ -240,7 +258,7 @@ pub fn remove(all: &mut BTreeMap<String, String>, is_gone: impl Fn(&Domain) -> b
 /// Returns whether no public certificate authority serves a name.
 #[must_use]
 pub fn is_private(name: &str) -> bool {
-    !name.trim_start_matches("*.").contains('.') || has_ending(name, &LAN_ENDINGS) || has_ending(name, &TEST_ENDINGS)
+    !name.trim_start_matches("*.").contains('.') || has_ending(name, &PRIVATE_ENDINGS)
 }
 
 /// Returns whether a name or an IP address has a meaning only in a local network.
@@ -248,7 +266,7 @@ pub fn is_private(name: &str) -> bool {
 pub fn is_lan_name(name: &str) -> bool {
     match name.parse() {
         Ok(address) => !crate::site::is_public(address),
-        Err(_) => is_private(name) && !has_ending(name, &TEST_ENDINGS),
+        Err(_) => is_private(name),
     }
 }
 
@@ -378,8 +396,8 @@ mod tests {
     fn private_names_and_wildcards_are_recognised() {
         assert!(["db", "a.localhost", "*.test", "nas.home.arpa"].into_iter().all(is_private));
         assert!(!["contest.org", "a.latest", "test.example.org"].into_iter().any(is_private));
-        assert!(["db", "*.lan", "nas.home.arpa", "test.internal", "192.168.1.10"].into_iter().all(is_lan_name));
-        assert!(!["localhost", "a.localhost", "*.test", "a.plan", "203.0.113.1"].into_iter().any(is_lan_name));
+        assert!(["db", "*.lan", "nas.home.arpa", "a.localhost", "*.test", "192.168.1.10"].into_iter().all(is_lan_name));
+        assert!(!["example.org", "a.plan", "203.0.113.1"].into_iter().any(is_lan_name));
         assert!(covers("*.a.org", "b.a.org") && !covers("*.a.org", "a.org") && !covers("*.a.org", "c.b.a.org"));
     }
 }

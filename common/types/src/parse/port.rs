@@ -14,8 +14,8 @@ const LONG_ALLOWED: &str = "target=PORT[,published=PORT][,protocol=tcp|udp|sctp]
 /// Parses a published port in the short or the long format.
 ///
 /// The short format is `[[HOST_IP:][PUBLISHED]:]TARGET[/PROTOCOL]`. Both ports may be ranges, and an IPv6 address needs
-/// brackets. The long format is `target=…,published=…,protocol=…,mode=…,host_ip=…`. The addresses `0.0.0.0` and `[::]`
-/// have the same meaning as no address: all addresses of both families.
+/// brackets. The long format is `target=…,published=…,protocol=…,mode=…,host_ip=…`. `0.0.0.0` means all IPv4
+/// addresses, `[::]` all IPv6 addresses, and no address means both.
 ///
 /// # Errors
 /// Returns an error if a port is out of range, if the ranges have different lengths, or if an address or a key is
@@ -77,8 +77,7 @@ fn split_address(text: &str) -> Result<(Option<&str>, &str), String> {
 
 /// Parses the address for a published port, with or without brackets.
 ///
-/// Returns `None` for wildcard addresses and for an empty text, which results from `${BIND}:80:80` if the variable is
-/// empty.
+/// Returns `None` for an empty text, which results from `${BIND}:80:80` if the variable is empty.
 ///
 /// # Errors
 /// Returns only the problem. The caller adds the complete value to the message.
@@ -88,7 +87,7 @@ pub fn parse_host_address(text: &str) -> Result<Option<IpAddr>, String> {
     }
     let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
     let address: IpAddr = bare.parse().map_err(|_| format!("host address is \"{text}\""))?;
-    Ok(Some(address.to_canonical()).filter(|address| !address.is_unspecified()))
+    Ok(Some(address.to_canonical()))
 }
 
 fn long(text: &str) -> Result<PortConfig, ParseError> {
@@ -163,7 +162,6 @@ mod tests {
             ("53:53/udp", vec![(53, 53, Udp, Ingress)]),
             ("53:53/UDP", vec![(53, 53, Udp, Ingress)]),
             (":80", vec![(0, 80, Tcp, Ingress)]),
-            ("0.0.0.0:8080:80", vec![(8080, 80, Tcp, Ingress)]),
             ("3000-3001", vec![(0, 3000, Tcp, Ingress), (0, 3001, Tcp, Ingress)]),
             ("9000-9001:80-81", vec![(9000, 80, Tcp, Ingress), (9001, 81, Tcp, Ingress)]),
             ("9000-9001:80", vec![(9000, 80, Tcp, Ingress), (9001, 80, Tcp, Ingress)]),
@@ -173,11 +171,8 @@ mod tests {
             ("published=8080,target=80,protocol=udp,mode=host", vec![(8080, 80, Udp, Host)]),
             ("5000:5000/sctp", vec![(5000, 5000, Sctp, Ingress)]),
             ("target=80,protocol=sctp", vec![(0, 80, Sctp, Ingress)]),
-            ("0.0.0.0::80", vec![(0, 80, Tcp, Ingress)]),
             (":8080:80", vec![(8080, 80, Tcp, Ingress)]),
             ("::80", vec![(0, 80, Tcp, Ingress)]),
-            ("[::]:8080:80", vec![(8080, 80, Tcp, Ingress)]),
-            ("target=80,host_ip=0.0.0.0", vec![(0, 80, Tcp, Ingress)]),
         ] {
             let expected: Vec<_> = ports
                 .into_iter()
@@ -231,6 +226,9 @@ mod tests {
             ("[::ffff:192.0.2.1]:8080:80", "192.0.2.1:8080:80/tcp"),
             ("target=80,published=8080,host_ip=::1", "[::1]:8080:80/tcp"),
             ("target=80,host_ip=[::1],published=8080", "[::1]:8080:80/tcp"),
+            ("0.0.0.0:8080:80", "0.0.0.0:8080:80/tcp"),
+            ("[::]:8080:80", "[::]:8080:80/tcp"),
+            ("target=80,host_ip=0.0.0.0", "0.0.0.0::80/tcp"),
             ("8080:80", "8080:80/tcp"),
             ("80", "80/tcp"),
         ] {
@@ -249,6 +247,10 @@ mod tests {
             ("80:1", "127.0.0.1:80:2", true),
             ("127.0.0.1:80:1", "127.0.0.1:80:2", true),
             ("127.0.0.1:80:1", "[::1]:80:2", false),
+            ("0.0.0.0:80:1", "[::]:80:2", false),
+            ("0.0.0.0:80:1", "[::1]:80:2", false),
+            ("0.0.0.0:80:1", "127.0.0.1:80:2", true),
+            ("[::]:80:1", "80:2", true),
             ("80:1", "81:1", false),
             ("80:1", "80:1/sctp", false),
             ("80", "80", false),
@@ -272,7 +274,7 @@ mod tests {
         fn ports_survive_print_and_parse(
             address in prop::option::of(any::<IpAddr>()), published: u16, target in 1u16.., protocol in 0usize..3,
         ) {
-            let address = address.map(|a| a.to_canonical()).filter(|a| !a.is_unspecified());
+            let address = address.map(|a| a.to_canonical());
             let protocol = [Tcp, Udp, Sctp][protocol];
             let port = PortConfig { protocol, target, published, address, mode: Ingress, range: None };
             prop_assert_eq!(parse_publish(&port.to_string()), Ok(vec![port]));

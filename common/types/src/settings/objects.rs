@@ -13,7 +13,7 @@ pub fn of_stack(stack: &StackRecord, selects: Selection) -> Settings {
         backup, without_backup, port_sites,
         name: _, meaning: _, origin: _, services: _, home: _, uses_home: _, folders: _, save_points: _, restoring: _,
         stays_together: _, left_ports: _, last_backups: _, copied_volumes: _, removed: _, source_files: _,
-        compose_files: _, left_out: _, round_asked: _, operation: _, is_changed_by_deployer: _,
+        compose_files: _, left_out: _, round_asked: _, operation: _, is_changed_by_deployer: _, admin_lists: _,
     } = stack;
     let mut all = Settings::new(selects);
     all.one("Backup target", backup);
@@ -71,6 +71,7 @@ pub fn of_backup_target(target: &BackupTarget, selects: Selection) -> Settings {
         recovery_key: _,
         cluster: _,
         is_claimed: _,
+        holds_alerts: _,
     } = target;
     let mut all = Settings::new(selects);
     all.one("URL", url);

@@ -39,7 +39,7 @@ pub use service::{
     Balance, Dependency, DependencyCondition, EndpointMode, EndpointSpec, FailureAction, LogDriver, NetworkAttachment,
     Overlap, Placement, Platform, PortConfig, PortRange, Protocol, PublishMode, Resources, RestartCondition,
     RestartPolicy, Schedule, ServiceMode, ServiceSpec, SpreadPreference, TaskSpec, UpdateConfig, UpdateOrder,
-    share_address,
+    covers_address, share_address,
 };
 
 /// Label with the name of the stack that an object belongs to, as in Docker.

@@ -298,6 +298,25 @@ impl super::EndpointSpec {
         self.access = access;
     }
 
+    /// Takes the addresses of the ports that another version of the service publishes on fewer addresses.
+    pub fn take_narrower_addresses_of(&mut self, other: &Self) {
+        let narrowed = |own: &PortConfig| {
+            let key = |port: &PortConfig| (port.protocol, port.published, (port.published == 0).then_some(port.target));
+            let same = || other.ports.iter().filter(|port| key(port) == key(own));
+            let is_local = |port: &PortConfig| port.address.is_some_and(|address| address.is_loopback());
+            let is_narrower = |port: &&PortConfig| {
+                super::covers_address(own.address, port.address) || is_local(port) && !is_local(own)
+            };
+            let moved = |port: &PortConfig| PortConfig { address: port.address, mode: own.mode.max(port.mode), ..*own };
+            let narrower: Vec<PortConfig> = same().filter(is_narrower).map(moved).collect();
+            let is_covered = same().any(|port| super::covers_address(port.address, own.address));
+            if is_covered || narrower.is_empty() { vec![*own] } else { narrower }
+        };
+        let all: Vec<PortConfig> = self.ports.iter().flat_map(narrowed).collect();
+        let is_first = |(at, port): &(usize, &PortConfig)| !all[..*at].iter().any(|earlier| earlier.meets(port));
+        self.ports = all.iter().enumerate().filter(is_first).map(|(_, port)| *port).collect();
+    }
+
     /// Returns whether `new` opens a port of this version to more clients, or at more sites.
     #[must_use]
     pub fn is_widened_by(&self, new: &Self, port: u16, default: &[Clients]) -> bool {
@@ -328,6 +347,14 @@ impl LeftAccess {
     }
 }
 
+/// A list of clients that an admin has given to a port or a domain of a stack.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AdminList {
+    /// Such as `port 5432` or `shop.example.org/admin`.
+    pub place: String,
+    pub clients: Vec<Clients>,
+}
+
 /// The cluster's rules for traffic from other machines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrafficSpec {
@@ -335,6 +362,8 @@ pub struct TrafficSpec {
     pub port_allow: Vec<Clients>,
     /// Nodes with a public data path address use the tunnels within their site too.
     pub encrypts_public: bool,
+    /// The leader turns `encrypts_public` on as soon as all tunnels that it needs work. The upgrade to level 8 sets this.
+    pub awaits_tunnels: bool,
 }
 
 impl TrafficSpec {
@@ -438,5 +467,20 @@ mod tests {
         let mut restored = endpoint(&["80:80", "5432:5432"], &["private"]);
         restored.take_access_of(&endpoint(&["80:80"], &["80=1.2.3.4"]));
         assert_eq!(shown(&restored.access), "80=1.2.3.4, 5432=private");
+    }
+
+    #[test]
+    fn a_restored_port_keeps_narrower_addresses() {
+        for (restored, present, expected) in [
+            (&["80:80", "81:81"][..], &["127.0.0.1:80:8080"][..], &["127.0.0.1:80:80", "81:81"][..]),
+            (&["80:80"], &["0.0.0.0:80:80"], &["0.0.0.0:80:80"]),
+            (&["0.0.0.0:80:80", "[::]:80:80"], &["127.0.0.1:80:80"], &["127.0.0.1:80:80"]),
+            (&["127.0.0.1:80:80"], &["80:80"], &["127.0.0.1:80:80"]),
+            (&["10.0.0.1:80:80"], &["10.0.0.9:80:80"], &["10.0.0.1:80:80"]),
+        ] {
+            let mut restored = endpoint(restored, &[]);
+            restored.take_narrower_addresses_of(&endpoint(present, &[]));
+            assert_eq!(restored, endpoint(expected, &[]));
+        }
     }
 }

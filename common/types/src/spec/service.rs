@@ -521,7 +521,7 @@ pub struct PortConfig {
     pub published: u16,
     pub mode: PublishMode,
     /// The only address on which nodes accept connections. Nodes without this address do not publish the port. `None` =
-    /// all IPv4 and IPv6 addresses.
+    /// all IPv4 and IPv6 addresses. `0.0.0.0` and `::` stand for all addresses of their IP version.
     pub address: Option<IpAddr>,
     /// Range in which the node looks for a free port if `published` is 0. Only standalone containers can set it. `None`
     /// = the node's default range.
@@ -546,6 +546,18 @@ impl PortConfig {
         }
     }
 
+    /// Returns the port's address, unless that stands for all addresses of an IP version.
+    #[must_use]
+    pub fn single_address(&self) -> Option<IpAddr> {
+        self.address.filter(|address| !address.is_unspecified())
+    }
+
+    /// Returns whether the port is open on this address of a node.
+    #[must_use]
+    pub fn opens_on(&self, address: IpAddr) -> bool {
+        covers_address(self.address, Some(address))
+    }
+
     /// Returns whether the two ports conflict: same port number and protocol on a common address.
     pub fn meets(&self, other: &Self) -> bool {
         let key = |port: &Self| (port.published, port.protocol);
@@ -555,7 +567,14 @@ impl PortConfig {
 
 /// Returns whether two values of [`PortConfig::address`] have an address in common.
 pub fn share_address(a: Option<IpAddr>, b: Option<IpAddr>) -> bool {
-    a.is_none() || b.is_none() || a == b
+    covers_address(a, b) || covers_address(b, a)
+}
+
+/// Returns whether one value of [`PortConfig::address`] includes all addresses of another one.
+pub fn covers_address(wide: Option<IpAddr>, narrow: Option<IpAddr>) -> bool {
+    wide.is_none_or(|wide| {
+        narrow.is_some_and(|narrow| wide == narrow || wide.is_unspecified() && wide.is_ipv4() == narrow.is_ipv4())
+    })
 }
 
 /// Prints the syntax of `--publish`: `8080:80/tcp`, `[::1]:8080:80/udp`, `127.0.0.1::80/tcp`, `8000-8010:80/tcp`,

@@ -189,7 +189,7 @@ fn ports(found: &mut Found, spec: &ServiceSpec, is_host_network: bool) {
             found.check(port.published == port.target || port.published == 0, &field, || {
                 "with --network host, the published port must be the same as the target port".into()
             });
-            found.check(port.address.is_none(), &field, || {
+            found.check(port.single_address().is_none(), &field, || {
                 "with --network host, the container chooses the address; remove it".into()
             });
         }
@@ -236,7 +236,7 @@ fn is_for_publishing(address: IpAddr) -> bool {
         IpAddr::V4(address) => address.is_broadcast(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
-    !has_no_scope && !address.is_multicast() && !address.is_unspecified()
+    !has_no_scope && !address.is_multicast()
 }
 
 fn auto_update(spec: &ServiceSpec, found: &mut Found) {

@@ -31,6 +31,8 @@ pub struct BackupTarget {
     /// A user has resumed the target since the cluster's last backup, so the next one may follow that of another
     /// cluster. Since level 7.
     pub is_claimed: bool,
+    /// The cluster was restored and has resumed no target yet. It may be a rehearsal, so it sends no alerts.
+    pub holds_alerts: bool,
     /// Backups of the cluster's own state.
     pub cluster: BackupStatus,
 }

@@ -95,7 +95,7 @@ impl Routing {
         let context = Context { state, settings: &cluster.spec.edge };
         let mut services: Vec<&Service> = state.edge_services().map(AsRef::as_ref).filter(|s| !s.removing).collect();
         services.order_by_key(|service| (service.meta.created_at, &service.spec.name));
-        let mut entries: Vec<Entry> = services.iter().flat_map(|service| own::entries(&context, service)).collect();
+        let mut entries = own::entries(&context, &services);
         if context.settings.reads_traefik_labels {
             entries.extend(traefik::entries(&context, &services));
         }

@@ -3,6 +3,7 @@
 use rswarm_store::State;
 use rswarm_types::ServiceId;
 use rswarm_types::edge::domain::{self, Domain, Tls};
+use rswarm_types::edge::guards::serving;
 use rswarm_types::edge::rule::{Rule, url_host};
 use rswarm_types::edge::table::{
     Backend, BasicAuth, Compression, Confidential, EntryPoints, ForwardAuth, Matcher, Middleware, Route, StickyCookie,
@@ -15,11 +16,20 @@ use super::{Context, Entry, Origin, PRIORITY_STEP, host_matcher};
 
 const DAMAGED: &str = "a password hash is incomplete or damaged; create it again: htpasswd -nB NAME";
 
-pub(super) fn entries(context: &Context<'_>, service: &Service) -> Vec<Entry> {
+/// The domains of all services, with the oldest service last.
+type Domains<'a> = [(Domain, &'a Service)];
+
+pub(super) fn entries(context: &Context<'_>, services: &[&Service]) -> Vec<Entry> {
+    let domains = |service: &Service| domain::of_labels(&service.spec.labels).into_iter();
+    let all: Vec<_> = services.iter().rev().flat_map(|own| domains(own).map(move |one| (one, *own))).collect();
+    services.iter().flat_map(|service| of_service(context, &all, service)).collect()
+}
+
+fn of_service(context: &Context<'_>, all: &Domains<'_>, service: &Service) -> Vec<Entry> {
     let mut entries = Vec::new();
     for (key, text) in domain::labels(&service.spec.labels) {
         match domain::parse(text) {
-            Ok(domains) => entries.extend(domains.iter().map(|domain| entry(context, service, domain))),
+            Ok(domains) => entries.extend(domains.iter().map(|domain| entry(context, all, service, domain))),
             // Releases without an edge accepted any value.
             Err(error) => {
                 let routes: Vec<Route> = domain::places(text).iter().map(|place| bare_route(service, place)).collect();
@@ -55,9 +65,9 @@ fn bare_route(service: &Service, domain: &Domain) -> Route {
     }
 }
 
-fn entry(context: &Context<'_>, service: &Service, domain: &Domain) -> Entry {
+fn entry(context: &Context<'_>, all: &Domains<'_>, service: &Service, domain: &Domain) -> Entry {
     let (mut route, mut refusal) = (bare_route(service, domain), None);
-    match middlewares(context, service, domain).and_then(|all| Ok((all, backend(context, service, domain)?))) {
+    match middlewares(context, all, service, domain).and_then(|steps| Ok((steps, backend(context, service, domain)?))) {
         Ok(parts) => (route.middlewares, route.backend) = parts,
         Err(problem) => refusal = Some(problem),
     }
@@ -100,13 +110,66 @@ fn backend(context: &Context<'_>, service: &Service, domain: &Domain) -> Result<
     Ok(Some(Backend { scheme, drain, sticky, ..context.backend(service, domain.port)? }))
 }
 
-fn middlewares(context: &Context<'_>, service: &Service, domain: &Domain) -> Result<Vec<Middleware>, String> {
-    let mut all = Vec::new();
+/// Returns the steps of a domain's rules and options. A path with any of these also gets the list, login and headers of
+/// the next shorter path, unless it has its own. A bare path is an exception from them.
+fn checks(
+    context: &Context<'_>,
+    domains: &Domains<'_>,
+    service: &Service,
+    domain: &Domain,
+) -> Result<Vec<Middleware>, String> {
+    let mut own = Vec::new();
     for name in &domain.rules {
         let missing = || Err(format!("rule \"{name}\" not found; create it with: rswarm edge rule create {name} …"));
-        all.extend(context.named_rule(name).unwrap_or_else(missing)?);
+        own.extend(context.named_rule(name).unwrap_or_else(missing)?);
     }
-    all.extend(context.rule(&domain.own, Some(service))?);
+    own.extend(context.rule(&domain.own, Some(service))?);
+    let is_bare = own.is_empty() && domain.own == Rule::default();
+    let Some((parent, owner)) = domain.parent().filter(|_| !is_bare).and_then(|above| serving(domains, &above)) else {
+        return Ok(own);
+    };
+    let inherited = checks(context, domains, owner, parent).map_err(|why| format!("{parent}: {why}"))?;
+    let is_list = |step: &Middleware| matches!(step, Middleware::AllowClients(_));
+    let is_login = |step: &Middleware| matches!(step, Middleware::BasicAuth(_) | Middleware::ForwardAuth(_));
+    let (has_list, has_login) = (own.iter().any(is_list), own.iter().any(is_login));
+    let (mut all, mut later) = (Vec::new(), Vec::new());
+    for step in inherited {
+        match step {
+            Middleware::Headers { request, response } => later.push(headers_beside(&own, request, response)),
+            step if is_list(&step) && !has_list => all.push(step),
+            step if is_login(&step) && !has_login => later.push(step),
+            _ => {}
+        }
+    }
+    // The path's limits come before the login, so that they also apply to wrong passwords.
+    let is_limit = |step: &Middleware| is_list(step) || matches!(step, Middleware::RateLimit { .. });
+    let rest = own.split_off(own.iter().rposition(is_limit).map_or(0, |at| at + 1));
+    all.extend(own.into_iter().chain(later).chain(rest));
+    Ok(all)
+}
+
+/// Returns a step with those headers that the steps in `own` do not set.
+fn headers_beside(
+    own: &[Middleware],
+    mut request: Vec<(String, String)>,
+    mut response: Vec<(String, String)>,
+) -> Middleware {
+    for step in own {
+        let Middleware::Headers { request: own_request, response: own_response } = step else { continue };
+        for (inherited, own) in [(&mut request, own_request), (&mut response, own_response)] {
+            inherited.retain(|(name, _)| !own.iter().any(|(other, _)| other.eq_ignore_ascii_case(name)));
+        }
+    }
+    Middleware::Headers { request, response }
+}
+
+fn middlewares(
+    context: &Context<'_>,
+    domains: &Domains<'_>,
+    service: &Service,
+    domain: &Domain,
+) -> Result<Vec<Middleware>, String> {
+    let mut all = checks(context, domains, service, domain)?;
     if !domain.redirect_to.is_empty() {
         all.push(Middleware::RedirectToHost { host: domain.redirect_to.clone(), is_permanent: true });
     }

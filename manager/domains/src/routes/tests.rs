@@ -539,3 +539,31 @@ fn published_stack_files_are_served_or_refused_with_the_reason() {
         panic!("the routes have changed and were written to {}: review them with git diff", golden.display());
     }
 }
+
+#[test]
+fn a_path_with_options_keeps_the_list_login_and_headers_of_its_domain() {
+    let kind = |step: &Middleware| match step {
+        Middleware::AllowClients(list) => format!("allow={}", list[0].addr()),
+        Middleware::Headers { response, .. } => {
+            response.iter().map(|(name, value)| format!("{name}:{value}")).collect()
+        }
+        Middleware::BasicAuth(_) => "auth".into(),
+        _ => "limit".into(),
+    };
+    for (path, expected) in [
+        ("/login,rate=5", "allow=1.0.0.1 limit auth A:1B:1"),
+        ("/a/b,rule=slow", "allow=1.0.0.1 limit auth A:1B:1"),
+        ("/api,header=b:2,allow=1.0.0.2", "allow=1.0.0.2 auth A:1 b:2"),
+        ("/logo", ""),
+        ("/open/form,max_body=1m", "limit"),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.secret("staff", USER);
+        fixture.settings(|edge| edge.rules = [("slow".into(), "rate=1".into())].into());
+        let whole = "rswarm.domain=a.org,allow=1.0.0.1,auth=staff,header=A:1,header=B:1,rate=100";
+        fixture.service("web", &[whole, "rswarm.domain.2=a.org/open"]);
+        fixture.service("zone", &[&format!("rswarm.domain=a.org{path}")]);
+        let entries = Routing::of(&fixture.state).entries;
+        assert_eq!(Vec::from_iter(route(&entries[2]).middlewares.iter().map(kind)).join(" "), expected, "{path}");
+    }
+}

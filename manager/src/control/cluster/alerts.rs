@@ -17,7 +17,7 @@ use rswarm_types::task_state::TaskState;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
-use crate::alerts::{Failure, Look, Message, Retries, Watch, Webhook, delivered, is_allowed};
+use crate::alerts::{Failure, Look, Message, Retries, Watch, Webhook, are_held, delivered, is_allowed};
 use crate::consensus::ProposeError;
 use crate::consensus::machine::Snapshot;
 use crate::control::ControlService;
@@ -113,7 +113,8 @@ impl ControlService {
         loop {
             tokio::time::sleep(in_step(period)).await;
             let spec = consensus.peek(|at| at.state.cluster().map(|cluster| cluster.spec.notify.clone()));
-            let Some(spec) = spec.filter(|spec| !spec.secret.is_empty()) else {
+            let is_on = |spec: &NotifySpec| !spec.secret.is_empty() && !consensus.peek(|at| are_held(&at.state));
+            let Some(spec) = spec.filter(is_on) else {
                 (term, alone, own, period) = (None, Notifier::default(), Alerts::default(), LOOK_PERIOD);
                 continue;
             };

@@ -28,7 +28,7 @@ use crate::{alerts, troubles, volumes};
 /// Maximum number of messages that wait for the client.
 const QUEUE_LENGTH: usize = 64;
 /// Maximum number of nodes that probe each other. Larger clusters are divided into groups.
-const GROUP_NODES_MAX: usize = 65;
+pub(super) const GROUP_NODES_MAX: usize = 65;
 /// Number of groups that are examined at the same time. Each of their nodes connects to every manager.
 const GROUPS_AT_ONCE: usize = 8;
 /// Maximum number of nodes that a check of only the links examines.
@@ -45,7 +45,7 @@ type Reports = mpsc::Sender<Result<pb::DiagnoseProgress, Status>>;
 
 /// The part of a node that an examination reads.
 #[derive(Clone, Copy, PartialEq)]
-enum Depth {
+pub(super) enum Depth {
     Links,
     Everything,
 }
@@ -257,7 +257,7 @@ impl ControlService {
         (self.examine_nodes(&snapshot.state, &ready, Depth::Everything, out).await, probe_domains(&snapshot).await)
     }
 
-    async fn examine_nodes(
+    pub(super) async fn examine_nodes(
         &self,
         state: &State,
         nodes: &[&Node],

@@ -3,6 +3,7 @@
 pub(super) mod alerts;
 pub(super) mod autolock;
 pub(super) mod doctor;
+mod encryption;
 pub(super) mod nodes;
 pub(super) mod sites;
 pub(super) mod upkeep;

@@ -115,13 +115,28 @@ impl Draft {
                 cluster.open_names = open_names.to_vec();
             }
             let gets_records = (cluster.feature_level + 1..=level).contains(&level::RECORD_LEVEL);
+            let gets_safe_defaults = (cluster.feature_level + 1..=level).contains(&level::SAFE_DEFAULTS_LEVEL);
+            if gets_safe_defaults && !cluster.spec.traffic.encrypts_public && !self.has_chosen_encryption() {
+                cluster.spec.traffic.awaits_tunnels = true;
+                self.touch(&mut cluster.meta);
+            }
             cluster.feature_level = level;
             self.put_cluster(cluster);
             if gets_records {
                 self.write_first_records();
             }
+            if gets_safe_defaults {
+                self.note_first_admin_lists();
+            }
         }
         Ok(Answer::Done)
+    }
+
+    /// Returns whether an admin has switched the encryption between public addresses. Before level 8, only the audit log
+    /// tells that from the default of an older release.
+    fn has_chosen_encryption(&self) -> bool {
+        let mut changes = self.state.audit_log().flat_map(|entry| &entry.changes);
+        changes.any(|change| change.field == "Encryption between public addresses")
     }
 
     pub(super) fn rotate_tokens(

@@ -35,6 +35,7 @@ mod stack_record;
 mod stack_rollback;
 mod tag_records;
 mod task;
+mod traefik_guards;
 mod volume;
 
 use std::collections::BTreeSet;
@@ -172,10 +173,14 @@ impl State {
         let mut result = draft.run(&command.body);
         if result.is_ok() {
             let rights = draft.token.and_then(|token| self.rights_of(self.token(token)?, command.wall));
-            if rights.is_some_and(|rights| !rights.is_admin()) {
+            let is_of_deployer = rights.is_some_and(|rights| !rights.is_admin());
+            if is_of_deployer {
                 draft.note_deployers_change(self);
             }
             draft.refresh_stacks();
+            if author.is_some() && !is_of_deployer {
+                draft.note_admin_lists(self);
+            }
             draft.open_save_points(self, &command.body);
             draft.refresh_stacks();
         }

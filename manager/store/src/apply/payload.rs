@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, Fate, NewPayload, StackOutcome};
 use rswarm_types::conflict::NameInUse;
-use rswarm_types::level::{KEPT_PAYLOADS_LEVEL, ROLLBACK_LEVEL};
+use rswarm_types::level::{KEPT_PAYLOADS_LEVEL, ROLLBACK_LEVEL, SAFE_DEFAULTS_LEVEL};
 use rswarm_types::limits::{PAYLOAD_VERSIONS_KEPT, PAYLOAD_VERSIONS_MAX};
 use rswarm_types::message::USED_BY;
 use rswarm_types::payload::{Content, Payload, PayloadKind, Version};
@@ -88,7 +88,33 @@ fn replaced_deploy(payload: &Payload, content: &Content, is_deploy: bool) -> Str
     }
 }
 
+/// Returns the number of the last version that no deploy has brought, also if it is from before level 8.
+fn updated_by_hand(payload: &Payload) -> Option<u64> {
+    payload.updated_by_hand.or((!payload.replaced_deploy.is_empty()).then(|| payload.latest()))
+}
+
 impl Draft {
+    /// Gives a spec that a stack's rollback restores the later versions of its secrets, unless the stack's deploys have
+    /// brought them. An update by hand may have replaced a leaked password.
+    pub(super) fn with_rotated_secrets(&self, stack: &str, spec: &Arc<ServiceSpec>) -> Arc<ServiceSpec> {
+        let rotated = |file: &FileRef| {
+            let follows = file.kind == PayloadKind::Secret && file.on_update != OnUpdate::Keep;
+            let payload =
+                self.state.payload(file.id).filter(|_| follows && self.state.level() >= SAFE_DEFAULTS_LEVEL)?;
+            let is_own = payload.spec.labels.get(STACK_LABEL).is_some_and(|owner| owner == stack);
+            let oldest = if is_own { updated_by_hand(payload)? } else { payload.latest() };
+            let mut kept = payload.versions.iter().map(|version| version.number);
+            kept.find(|number| *number >= oldest).filter(|_| oldest > file.version)
+        };
+        let mut restored = Arc::clone(spec);
+        for (at, version) in
+            spec.task.container.files.iter().enumerate().filter_map(|(at, file)| Some((at, rotated(file)?)))
+        {
+            Arc::make_mut(&mut restored).task.container.files[at].version = version;
+        }
+        restored
+    }
+
     pub(super) fn create_payload(&mut self, new: &NewPayload) -> Result<Answer, Refusal> {
         let (kind, name) = (new.spec.kind, &new.spec.name);
         if let Some(other) = self.state.indexes.payload_names.get(&(kind, name.clone())) {
@@ -101,7 +127,14 @@ impl Draft {
         let version = Version { number: 1, content: new.content.clone(), made_at: self.wall };
         let spec = new.spec.clone();
         let (meta, versions) = (self.made(), vec![version]);
-        self.put_payload(Payload { id: new.id, meta, spec, versions, replaced_deploy: String::new() });
+        self.put_payload(Payload {
+            id: new.id,
+            meta,
+            spec,
+            versions,
+            replaced_deploy: String::new(),
+            updated_by_hand: None,
+        });
         Ok(Answer::Payload { id: new.id, latest: 1 })
     }
 
@@ -138,6 +171,10 @@ impl Draft {
         let new = content.filter(is_news).cloned();
         if new.is_none() && replaced.is_none() && payload.spec.labels == *labels {
             return Ok(None);
+        }
+        if self.state.level() >= SAFE_DEFAULTS_LEVEL {
+            let new_by_hand = (new.is_some() && !is_deploy).then_some(latest + 1);
+            payload.updated_by_hand = new_by_hand.or_else(|| updated_by_hand(&payload));
         }
         if let Some(replaced) = replaced {
             payload.replaced_deploy = replaced;

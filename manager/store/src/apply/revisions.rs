@@ -195,6 +195,11 @@ impl Draft {
         let Some(status) = status.filter(|_| service.meta.version == version) else { return };
         let before = self.state.clone();
         let outcome = match last_good(&service) {
+            Some(spec)
+                if makes_same_tasks(&self.with_present_limits(Arc::clone(&spec), &service.spec), &service.spec) =>
+            {
+                Err(Refusal::Conflict(format!("it {}", super::service::ONLY_WIDENS)))
+            }
             Some(spec) => {
                 self.change_service(id, &spec, None, Some(Rollback::Automatic(&format!("{ROLLED_BACK} {reason}"))))
             }

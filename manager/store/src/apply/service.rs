@@ -9,7 +9,7 @@ use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::level::TEAMS_LEVEL;
-use rswarm_types::level::{ROLLBACK_LEVEL, SLEEP_LEVEL};
+use rswarm_types::level::{ROLLBACK_LEVEL, SAFE_DEFAULTS_LEVEL, SLEEP_LEVEL};
 use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::message::UpdateResult;
 use rswarm_types::network::bridge_name;
@@ -23,6 +23,9 @@ use rswarm_types::{Refusal, ServiceId, TimestampMs};
 
 use super::replica_addresses::keeps_addresses;
 use super::{Draft, check_version, revisions};
+
+/// The reason for refusing a rollback that has nothing else to undo.
+pub(super) const ONLY_WIDENS: &str = "would only admit more clients to its ports or domains";
 
 /// The spec that an update requests.
 pub(super) enum Wanted<'a> {
@@ -156,7 +159,21 @@ impl Draft {
                 // Clients send the login for the image that they know, which is the current one.
                 let (of_current, auth) = if self.state.level() >= TEAMS_LEVEL { (auth, None) } else { (None, auth) };
                 self.set_login(id, of_current, &service.spec)?;
-                self.change_or_resume(id, &spec, auth, Some(Rollback::Requested("manually requested rollback")))?
+                let before = self.state.clone();
+                let is_changed =
+                    self.change_or_resume(id, &spec, auth, Some(Rollback::Requested("manually requested rollback")))?;
+                self.keep_closed(&before);
+                let reach = |spec: &'_ ServiceSpec| (spec.endpoint.clone(), spec.labels.clone());
+                if self.state.level() >= SAFE_DEFAULTS_LEVEL
+                    && reach(&spec) != reach(&service.spec)
+                    && self.service(id)?.spec == service.spec
+                {
+                    return Err(Refusal::Conflict(format!(
+                        "the rollback of service \"{}\" {ONLY_WIDENS}\n       to do that, use rswarm service update",
+                        spec.name
+                    )));
+                }
+                is_changed
             }
         };
         if !is_changed && self.state.level() >= 2 {
@@ -244,7 +261,10 @@ impl Draft {
         let mut service = self.service(id)?;
         let spec = with_uname(self.state.settled(&self.resolved(spec)?), service.spec.shows_uname);
         let spec = with_number(spec, Some(&service.spec));
-        let spec = if rollback.is_some() { self.with_restored_files(spec) } else { spec };
+        let spec = match rollback {
+            Some(_) => self.with_present_limits(self.with_restored_files(spec), &service.spec),
+            None => spec,
+        };
         if service.spec.is_one_off() != spec.is_one_off() {
             return Err(Refusal::Conflict(format!(
                 "only the command run makes or changes one-off jobs: {}",

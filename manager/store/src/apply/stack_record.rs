@@ -399,6 +399,7 @@ impl Draft {
             || !stack.folders.is_empty()
             || !stack.port_sites.is_empty()
             || !stack.left_ports.is_empty()
+            || !stack.admin_lists.is_empty()
             || stack.removed.iter().any(|group| self.state.backup_target(&group.target).is_some())
             || !stack.copied_volumes.is_empty()
             || self.state.keeps_history(&stack.name)

@@ -40,7 +40,9 @@ impl Draft {
         let is_rejection = *to == 0 && self.state.deploys_of(name).pop().is_some_and(is_open);
         let target = if is_rejection { self.with_later_changes(target) } else { Deploy::clone(target) };
         let reason = format!("rollback of the stack to deploy {}", target.number);
+        let present = self.state.clone();
         let outcomes = self.restore_entry(&target, Rollback::Requested(&reason))?;
+        self.keep_closed(&present);
         for spec in target.specs() {
             self.accept_data(&spec.name, accept_data, false);
             self.follow_rollback(&spec.name);
@@ -125,13 +127,21 @@ impl Draft {
         let networks = self.restored_networks(target, &mut change)?;
         let (present, mut outcomes) = (self.services_of_stack(&target.stack), Vec::new());
         for DeployedService { spec, auth } in &target.services {
-            self.check_files(target, spec)?;
-            self.check_restored_folders(spec)?;
-            let mut spec = Arc::clone(spec);
+            let mut spec = self.with_rotated_secrets(&target.stack, spec);
+            self.check_files(target, &spec)?;
+            self.check_restored_folders(&spec)?;
             if spec.task.networks.iter().any(|one| networks.contains_key(&one.target)) {
                 for one in &mut Arc::make_mut(&mut spec).task.networks {
                     one.target = networks.get(&one.target).unwrap_or(&one.target).clone();
                 }
+            }
+            // Its ports may have belonged to another service since.
+            for other in present
+                .iter()
+                .filter(|other| other.spec.name != spec.name && !other.spec.is_one_off())
+                .collect::<Vec<_>>()
+            {
+                spec = self.with_present_addresses(spec, &other.spec);
             }
             let existing: Option<&Service> = present.iter().find(|service| service.spec.name == spec.name);
             // As in a deploy, this counter stays. A change would restart the tasks, or run a job.

@@ -11,7 +11,7 @@ unit_enums! {
 records! {
     PayloadSpec { kind, name, labels }
     Version { number, content, made_at }
-    Payload { id, meta, spec, versions, replaced_deploy }
+    Payload { id, meta, spec, versions, replaced_deploy; updated_by_hand }
 }
 
 impl Canonical for Content {

@@ -65,7 +65,8 @@ records! {
     PortAccess { allow, sites }
     PortRule { port, clients }
     rswarm_types::spec::port_access::LeftAccess { service, domains, endpoint }
-    TrafficSpec { port_allow, encrypts_public }
+    rswarm_types::spec::port_access::AdminList { place, clients }
+    TrafficSpec { port_allow, encrypts_public;; awaits_tunnels }
     Dependency { service, condition }
     Schedule { cron, time_zone, overlap }
     ScheduledMin { cron, min }

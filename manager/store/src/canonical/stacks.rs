@@ -19,7 +19,7 @@ records! {
     StackRecord {
         name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;
         round_asked, operation; stays_together, is_changed_by_deployer;
-        port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files, left_out
+        port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files, left_out, admin_lists
     }
     SourceFile { kind, name, id, version, node, path }
     RemovedGroup { volumes, target, repositories, node, writers }

@@ -102,7 +102,7 @@ records! {
     StandbySettings { copies, every, constraints }
     FailoverSettings { max_loss }
 
-    BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster;; is_default, is_claimed }
+    BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster;; is_default, is_claimed, holds_alerts }
     BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage; shared_on; repeats, keeps_failing; restless, folders, pinned }
     Damage { target, message }
     BackupRun { entry, since, target, node, maintains, progress;; is_save_point, is_whole; round, items }

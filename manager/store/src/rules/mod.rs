@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use rswarm_types::access::Holder;
 use rswarm_types::access::allowance::Allowed;
 use rswarm_types::access::confine;
+use rswarm_types::access::fields::joined;
 use rswarm_types::access::{AccessChange, AccessRole, Rights};
 use rswarm_types::command::{Body, StackChange};
 use rswarm_types::level::TEAMS_LEVEL;
@@ -21,6 +22,7 @@ use rswarm_types::spec::{Role, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenId, validate};
 
+use crate::admin_lists::Places;
 use crate::state::State;
 pub use changes::{allows_copies, fits_only_managers, has_image, needs_workers};
 pub use generated::keep_capabilities;
@@ -238,6 +240,12 @@ impl Deployer<'_> {
         check_unlocked(self.before, stack)?;
         let mut findings = Findings::new(self.after, stack);
         look(&mut findings);
+        if let Some(lists) = self.before.stack(stack).map(|own| &own.admin_lists).filter(|lists| !lists.is_empty()) {
+            for (place, list) in Places::of(self.before, stack).widened(&Places::of(self.after, stack), lists) {
+                let problem = format!("an admin has limited it to {}", joined(list));
+                findings.refuse(&place, &problem, "keep that list, or ask an admin to widen it");
+            }
+        }
         denied(&format!("deployers of stack \"{stack}\" may not use these settings"), findings.lines)
     }
 

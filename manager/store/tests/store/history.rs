@@ -227,7 +227,7 @@ fn ten_deploys_keep_their_secrets_and_never_block_a_new_version() {
         cell.service(10 + u128::from(number), user);
         let (version, content) =
             (cell.state.payload(KEY).unwrap().meta.version, Content { bytes: [number].into(), is_template: false });
-        cell.run(Body::UpdatePayload { id: KEY, version, labels: labels(), content: Some(content), is_deploy: false })
+        cell.run(Body::UpdatePayload { id: KEY, version, labels: labels(), content: Some(content), is_deploy: true })
             .unwrap();
     }
     assert_eq!(versions(&cell).len(), PAYLOAD_VERSIONS_KEPT);
@@ -578,4 +578,46 @@ fn an_automatic_update_ends_only_the_warning_about_an_automatic_one() {
     assert_eq!(undone(&cell), Some(4));
     find_image(&mut cell, 'c');
     assert_eq!(undone(&cell), None);
+}
+
+#[test]
+fn a_rollback_undoes_the_secrets_of_deploys_but_no_update_by_hand() {
+    let mut cell = Cell::new();
+    let in_use = |cell: &Cell| named(cell, "web").spec.task.container.files[0].version;
+    deploy_secret(&mut cell, "leaked");
+    let content = Some(Content { bytes: b"fresh".as_slice().into(), is_template: false });
+    let version = cell.state.payload(KEY).unwrap().meta.version;
+    cell.run(Body::UpdatePayload { id: KEY, version, labels: labels(), content, is_deploy: false }).unwrap();
+    // The file follows the update, and then gets another password.
+    deploy_secret(&mut cell, "fresh");
+    deploy_secret(&mut cell, "wrong");
+    assert_eq!(in_use(&cell), 3);
+    roll_back(&mut cell, 1).unwrap();
+    assert_eq!(in_use(&cell), 2);
+}
+
+#[test]
+fn no_rollback_admits_more_clients() {
+    let version = |name: &str, publish: &str, list: &str, domain: &str| {
+        let mut spec = service(name, if list.is_empty() { "db:1" } else { "db:2" });
+        spec.endpoint.ports = rswarm_types::parse::parse_publish(publish).unwrap();
+        spec.endpoint.access.add(rswarm_types::spec::port_access::parse_port_allow(list).unwrap_or_default());
+        rswarm_types::edge::domain::add(&mut spec.labels, domain);
+        spec
+    };
+    let closed = |name| version(name, "0.0.0.0:5432:80", "5432=1.0.0.1", "a.org,allow=1.0.0.1");
+    for (later_name, is_of_stack) in [("web", true), ("web", false), ("renamed", true)] {
+        let mut cell = Cell::new();
+        deploy_with(&mut cell, vec![version("web", "5432:80", "", "a.org,allow=1.0.0.0/8")], |_| {});
+        deploy_with(&mut cell, vec![closed(later_name)], |_| {});
+        let id = named(&cell, later_name).id;
+        if is_of_stack { roll_back(&mut cell, 1) } else { cell.rollback(id) }.unwrap();
+        let (restored, expected) = (named(&cell, "web"), closed("web"));
+        assert_eq!((image(&cell).as_str(), &restored.spec.labels), ("db:1", &expected.labels));
+        assert_eq!(restored.spec.endpoint, expected.endpoint, "{later_name}");
+    }
+    let mut cell = Cell::new();
+    let web = cell.service(50, ServiceSpec { task: closed("web").task, ..version("web", "5432:80", "", "a.org") });
+    cell.update(web, |spec| *spec = closed("web")).unwrap();
+    assert!(cell.rollback(web).unwrap_err().to_string().contains("would only admit more clients"));
 }

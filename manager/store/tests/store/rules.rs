@@ -660,3 +660,34 @@ fn a_deployer_leaves_only_the_volumes_of_its_own_services_out_of_backups() {
     assert!(cell.state.is_left_out("shop_cache"));
     assert!(!cell.state.is_left_out("bank_rows"));
 }
+
+#[test]
+fn only_an_admin_widens_a_list_that_an_admin_has_set() {
+    let mut cell = cluster();
+    allow(&mut cell, "port", "5432-5433");
+    allow(&mut cell, "domain", "a.org");
+    let version = |published: u16, list: &str, domains: &str| {
+        deploy(stack(web(|spec| {
+            spec.endpoint.ports = vec![port(80, published)];
+            spec.endpoint.access.add(rswarm_types::spec::port_access::parse_port_allow(list).unwrap_or_default());
+            domains.split_whitespace().for_each(|text| domain::add(&mut spec.labels, text));
+        })))
+    };
+    let by_admin = |cell: &mut Cell, body| {
+        let author = Some(Arc::new(Author { name: "root".into(), ..Author::default() }));
+        cell.run_command(&rswarm_types::command::Command { author, ..cell.command(body) }, [0; 32]).unwrap();
+    };
+    passes(&mut cell, version(5432, "1.0.0.1", "a.org,allow=1.0.0.1"));
+    passes(&mut cell, version(5432, "any", "a.org"));
+    let (list, closed) = ("1.0.0.0/24", "a.org,allow=1.0.0.0/24");
+    by_admin(&mut cell, version(5432, list, closed));
+    denied(&mut cell, version(5432, "any", closed), "port 5432: an admin has limited it to 1.0.0.0/24");
+    denied(&mut cell, version(5433, "", closed), "target port 80 of service shop_web");
+    denied(&mut cell, version(5432, list, &format!("{closed} a.org/open")), "a.org/open: an admin");
+    passes(&mut cell, version(5432, list, &format!("{closed} a.org/login,rate=5")));
+    passes(&mut cell, version(5432, "1.0.0.1", ""));
+    denied(&mut cell, version(5432, list, "a.org"), "a.org: an admin");
+    passes(&mut cell, version(5432, list, closed));
+    by_admin(&mut cell, version(5432, "", "a.org"));
+    passes(&mut cell, version(5433, "any", "a.org a.org/open"));
+}

@@ -368,7 +368,7 @@ fn ports(given: PortMap) -> Read<Vec<PortConfig>> {
         let bindings = bindings.filter(|all| !all.is_empty()).unwrap_or_else(|| vec![PortBinding::default()]);
         for binding in bindings {
             let (published, range) = host_port(&binding.host_port.unwrap_or_default())?;
-            let address = binding.host_ip.filter(|text| !matches!(text.as_str(), "" | "0.0.0.0" | "::"));
+            let address = binding.host_ip.filter(|text| !text.is_empty());
             let address = address.map(|text| parsed("HostIp", &text)).transpose()?;
             let port = PortConfig { published, address, range, ..port };
             // Some clients send a binding for all IPv4 addresses and one for all IPv6 addresses, which are the same
@@ -414,6 +414,7 @@ mod tests {
         for (bindings, expected) in [
             (json!([{ "HostPort": "8080" }]), "8080:80/tcp"),
             (json!([{ "HostPort": "8000-8010" }]), "8000-8010:80/tcp"),
+            (json!([{ "HostPort": "8000", "HostIp": "0.0.0.0" }]), "0.0.0.0:8000:80/tcp"),
             (json!([{ "HostPort": "8000-8000", "HostIp": "127.0.0.1" }]), "127.0.0.1:8000:80/tcp"),
             (json!([{ "HostPort": "" }]), "80/tcp"),
             (json!([]), "80/tcp"),

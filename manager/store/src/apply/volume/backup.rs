@@ -44,7 +44,13 @@ impl Draft {
         {
             self.put_target(BackupTarget { is_default: false, ..BackupTarget::clone(&former) });
         }
-        self.put_target(BackupTarget { cluster, ..target.clone() });
+        let holds_alerts = self.state.backup_target(&target.name).is_some_and(|known| known.holds_alerts);
+        self.put_target(BackupTarget { cluster, holds_alerts, ..target.clone() });
+        if holds_alerts && !target.is_paused {
+            for restored in self.state.backup_targets().cloned().collect::<Vec<_>>() {
+                self.put_target(BackupTarget { holds_alerts: false, ..BackupTarget::clone(&restored) });
+            }
+        }
         Ok(())
     }
 
