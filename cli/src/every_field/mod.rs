@@ -55,8 +55,10 @@ fn a_piped_diff_shows_every_field_beside_another_change() {
 fn the_audit_log_names_every_field_once() {
     check(&["Placement.platforms"], |Change { before, after, .. }| {
         let of_level = |level| rswarm_types::access::changes::of_service([before, after], "", &str::to_owned, level);
-        let (old, new) = (of_level(6), of_level(FEATURE_LEVEL));
-        !new.is_empty() && (old.is_empty() || old == new)
+        let names = |level| Vec::from_iter(of_level(level).into_iter().map(|change| change.field));
+        let (old, new) = (of_level(6), of_level(7));
+        // Level 8 has the same fields, without the values of labels.
+        !names(FEATURE_LEVEL).is_empty() && (old.is_empty() || old == new && names(7) == names(FEATURE_LEVEL))
     });
 }
 
@@ -94,8 +96,7 @@ fn a_file_that_is_written_from_specs_has_every_field() {
     let exceptions = [
         "ServiceSpec.one_off", "ComposeService.key", "ComposeService.container_name", "ComposeService.restarts_with",
         "ComposeService.exposed", "TaskSpec.force_update", "Resources.limit_swap", "Resources.swappiness", "Placement.platforms",
-        "ContainerSpec.host", "Privileges.no_new_privileges", "Privileges.seccomp_unconfined",
-        "Privileges.selinux_disabled", "Privileges.apparmor", "VolumeOptions.driver", "VolumeOptions.options",
+        "ContainerSpec.host", "Privileges.selinux_disabled", "VolumeOptions.driver", "VolumeOptions.options",
         "FileRef.version", "FileRef.original",
     ];
     check(&exceptions, |change| file(&change.before) != file(&change.after));

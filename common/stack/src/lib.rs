@@ -40,7 +40,7 @@ pub use convert::build::{Build, SERVICE_CONTEXT};
 pub use interpolate::UsedVariable;
 pub use outline::{Outline, OutlinedService, OutlinedVolume, outline};
 pub use rswarm_types::spec::IMAGE_LABEL;
-pub use text::{NotText, decode};
+pub use text::{NotText, decode, decode_lossy};
 pub use yaml::FILE_BYTES_MAX;
 
 use report::Report;

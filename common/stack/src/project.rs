@@ -34,12 +34,15 @@ pub struct Project {
     for_payloads: Env,
     /// The keys of the services that the command needs; `None` = all.
     needed: Option<BTreeSet<String>>,
+    /// See [`Context::build_secrets`].
+    build_secrets: BTreeSet<String>,
 }
 
 impl Project {
     /// Returns the data that the conversion needs in addition to the tree.
     pub fn context<'a>(&'a self, input: &Input<'a>) -> Context<'a> {
         Context {
+            build_secrets: &self.build_secrets,
             name: input.name,
             compose: input.compose,
             folder: &self.folder,
@@ -83,7 +86,8 @@ pub fn load(input: &Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -
     merge::settle(&mut tree);
     let services = tree.get("services").filter(|_| input.compose.is_some() && !input.selected.is_empty());
     let needed = services.map(|services| crate::selection::needed(services, input.selected));
-    Some(Project { tree, env, folder, for_payloads: loader.for_payloads, needed })
+    let build_secrets = crate::selection::build_secrets(&tree);
+    Some(Project { tree, env, folder, for_payloads: loader.for_payloads, needed, build_secrets })
 }
 
 /// Returns the caller's variables, and those of `--env-file`, or of `.env` if it exists.

@@ -14,7 +14,7 @@ use rswarm_types::validate::Violation;
 
 use crate::budget::Budget;
 use crate::keys;
-use crate::scalar::number_text;
+use crate::scalar::{lacks_leading_zero, number_text};
 use crate::text::decode;
 use crate::tree::{Entry, Node, Position, Value};
 use crate::{Location, Reader, Stack, StackError};
@@ -482,17 +482,23 @@ impl<'a> Report<'a> {
         u64::try_from(number).ok()
     }
 
-    /// Returns a file mode. Its digits are always octal: `1777`, `01777`, `0o1777`, `"1777"`.
+    /// Returns a file mode. A number has its value in YAML, as in Docker: 256 is 0400. The digits of a text are octal.
     pub fn mode(&mut self, path: &str, node: &Node) -> Option<u32> {
-        let text = match &node.value {
-            Value::Number(text) | Value::Text(text) => text.as_str(),
-            _ => node.kind(),
+        let (text, mode) = match &node.value {
+            Value::Number(text) if lacks_leading_zero(text) => {
+                self.error(
+                    node.place,
+                    format!("{path} is {text}, which is a decimal number; add the leading 0: 0{text}"),
+                );
+                return None;
+            }
+            Value::Number(text) => (text.as_str(), number_text(text).and_then(|decimal| decimal.parse().ok())),
+            Value::Text(text) => (text.as_str(), u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8).ok()),
+            _ => (node.kind(), None),
         };
-        let digits = text.strip_prefix("0o").unwrap_or(text);
-        let is_octal = !digits.is_empty() && digits.bytes().all(|b| (b'0'..b'8').contains(&b));
-        let mode = u32::from_str_radix(digits, 8).ok().filter(|mode| is_octal && *mode <= 0o7777);
+        let mode = mode.filter(|mode| *mode <= 0o7777);
         if mode.is_none() && node.value != Value::Broken {
-            self.error(node.place, format!("{path} is \"{text}\"; expected an octal mode such as 0755 or 1777"));
+            self.error(node.place, format!("{path} is \"{text}\"; expected an octal mode such as 0755 or 01777"));
         }
         mode
     }

@@ -34,6 +34,16 @@ pub fn number_text(text: &str) -> Option<String> {
     is_float(&digits).then(|| digits.parse::<f64>().ok()).flatten().map(|number| format!("{sign}{}", go_float(number)))
 }
 
+/// Returns whether a decimal number has the digits of a usual file mode: the owner can read, the group can do no more
+/// than the owner, and others no more than the group. 511 is an exception, because Docker prints 0777 that way.
+pub fn lacks_leading_zero(number: &str) -> bool {
+    let Ok(digits @ 0o400..=0o7777) = u32::from_str_radix(number, 8) else { return false };
+    let [owner, group, others] = [6, 3, 0].map(|shift| (digits >> shift) & 7);
+    let is_usual = owner >= 4 && group & !owner == 0 && others & !group == 0 && digits != 0o511;
+    // As decimal numbers, 600 to 777 would all be sticky.
+    !number.starts_with('0') && (is_usual || (0o600..=0o777).contains(&digits))
+}
+
 /// Parses an integer in the formats that Go's `ParseInt` accepts with base 0.
 fn integer(digits: &str) -> Option<u64> {
     let radix = |prefix: &str, radix| {

@@ -34,6 +34,22 @@ pub fn mentions(service: &Node, settings: &[&str], key: &str) -> bool {
     settings.iter().filter_map(|setting| service.get(setting)).flat_map(words).any(has_key)
 }
 
+/// Returns the keys of the secrets that only builds use. Services of all profiles count.
+pub fn build_secrets(tree: &Node) -> BTreeSet<String> {
+    let services = || tree.get("services").map_or(&[][..], Node::entries).iter().map(|service| &service.value);
+    let of_builds = services().filter_map(|service| service.get("build")?.get("secrets")).flat_map(Node::items);
+    let keys = of_builds.filter_map(|item| item.get("source").unwrap_or(item).scalar());
+    let is_mounted = |service: &Node, key: &str| {
+        let items = service.get("secrets").map_or(&[][..], Node::items);
+        items.iter().any(|item| item.get("source").unwrap_or(item).scalar() == Some(key))
+    };
+    // A domain names secrets for its certificate and its logins.
+    let is_of_domain = |service: &Node, key| service.get("x-rswarm").is_some_and(|own| mentions(own, &["domain"], key));
+    keys.filter(|key| !services().any(|own| is_mounted(own, key) || is_of_domain(own, key)))
+        .map(str::to_owned)
+        .collect()
+}
+
 /// Returns the keys of a mapping, and all scalars in a node.
 fn words(node: &Node) -> Vec<&str> {
     node.entries().iter().map(|entry| entry.key.as_str()).chain(node.texts()).collect()

@@ -7,6 +7,8 @@ use std::fmt;
 pub const SOURCE_BYTES_MAX: usize = 256 << 10;
 /// Start of the text that stands for a hidden value. The keys of its secrets and `)` follow.
 pub const HIDDEN: &str = "rswarm-hidden(";
+/// From this length on, a secret is hidden wherever a text repeats it. Shorter ones may be parts of common words.
+pub const RARE_BYTES_MIN: usize = 12;
 
 /// A compose project. In the history, [`HIDDEN`] replaces the content of its secrets.
 #[derive(Clone, Default, PartialEq, Eq)]

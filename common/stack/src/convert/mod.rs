@@ -45,6 +45,8 @@ pub struct Context<'a> {
     pub for_payloads: &'a BTreeMap<String, String>,
     /// The keys of the services that the command needs; `None` = all.
     pub needed: Option<&'a BTreeSet<String>>,
+    /// The keys of the secrets that only builds use.
+    pub build_secrets: &'a BTreeSet<String>,
 }
 
 impl Context<'_> {
@@ -113,7 +115,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     }
     let mut networks = networks::declared(context, tree, report);
     let volumes = volumes::declared(context, tree.get("volumes"), report);
-    let (mut payloads, names) = payloads::declared(context, tree, report);
+    let (mut payloads, mut names) = payloads::declared(context, tree, report);
     let (mut services, mut builds, mut pulls) = (Vec::new(), Vec::new(), BTreeMap::new());
     if let Some(node) = tree.get("services") {
         let surroundings = build::Surroundings { services: node, payloads: &payloads, names: &names };
@@ -135,6 +137,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     } else {
         report.error(tree.place, "no services; expected a mapping of services at the top level");
     }
+    payloads::leave_out_build_secrets(context, &mut payloads, &mut names);
     let backup = volume_settings::stack_backup(tree, report);
     let without_backup = volume_settings::without_backup(tree, &volumes, &services);
     let unused_volumes = volumes::unused(&volumes, &services);

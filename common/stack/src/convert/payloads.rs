@@ -24,22 +24,6 @@ const REFERENCE_KEYS: [&str; 5] = ["gid", "mode", "source", "target", "uid"];
 /// Names of secrets and configs in the cluster, by kind and by their name in the file.
 pub type Names = BTreeMap<(PayloadKind, String), String>;
 
-/// Reads the mode of a secret or config. Docker reads a plain number as decimal, and prints modes that way, but earlier
-/// releases have read its digits as octal.
-fn mode(path: &str, node: &Node, report: &mut Report<'_>) -> Option<u32> {
-    let Value::Number(text) = &node.value else { return report.mode(path, node) };
-    let decimal = text.parse::<u32>().ok().filter(|mode| !text.starts_with('0') && (8..=0o777).contains(mode));
-    match decimal {
-        Some(mode) if text.contains(['8', '9']) => return Some(mode),
-        Some(mode) => report.warn_at(
-            node.place,
-            &format!("{path} is read as 0{text}, but Docker reads it as {mode:04o}; write the one that you mean"),
-        ),
-        None => {}
-    }
-    report.mode(path, node)
-}
-
 /// Returns the top-level key for a kind.
 fn section(kind: PayloadKind) -> &'static str {
     match kind {
@@ -72,6 +56,15 @@ pub fn declared(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> 
         }
     }
     (made, names)
+}
+
+/// Removes the secrets that only builds use, so that the cluster never gets them.
+pub fn leave_out_build_secrets(context: &Context<'_>, made: &mut Vec<NewPayload>, names: &mut Names) {
+    for key in context.build_secrets {
+        let Some(name) = names.remove(&(PayloadKind::Secret, key.clone())) else { continue };
+        let has_other_key = names.iter().any(|((kind, _), other)| *kind == PayloadKind::Secret && *other == name);
+        made.retain(|new| has_other_key || (new.spec.kind, &new.spec.name) != (PayloadKind::Secret, &name));
+    }
 }
 
 /// Returns the files from which the stack's home can read secrets and configs while it has no managers.
@@ -201,7 +194,7 @@ fn file(path: &str, kind: PayloadKind, item: &Node, names: &Names, report: &mut 
             "target" => file.target = report.text(&path, value).filter(|t| !t.is_empty()).unwrap_or(file.target),
             "uid" => file.uid = number(report).unwrap_or_default(),
             "gid" => file.gid = number(report).unwrap_or_default(),
-            "mode" => file.mode = mode(&path, value, report).unwrap_or(file.mode),
+            "mode" => file.mode = report.mode(&path, value).unwrap_or(file.mode),
             super::EXTENSION => {
                 for Entry { key, value, .. } in report.map(&path, value, &["on_update"]) {
                     on_update = report.choice(&format!("{path}.{key}"), value).unwrap_or_default();

@@ -67,7 +67,7 @@ pub fn service(
     let TaskSpec { container: target, log_driver, .. } = &mut spec.task;
     for entry in report.any_map(&path, &entry.value) {
         let path = format!("{path}.{}", entry.key);
-        if !(is_compose && compose::keys::check(&path, entry, report)) {
+        if !(is_compose && compose::keys::check(&path, entry, report) || compose::keys::is_restriction(entry)) {
             check_key(&path, entry, report);
         }
         if entry.value.value == Value::Null {
@@ -92,7 +92,7 @@ pub fn service(
     target.env = environment::environment(context, entry, &mut origins, report);
     target.mounts = mounts(context, entry, volumes, &mut origins, report);
     target.files = payloads::files(entry, payloads, report);
-    if !is_compose || compose::keys::network_mode(entry).is_none() {
+    if compose::keys::network_mode(entry).is_none_or(|mode| !is_compose && mode.scalar() != Some("none")) {
         spec.task.networks = networks.of_service(entry, report);
     }
 
@@ -122,8 +122,9 @@ pub fn service(
         // Other services use the name within the stack.
         spec.make_stateful(&entry.key);
     }
-    if let Some(compose) = context.compose {
-        compose::keys::apply(context, compose, entry, &mut spec, report);
+    match context.compose {
+        Some(compose) => compose::keys::apply(context, compose, entry, &mut spec, report),
+        None => compose::keys::apply_restrictions(context, entry, &mut spec, report),
     }
     judge(&path, entry, &spec, &origins, report);
     Some(spec)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_types::payload::PayloadKind;
-use rswarm_types::source::{HIDDEN, StackSource, hidden};
+use rswarm_types::source::{HIDDEN, RARE_BYTES_MIN, StackSource, hidden};
 
 use super::edit::{document, names_below, names_in, replace_scalar, replace_statement};
 use crate::project::Project;
@@ -12,8 +12,6 @@ use crate::{Input, Stack, decode, dotenv};
 
 /// The file of a config is kept up to this size, in bytes. The config itself has the content anyway.
 const CONFIG_BYTES_MAX: usize = 32 << 10;
-/// From this length on, a secret is also removed where the files merely repeat it. Shorter ones may be common words.
-const RARE_BYTES_MIN: usize = 12;
 
 /// The keys of the secrets that each file or variable supplies.
 type Supplies = BTreeMap<String, Vec<String>>;
@@ -143,12 +141,10 @@ fn references(text: &str, project: &Project) -> String {
 }
 
 fn hide_repeats(source: &mut StackSource, stack: &Stack) {
-    let secrets = stack
-        .payloads
-        .iter()
-        .filter(|one| one.spec.kind == PayloadKind::Secret && !one.content.bytes.starts_with(HIDDEN.as_bytes()));
+    let stored = stack.payloads.iter().filter(|one| one.spec.kind == PayloadKind::Secret).map(|one| &one.content);
+    let secrets = stored.chain(stack.builds.iter().flat_map(|build| build.secrets.values()));
     for secret in secrets
-        .filter_map(|one| str::from_utf8(&one.content.bytes).ok())
+        .filter_map(|content| str::from_utf8(&content.bytes).ok().filter(|text| !text.starts_with(HIDDEN)))
         .map(str::trim)
         .filter(|text| text.len() >= RARE_BYTES_MIN)
     {

@@ -269,6 +269,11 @@ fn container(own: &ContainerSpec) -> Vec<(&'static str, Value)> {
         .ulimits
         .iter()
         .map(|one| (one.name.as_str(), keys([("soft", number(one.soft)), ("hard", number(one.hard))])));
+    let restrictions = [
+        own.privileges.no_new_privileges.then(|| "no-new-privileges".to_owned()),
+        own.privileges.seccomp_unconfined.then(|| "seccomp=unconfined".to_owned()),
+        (!own.privileges.apparmor.is_empty()).then(|| format!("apparmor={}", own.privileges.apparmor)),
+    ];
     vec![
         ("entrypoint", list(&own.command, text_value)),
         ("command", list(&own.args, text_value)),
@@ -283,6 +288,7 @@ fn container(own: &ContainerSpec) -> Vec<(&'static str, Value)> {
         ("stdin_open", flag(own.open_stdin)),
         ("read_only", flag(own.read_only)),
         ("userns_mode", some(own.privileges.shares_users.then_some("host"), text_value)),
+        ("security_opt", list(restrictions.into_iter().flatten(), text_value)),
         ("stop_signal", word(&own.stop_signal)),
         ("stop_grace_period", some(own.stop_grace, time)),
         ("healthcheck", health),

@@ -28,7 +28,7 @@ services:
     command: |
       sh -c 'echo one
       two'
-    volumes: [\"/run/x:/x:rslave\", {type: tmpfs, target: /tmp, tmpfs: {mode: 1777, size: 1m}}]
+    volumes: [\"/run/x:/x:rslave\", {type: tmpfs, target: /tmp, tmpfs: {mode: 1023, size: 1m}}]
 ";
     let env = env(&[("REPLICAS", "3"), ("SECRET_KEY", "s3cret")]);
     let text = printed(&[POLL, over], &env, &lying(&[("vote.env", "FILE=\"1\"\n")]));

@@ -104,9 +104,9 @@ fn errors_are_reported_with_their_line_and_column() {
             "services.web.volumes: a bind mount needs a source",
         ),
         (
-            "volumes: [{type: tmpfs, target: /a, tmpfs: {mode: 1999}}]",
+            "volumes: [{type: tmpfs, target: /a, tmpfs: {mode: 9999}}]",
             "4:55",
-            "services.web.volumes.tmpfs.mode is \"1999\"; expected an octal mode such as 0755 or 1777",
+            "services.web.volumes.tmpfs.mode is \"9999\"; expected an octal mode such as 0755 or 01777",
         ),
         ("networks: [front]", "4:16", "services.web.networks: undefined network \"front\""),
         (

@@ -65,12 +65,35 @@ fn secrets_and_configs_come_from_files_variables_and_the_file_itself() {
 }
 
 #[test]
-fn a_mode_as_docker_prints_it_is_read_or_gets_a_warning() {
-    for (written, mode, warns) in [("288", 0o440, false), ("0400", 0o400, false), ("256", 0o256, true)] {
-        let secrets = "secrets: {key: {external: true}}";
-        let text = format!("services: {{web: {{image: a, secrets: [{{source: key, mode: {written}}}]}}}}\n{secrets}");
-        let stack = load(&input(&[file("1.yml", &text)], &env(&[]), &lying(&[]))).unwrap();
-        assert_eq!(stack.services[0].task.container.files[0].mode, mode);
-        assert_eq!(stack.warnings.iter().any(|text| text.contains("Docker reads it as 0400")), warns, "{written}");
+fn a_mode_is_a_yaml_number_and_fails_if_it_lacks_its_leading_zero() {
+    let modes = |written: &str| {
+        let tmpfs = format!("volumes: [{{type: tmpfs, target: /a, tmpfs: {{mode: {written}}}}}]");
+        let text = format!("services: {{web: {{image: a, {tmpfs}, secrets: [{{source: key, mode: {written}}}]}}}}");
+        let stack =
+            load_texts(&[&(text + "\nsecrets: {key: {external: true}}")], &env(&[])).map_err(|all| joined(&all))?;
+        let own = &stack.services[0].task.container;
+        Ok::<_, String>((own.files[0].mode, own.mounts[0].tmpfs.mode.unwrap(), stack.warnings.len()))
+    };
+    for mode in [
+        0o400, 0o440, 0o444, 0o500, 0o550, 0o555, 0o600, 0o640, 0o644, 0o660, 0o666, 0o711, 0o755, 0o770, 0o777,
+        0o1777, 0o2775,
+    ] {
+        for written in [format!("{mode}"), format!("0{mode:o}"), format!("0o{mode:o}"), format!("'{mode:o}'")] {
+            assert_eq!(modes(&written), Ok((mode, mode, 0)), "{written}");
+        }
+        let errors = modes(&format!("{mode:o}")).unwrap_err();
+        assert_eq!(errors.matches(&format!("add the leading 0: 0{mode:o}")).count(), 2, "{errors}");
     }
+}
+
+#[test]
+fn a_secret_that_only_builds_use_is_not_deployed() {
+    let text = "
+services:
+  web: {build: {secrets: [token, {source: both, target: b}]}, secrets: [{source: both, target: token}]}
+  tool: {profiles: [other], build: {secrets: [later]}}
+secrets: {token: {content: a}, both: {content: b}, later: {content: c}, unused: {content: d}}";
+    let stack = load_texts(&[text], &env(&[])).unwrap();
+    assert_eq!(Vec::from_iter(stack.payloads.iter().map(|new| &new.spec.name)), ["app_both", "app_unused"]);
+    assert_eq!(&*stack.builds[0].secrets["token"].bytes, b"a");
 }

@@ -76,6 +76,10 @@ fn table() -> String {
 fn in_swarm(key: &str) -> String {
     if let Some((_, advice)) = keys::FORBIDDEN.iter().find(|(name, _)| *name == key) {
         format!("refused; {advice}")
+    } else if key == "network_mode" {
+        "`none` is supported; other values are ignored".into()
+    } else if key == "security_opt" {
+        "`no-new-privileges`, `seccomp` and `apparmor` are supported; other items are ignored".into()
     } else if keys::UNSUPPORTED.contains(&key) || keys::DEPRECATED.iter().any(|(name, _)| *name == key) {
         "ignored".into()
     } else if keys::SERVICE.contains(&key) && !keys::LATER.contains(&key) {

@@ -85,7 +85,7 @@ fn long_volumes_are_read() {
 volumes:
   - {type: bind, source: ../x, target: /x, read_only: true, bind: {propagation: rslave}}
   - {type: tmpfs, target: /run, tmpfs: {size: 1048576, mode: 0755}}
-  - {type: tmpfs, target: /a, tmpfs: {mode: 1777}}
+  - {type: tmpfs, target: /a, tmpfs: {mode: 1023}}
   - {type: tmpfs, target: /b, tmpfs: {mode: 0o1777}}
   - {type: tmpfs, target: /c, tmpfs: {mode: "01777"}}
   - {type: volume, target: /cache, volume: {nocopy: true}, consistency: cached}
@@ -396,4 +396,21 @@ fn the_long_form_of_depends_on_is_honoured_and_the_short_one_is_not() {
     let conditions: Vec<RestartCondition> = stack.services.iter().map(|spec| spec.task.restart.condition).collect();
     let expected = [RestartCondition::Any, RestartCondition::Any, RestartCondition::OnFailure, RestartCondition::None];
     assert_eq!(conditions, expected, "what is to complete is not started again");
+}
+
+#[test]
+fn swarms_meaning_obeys_the_keys_that_restrict_a_container() {
+    let text = web("network_mode: none\nsecurity_opt: ['no-new-privileges:true', apparmor=own, 'seccomp:calls.json']");
+    let read = lying(&[("calls.json", r#"{"defaultAction": "SCMP_ACT_ALLOW"}"#)]);
+    let loaded =
+        load(&input(&[file("1.yml", &text)], &env(&[]), &read)).unwrap_or_else(|all| panic!("{}", joined(&all)));
+    let task = &loaded.services[0].task;
+    assert!(task.container.privileges.no_new_privileges && task.container.host.seccomp_profile.contains("ALLOW"));
+    assert_eq!((&*task.container.privileges.apparmor, &*task.networks[0].target), ("own", "none"));
+    assert!(loaded.warnings.is_empty() && loaded.networks.is_empty(), "{:?}", loaded.warnings);
+    assert!(service("security_opt: [no-new-privileges]").task.container.privileges.no_new_privileges);
+    assert_eq!(
+        service("network_mode: host\nsecurity_opt: [systempaths=unconfined, 'label:disable']"),
+        service("tty: false")
+    );
 }

@@ -66,6 +66,8 @@ pub const REFUSED: [(&[&str], &str); 8] = [
 ];
 const DISK_KEYS: [&str; 6] =
     ["device_read_bps", "device_read_iops", "device_write_bps", "device_write_iops", "weight", "weight_device"];
+/// The items of `security_opt` that Swarm's meaning obeys.
+const RESTRICTIONS: [&str; 3] = ["apparmor", "no-new-privileges", "seccomp"];
 const SERVICE_PREFIX: &str = "service:";
 
 pub fn is_honoured(key: &str) -> bool {
@@ -139,6 +141,23 @@ pub fn apply(
     }
 }
 
+/// Returns whether Swarm's meaning obeys a key too, because it restricts the container.
+pub fn is_restriction(entry: &Entry) -> bool {
+    entry.key == "security_opt" || entry.key == "network_mode" && entry.value.scalar() == Some("none")
+}
+
+/// Converts the keys of [`is_restriction`] for Swarm's meaning.
+pub fn apply_restrictions(context: &Context<'_>, service: &Entry, spec: &mut ServiceSpec, report: &mut Report<'_>) {
+    let mut keys = Keys { context, spec, report, host: HostAccess::default(), path: String::new() };
+    for entry in
+        service.value.entries().iter().filter(|entry| is_restriction(entry) && entry.value.value != Value::Null)
+    {
+        keys.path = format!("services.{}.{}", service.key, entry.key);
+        keys.take(service, entry);
+    }
+    spec.task.container.host = Arc::new(keys.host);
+}
+
 /// Returns the ports of `expose`. They open nothing, so an invalid one is no error.
 fn exposed(service: &Entry) -> Vec<String> {
     let texts = service.value.get("expose").map(Node::texts).unwrap_or_default();
@@ -180,6 +199,12 @@ impl Keys<'_, '_> {
                         decode(&self.report.read_bytes(&self.context.file(name).full)?).map_err(std::io::Error::other)
                     };
                     match seccomp::with_content(&text, read) {
+                        Ok(text)
+                            if self.context.compose.is_none()
+                                && !RESTRICTIONS.iter().any(|own| text.starts_with(own)) =>
+                        {
+                            self.report.needs_compose(path, place)
+                        }
                         // rswarm sets no SELinux labels.
                         Ok(text) if text.starts_with("label") && !text.ends_with("disable") => {
                             self.report.ignore(path, place)
