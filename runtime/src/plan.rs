@@ -139,6 +139,9 @@ pub struct PlannedHost {
     /// Whether the container starts only once, and its own layer need not survive a power failure.
     #[serde(default)]
     pub is_volatile: bool,
+    /// A file in memory with a JSON list of further variables, which must never reach a disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_env: Option<PathBuf>,
 }
 
 impl PlannedHost {

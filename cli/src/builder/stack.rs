@@ -27,6 +27,8 @@ pub struct Building {
     pub is_trial: bool,
     /// The contexts come from the stack's repository.
     pub is_checkout: bool,
+    /// The user has typed `build` or `--build`, so no service falls back to its `image`.
+    pub is_asked: bool,
 }
 
 /// The results of builds, by the name of their image.
@@ -41,9 +43,9 @@ pub async fn build_services(
     client: &Client,
     builds: &[Build],
     runs_unbuilt: impl Fn(&Build) -> bool,
-    Building { style, is_trial, is_checkout }: Building,
+    Building { style, is_trial, is_checkout, is_asked }: Building,
 ) -> Result<Built> {
-    let (mut jobs, names_images) = (jobs(builds, runs_unbuilt)?, !is_trial);
+    let (mut jobs, names_images) = (jobs(builds, runs_unbuilt, is_asked)?, !is_trial);
     jobs.iter_mut().for_each(|(_, job)| job.offer.is_checkout = is_checkout);
     if jobs.is_empty() {
         return Ok(Built::new());
@@ -101,9 +103,9 @@ pub async fn build_services(
     built
 }
 
-/// Returns the jobs for the images that must be built. Earlier releases ignored `build:` next to `image:`, so such a
-/// service uses its image if the sources are not there, or if it already runs that way and its section cannot be followed.
-fn jobs(builds: &[Build], runs_unbuilt: impl Fn(&Build) -> bool) -> Result<Vec<(&Build, Job)>> {
+/// Returns the jobs for the images that must be built. Unless the user has asked for the build, a service with `image:`
+/// uses that if the sources are not there, or if it already runs that way and its section cannot be followed.
+fn jobs(builds: &[Build], runs_unbuilt: impl Fn(&Build) -> bool, is_asked: bool) -> Result<Vec<(&Build, Job)>> {
     let (mut jobs, mut errors) = (Vec::<(&Build, Job)>::new(), Vec::new());
     for build in builds {
         let Build { service, image, .. } = build;
@@ -119,12 +121,15 @@ fn jobs(builds: &[Build], runs_unbuilt: impl Fn(&Build) -> bool) -> Result<Vec<(
         };
         match job {
             Ok(job) => jobs.push((build, job)),
-            Err(error) if build.has_own_image && (has_no_sources || runs_unbuilt(build)) => {
+            Err(error) if build.has_own_image && !is_asked && (has_no_sources || runs_unbuilt(build)) => {
                 note(&format!("warning: service {service} is not built and uses the image {image}: {error}\n"));
             }
             Err(error) => {
-                let advice =
-                    if build.has_own_image { "\n       to use its image as it is, add --no-build" } else { "" };
+                let advice = if build.has_own_image && !is_asked {
+                    "\n       to use its image as it is, add --no-build"
+                } else {
+                    ""
+                };
                 errors.push(Error::Usage(format!("cannot build service {service}: {error}{advice}")));
             }
         }
@@ -173,4 +178,19 @@ fn complete(mut job: Job, build: &Build) -> Result<Job> {
         job.add_context(name, source)?;
     }
     Ok(job)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_sources_fail_a_build_that_was_asked_for_or_has_no_image() {
+        let folder = tempfile::tempdir().unwrap();
+        let fails = |has_own_image, is_asked| {
+            let build = Build { context: folder.path().display().to_string(), has_own_image, ..Build::default() };
+            jobs(&[build], |_| false, is_asked).is_err()
+        };
+        assert_eq!([fails(true, false), fails(true, true), fails(false, false)], [false, true, true]);
+    }
 }

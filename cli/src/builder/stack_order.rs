@@ -66,11 +66,15 @@ fn images_in<'a>(
             _ => drop(options.file_contexts.insert(name.clone())),
         }
     }
-    let text = String::from_utf8_lossy(request.dockerfile.as_deref().unwrap_or_default());
+    let text = dockerfile(request);
     match plan(&text, &options, &BTreeMap::new()) {
         Ok(Planned::NeedsImages(images)) => images.into_iter().map(|(image, _)| image.reference).collect(),
         Ok(Planned::Ready(_)) | Err(_) => BTreeSet::new(),
     }
+}
+
+fn dockerfile(request: &pb::BuildRequest) -> String {
+    rswarm_stack::decode_lossy(request.dockerfile.as_deref().unwrap_or_default())
 }
 
 /// Makes a build use the image with this id wherever it names `reference`, although that image has no name or the
@@ -83,7 +87,7 @@ pub(super) fn replace_image(request: &mut pb::BuildRequest, reference: &str, id:
         }
     }
     // A context would also replace a stage with this name, as in `FROM base AS base`.
-    let text = String::from_utf8_lossy(request.dockerfile.as_deref().unwrap_or_default()).to_ascii_lowercase();
+    let text = dockerfile(request).to_ascii_lowercase();
     let words: Vec<&str> = text.split_whitespace().collect();
     if !words.windows(2).any(|pair| pair[0] == "as" && ImageName::of(pair[1]) == wanted) {
         request.contexts.entry(reference.to_owned()).or_insert(context);

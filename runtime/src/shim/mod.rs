@@ -135,7 +135,11 @@ fn run(dir: &StateDir) -> Result<std::convert::Infallible, Failure> {
     rustix::process::setsid().map_err(io::Error::from)?;
     rustix::process::umask(UMASK);
     let lock = dir.lock().map_err(|e| Failure::other(format!("another shim has this container's lock: {e}")))?;
-    let order = dir.order().map_err(|e| Failure::of("cannot read the container's plan", &e))?;
+    let mut order = dir.order().map_err(|e| Failure::of("cannot read the container's plan", &e))?;
+    if let Some(path) = &order.plan.host.secret_env {
+        let secrets = std::fs::read(path).and_then(|text| Ok(serde_json::from_slice::<Vec<String>>(&text)?));
+        order.plan.env.extend(secrets.map_err(|e| Failure::of("cannot read the secret variables", &e))?);
+    }
     ProcessId::of(std::process::id()).and_then(|me| me.save(&dir.join("shim")))?;
     // This process adopts the container's orphans, and the first process that an OCI runtime leaves behind.
     rustix::process::set_child_subreaper(rustix::process::Pid::from_raw(1)).map_err(io::Error::from)?;

@@ -97,6 +97,10 @@ pub(super) fn prepare(dir: &StateDir, order: &Order) -> Result<Prepared, Failure
         remap.shift_owners(&mut config)?;
         remap.check(&user)?;
     }
+    if plan.host.secret_env.is_some() {
+        // The run folder is in memory.
+        std::os::unix::fs::symlink(order.run_dir.join("config.json"), dir.join("bundle/config.json"))?;
+    }
     fs::write(dir.join("bundle/config.json"), config.to_string())?;
     let config = serde_json::from_value(config).map_err(|e| Failure::of("cannot read config.json", &e))?;
     Ok(Prepared { config, own_dev, remap })

@@ -189,6 +189,7 @@ fn planned_host(host: &HostAccess) -> PlannedHost {
         lacks_shared_memory: host.ipc == NO_SHARED_MEMORY,
         users: None,
         is_volatile: false,
+        secret_env: None,
     }
 }
 

@@ -120,8 +120,12 @@ pub async fn build(client: &Client, project: &Project, args: &Build, progress: P
         }));
     }
     let progress = if args.progress.progress.is_some() { &args.progress } else { &progress };
-    let building =
-        Building { style: Style::of(&project.progress(progress), args.quiet)?, is_trial: false, is_checkout: false };
+    let building = Building {
+        style: Style::of(&project.progress(progress), args.quiet)?,
+        is_trial: false,
+        is_checkout: false,
+        is_asked: true,
+    };
     build_services(client, &builds, |_| false, building).await?;
     for build in builds.iter().filter(|build| args.push && build.has_own_image) {
         for name in [&build.image].into_iter().chain(&build.tags) {

@@ -234,7 +234,7 @@ impl Project {
         };
         let builds = match () {
             () if flags.no_build => Builds::None,
-            () if flags.build || flags.flags.pull.as_deref() == Some("build") => Builds::All,
+            () if flags.build || flags.flags.pull.as_deref() == Some("build") => Builds::Asked,
             () if outlined.iter().any(|own| own.pull_policy == "build") => Builds::All,
             () => Builds::Missing,
         };

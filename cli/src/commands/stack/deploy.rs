@@ -31,6 +31,8 @@ use crate::wait::{Awaited, Deployed};
 /// The images that a deploy builds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Builds {
+    /// All, and the user has typed that, so no service falls back to its `image`.
+    Asked,
     All,
     /// Only the images that no node has.
     Missing,
@@ -169,15 +171,10 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
     }
     ask(&prepared.questions)?;
     let specs = specs_of(&change)?;
-    let is_project = specs.iter().any(ServiceSpec::is_compose);
-    let changes_network = is_project && networks::has_changed_network(client, &change).await?;
-    let (mut plan, mut refusal) = (None, None);
-    if can_ask() || summary::is_wanted(wait) || changes_network {
+    let mut plan = None;
+    if can_ask() || summary::is_wanted(wait) || networks::has_changed_network(client, &change).await? {
         // Old managers have no plans, and a deploy that fails by itself is recorded.
-        match client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await {
-            Ok(found) => plan = Some(found),
-            Err(error) => refusal = Some(error).filter(|_| changes_network),
-        }
+        plan = client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await.ok();
     }
     let summary =
         plan.as_ref().filter(|_| summary::is_wanted(wait)).map(|plan| Summary::of(plan, &specs)).transpose()?;
@@ -223,7 +220,6 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
         }
     };
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
-    refusal.iter().for_each(|error| note(&format!("warning: the networks cannot be replaced: {error}\n")));
     let awaited = if summary.is_some() { awaited(&answer)? } else { tell(&answer)? };
     answer.notes.iter().for_each(|text| note(&format!("note: {text}\n")));
     if !answer.unprotected.is_empty() {

@@ -1,4 +1,4 @@
-//! Makes room for a deploy that changes the networks of a project, by stopping the containers on them.
+//! Makes room for a deploy that changes the networks of a stack, by stopping the containers on them.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ pub async fn without<T>(
     let replace = async {
         let order = StopOrder { grace, ..StopOrder::default() };
         watch::within(limit, compose::stop_services(client, &project, &services, &order)).await?;
-        // After the limit, the deploy keeps the network, and says so.
+        // After the limit, the deploy fails, and names the service that is still there.
         watch::until(Some(RELEASED_WITHIN), released).await?;
         deploy.await
     };

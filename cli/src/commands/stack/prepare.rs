@@ -166,8 +166,12 @@ impl Caller for CommandLine<'_> {
                 if local.builds == Builds::Missing {
                     builds = build::missing(self.client, builds).await?;
                 }
-                let building =
-                    Building { style: local.style, is_trial: local.is_dry_run, is_checkout: local.folder.is_checkout };
+                let building = Building {
+                    style: local.style,
+                    is_trial: local.is_dry_run,
+                    is_checkout: local.folder.is_checkout,
+                    is_asked: local.builds == Builds::Asked,
+                };
                 Some(build::images(self.client, (stack, &builds), present, building).await?)
             }
             _ => None,

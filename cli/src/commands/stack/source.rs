@@ -209,7 +209,7 @@ impl Draft {
             return Err(failed(status.to_string()));
         };
         if self.name == VARIABLES {
-            source::parse_variables(&String::from_utf8_lossy(&text), &mut kept.variables).map_err(Error::Usage)?;
+            source::parse_variables(&rswarm_stack::decode_lossy(&text), &mut kept.variables).map_err(Error::Usage)?;
         } else {
             kept.files.insert(self.name.clone(), text.clone());
         }

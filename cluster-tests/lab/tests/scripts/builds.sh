@@ -68,9 +68,11 @@ rswarm build docs 2>&1 || echo "code $?"
 #> error: the Dockerfile docs/Dockerfile does not exist
 #> code 3
 
-printf 'FROM busybox:1.35\nRUN echo started; sleep 31337\n' > Slow
-rswarm build -f Slow docs 2> progress &
+printf 'FROM busybox:1.35\nRUN --mount=type=secret,id=v,env=V echo started; sleep 31337\n' | iconv -t UTF-16 > Slow
+V=only-in-memory rswarm build -f Slow --secret id=v,env=V docs 2> progress &
 until grep -q ' started$' progress; do sleep 0.1; done
+grep -rl only-in-memory /var/lib/rswarm/containers/build-* || echo "code $?"
+#> code 1
 kill -INT $!
 wait $! || echo "code $?"
 #> code 130

@@ -20,6 +20,7 @@ use rswarm_api::pb::open_channel::{ReadFolder, Wants};
 use rswarm_dockerfile::limits::FILE_BYTES;
 use rswarm_dockerfile::{Action, CopySource, GitUrl, Mount, Patterns, Plan, Sharing, Source, with_line_feeds};
 use rswarm_image::{LayerWriter, Merged, is_archive};
+use rswarm_stack::{decode, decode_lossy};
 use rswarm_types::sort::SortExt;
 use tokio::sync::OnceCell;
 
@@ -134,17 +135,13 @@ async fn ignore_file(folder: &Path, paths: &[String]) -> Result<Bytes> {
     Ok(Bytes::new())
 }
 
-/// Returns a warning for an ignore file that PowerShell's `>` has written. As in Docker, its patterns match nothing.
-fn encoding_warning(text: &[u8]) -> Option<String> {
-    let is_utf16 = matches!(text, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
-    is_utf16.then(|| format!("{IGNORE_FILE} is encoded as UTF-16, so it excludes no files: save it as UTF-8"))
-}
-
-fn patterns(text: &[u8], log: &StepLog) -> Result<Vec<String>> {
-    if let Some(warning) = encoding_warning(text) {
-        log.warn(warning);
+fn patterns(bytes: &[u8]) -> Result<Vec<String>> {
+    let text = decode_lossy(bytes);
+    // The patterns of a damaged file in UTF-16, or of one in UTF-32, would match nothing.
+    if text.contains('\0') {
+        return Err(Failure::invalid(format!("{IGNORE_FILE} is not a text file: save it as UTF-8")));
     }
-    let lines = Patterns::lines(&String::from_utf8_lossy(text));
+    let lines = Patterns::lines(&text);
     Patterns::new(&lines).map_err(|error| Failure::invalid(format!("invalid {IGNORE_FILE}: {error}")))?;
     Ok(lines)
 }
@@ -187,10 +184,8 @@ impl Contexts {
             Err(Failure::invalid(format!("Cannot locate specified Dockerfile: {name}")))
         };
         // Clients count line feeds to show the line of an error.
-        let text = reading.await.map(|text| match std::str::from_utf8(&text).map(with_line_feeds) {
-            Ok(Cow::Owned(converted)) => converted.into(),
-            _ => text,
-        });
+        let text =
+            reading.await.map(|bytes| decode(&bytes).map_or(bytes, |text| with_line_feeds(&text).into_owned().into()));
         step.end(text).map(|text| Dockerfile { name: name.to_owned(), text })
     }
 
@@ -224,7 +219,7 @@ impl Contexts {
                 }
                 Origin::Archive(_) if name.is_empty() => {
                     let folder = self.first(build, &step.log).await?;
-                    remove_ignored_definition(folder, &build.request, &step.log).await.map(|()| folder.clone())
+                    remove_ignored_definition(folder, &build.request).await.map(|()| folder.clone())
                 }
                 _ if name.is_empty() => self.first(build, &step.log).await.cloned(),
                 other => self.fetch(build, other, &step.log).await,
@@ -238,10 +233,10 @@ impl Contexts {
         match &build.request.dockerignore {
             _ if !name.is_empty() => {
                 let paths = vec![IGNORE_FILE.to_owned()];
-                patterns(&ignore_file(&self.few_files(build, folder, paths.clone(), log).await?, &paths).await?, log)
+                patterns(&ignore_file(&self.few_files(build, folder, paths.clone(), log).await?, &paths).await?)
             }
-            Some(text) => patterns(text, log),
-            None => patterns(&ignore_file(self.first(build, log).await?, &ignore_paths(&build.request)).await?, log),
+            Some(text) => patterns(text),
+            None => patterns(&ignore_file(self.first(build, log).await?, &ignore_paths(&build.request)).await?),
         }
     }
 
@@ -348,17 +343,23 @@ fn store(content: &mut impl Read, file: impl Write) -> io::Result<()> {
     file.flush()
 }
 
+/// Fails for an ignore file whose patterns Docker's clients cannot read, so that their archive has the ignored files.
+fn check_readable_for_clients(text: &[u8]) -> Result<()> {
+    if text.contains(&0) || matches!(with_line_feeds(&String::from_utf8_lossy(text)), Cow::Owned(_)) {
+        return Err(Failure::invalid(format!(
+            "{IGNORE_FILE} is in UTF-16, or its lines end with CR alone, so the client may have sent ignored files: \
+             save it as UTF-8 with LF"
+        )));
+    }
+    Ok(())
+}
+
 /// Removes the Dockerfile and the ignore file from an archive's files if they are ignored. Clients leave out all other
 /// ignored files themselves.
-async fn remove_ignored_definition(folder: &Path, request: &pb::BuildRequest, log: &StepLog) -> Result<()> {
+async fn remove_ignored_definition(folder: &Path, request: &pb::BuildRequest) -> Result<()> {
     let text = ignore_file(folder, &ignore_paths(request)).await?;
-    if matches!(with_line_feeds(&String::from_utf8_lossy(&text)), Cow::Owned(_)) {
-        log.warn(format!(
-            "the lines of {IGNORE_FILE} end with a carriage return (CR) alone, so the client may have sent ignored \
-             files: convert the line ends to LF"
-        ));
-    }
-    let patterns = Patterns::new(&patterns(&text, log)?)?;
+    check_readable_for_clients(&text)?;
+    let patterns = Patterns::new(&patterns(&text)?)?;
     let (folder, paths) = (folder.to_owned(), [dockerfile_paths(request), ignore_paths(request)].concat());
     blocking(move || {
         let files = Merged::open(std::slice::from_ref(&folder))?;
@@ -381,9 +382,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ignore_file_in_utf16_gives_a_warning() {
-        assert!(encoding_warning(b"\xff\xfea\0").is_some_and(|warning| warning.contains("save it as UTF-8")));
-        assert_eq!(encoding_warning(b"\xef\xbb\xbfa"), None);
+    fn an_ignore_file_in_any_encoding_excludes_its_files_or_fails() {
+        for bytes in [&b"\xff\xfea\0\r\0\n\0"[..], b"\xfe\xff\0a", b"\xef\xbb\xbfa", b"# caf\xe9\na"] {
+            assert_eq!(patterns(bytes).ok(), Some(vec!["a".to_owned()]), "{bytes:?}");
+        }
+        assert!(patterns(b"\xff\xfe\0\0a\0\0\0").is_err() && patterns(b"\xff\xfea\0b").is_err());
+        let is_readable = |bytes: &[u8]| check_readable_for_clients(bytes).is_ok();
+        assert_eq!([&b"a\r\nb"[..], b"a\rb", b"\xff\xfea\0"].map(is_readable), [true, false, false]);
     }
 
     #[test]

@@ -228,6 +228,7 @@ impl<'a> Running<'a> {
         plan.host.is_volatile = true;
         plan.log = LogPlan { file_bytes: 2 * LOG_BYTES_MAX as u64, files: 2, packs: false };
         plan.check_arguments().map_err(refused)?;
+        mounts.keep_env_in_memory(&mut plan)?;
         Ok(plan)
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rswarm_api::pb::open_channel::Wants;
 use rswarm_dockerfile::{Access, Mount, Run};
 use rswarm_image::Digest;
-use rswarm_runtime::{MountSource, PlannedMount, UserMap};
+use rswarm_runtime::{ContainerPlan, MountSource, PlannedMount, UserMap};
 use rswarm_types::sort::SortExt;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
@@ -96,6 +96,15 @@ impl Mounts {
         // Outer mounts come first, so that they do not hide inner ones.
         mounts.planned.order_by_key(|mount| mount.target.matches('/').count());
         Ok(mounts)
+    }
+
+    /// Moves the variables with secrets and agents from a plan, which the runtime stores on the disk, to a file in memory.
+    pub fn keep_env_in_memory(&self, plan: &mut ContainerPlan) -> io::Result<()> {
+        let secrets = Vec::from_iter(plan.env.extract_if(.., |variable| self.env.contains(variable)));
+        if !secrets.is_empty() {
+            fs::write(plan.host.secret_env.insert(self.private.path().join("env")), serde_json::to_vec(&secrets)?)?;
+        }
+        Ok(())
     }
 
     /// Converts the owner of a file that the step mounts from the host to the host's ids.
