@@ -1,10 +1,11 @@
 //! Chooses the exact version of a service's image, for every command. Pure.
 //!
-//! An image changes only if the user has asked for that, and a failed look-up changes nothing.
+//! An image changes only if the user has asked for that, and a failed look-up never passes for an update.
 
 use rswarm_types::parse::ImageName;
-use rswarm_types::spec::{Platform, ServiceSpec};
+use rswarm_types::spec::{BUILT_LABEL, Platform, ServiceSpec};
 use rswarm_types::tag::{TagRecord, TagSource};
+use tonic::Status;
 
 use crate::resolve::{self, Held, Resolution};
 
@@ -92,14 +93,9 @@ pub fn choose(image: &str, candidates: Candidates<'_>) -> Choice {
         (Some(pull), _) if held.is_some() => (of_record(pull), None),
         _ => (kept.or_else(|| held.and_then(|held| chosen(&held.reference, &held.platforms))), None),
     };
-    let warning = failure.map(|why| match (&image_to_run, running) {
-        (Some(_), Some(_)) => {
-            resolve::warning(&format!("cannot look up image {image}, so its running version stays"), why)
-        }
-        (Some(_), None) => {
-            resolve::warning(&format!("cannot look up image {image}, so its last known version is used"), why)
-        }
-        (None, _) => resolve::warning(&resolve::without_digest(image), why),
+    let warning = failure.map(|why| match &image_to_run {
+        Some(_) => resolve::warning(&format!("cannot look up image {image}, so its last known version is used"), why),
+        None => resolve::warning(&resolve::without_digest(image), why),
     });
     Choice { image: image_to_run, note: warning.or(note) }
 }
@@ -109,6 +105,20 @@ pub(crate) fn pulled_note(image: &str) -> String {
 }
 
 impl Candidates<'_> {
+    /// Checks that the registry has answered if the running version came from it. `remedy` ends the error.
+    ///
+    /// # Errors
+    /// If the service would stay at a version that may be outdated.
+    pub fn check_look_up(&self, image: &str, remedy: &str) -> Result<(), Status> {
+        let Some((Resolution::Failed { why, held }, running)) = self.found.zip(self.running) else { return Ok(()) };
+        let has_image = running.task.container.image.contains('@') || held.is_some();
+        let is_local = running.labels.contains_key(BUILT_LABEL) || self.local_image(held.as_ref()).is_some();
+        if !has_image || is_local || image.contains('@') {
+            return Ok(());
+        }
+        Err(Status::unavailable(format!("cannot look up image {image}: {why}\n       {remedy}")))
+    }
+
     /// Returns the nodes' image if no registry has it, unless a look-up has replaced it since. For `up`, a
     /// rollback does that too.
     #[must_use]
@@ -187,6 +197,18 @@ mod tests {
         check(Candidates { running: Some(&old), pulled: Some(&pull), takes_pulls: true, ..new }, "two", "429");
         check(new, "one", "429");
         check(Candidates { found: Some(&failed(None)), ..new }, "", "could not be accessed");
+    }
+
+    #[test]
+    fn a_failed_look_up_fails_only_for_a_running_image_from_the_registry() {
+        let fails = |running, held| {
+            let found = Resolution::Failed { why: "429".into(), held };
+            Candidates { found: Some(&found), running, ..Candidates::default() }.check_look_up("app:1", "").is_err()
+        };
+        let (pinned, without_digest) = (running("one"), ServiceSpec::default());
+        assert!(fails(Some(&pinned), None) && fails(Some(&without_digest), Some(held("one", false, 1))));
+        assert!(!fails(None, None) && !fails(Some(&without_digest), None));
+        assert!(!fails(Some(&pinned), Some(held("one", true, 1))));
     }
 
     #[test]

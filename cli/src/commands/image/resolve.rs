@@ -1,7 +1,7 @@
 //! Finds the digest of an image with this user's credentials.
 
 use rswarm_client::choose::{Candidates, choose, has_version_of, names_registry};
-use rswarm_client::resolve::Resolution;
+use rswarm_client::resolve::{Held, Resolution};
 use rswarm_types::TimestampMs;
 use rswarm_types::service::{Revision, Service};
 use rswarm_types::spec::ServiceSpec;
@@ -12,12 +12,11 @@ use crate::errors::Result;
 use crate::output::note;
 use crate::patience::waits_for;
 
-/// Adds the image's digest and platforms to a spec. If the look-up fails, prints a warning, and keeps the version in
-/// `old`, the service as it is.
+/// Adds the image's digest and platforms to a spec. `old` is the service as it is.
 ///
 /// # Errors
 /// Returns an error if the reference or the credentials file is invalid, or if the daemon does not answer. A registry
-/// that does not answer is not an error.
+/// that does not answer is an error only if `old` runs this tag from it.
 pub async fn pin(client: &Client, spec: &mut ServiceSpec, old: Option<&Service>) -> Result<()> {
     let image = spec.task.container.image.clone();
     let login = credentials(&image)?;
@@ -28,10 +27,15 @@ pub async fn pin(client: &Client, spec: &mut ServiceSpec, old: Option<&Service>)
     let old = old.filter(|old| has_version_of(&old.spec, &image) && old.spec.task.container.image.contains('@'));
     if let (Resolution::Failed { held, .. }, Some(old)) = (&mut resolution, old) {
         // A name without a host may be in no registry, and then the nodes say what it means.
-        held.take_if(|held| names_registry(&image) && held.named_at < image_chosen_at(old));
+        let is_earlier =
+            |held: &Held| held.named_at < image_chosen_at(old) && held.reference != old.spec.task.container.image;
+        held.take_if(|held| names_registry(&image) && is_earlier(held));
     }
     let running = old.map(|old| &*old.spec);
-    let choice = choose(&image, Candidates { found: Some(&resolution), running, ..Candidates::default() });
+    let candidates = Candidates { found: Some(&resolution), running, ..Candidates::default() };
+    let checked = candidates.check_look_up(&image, "to keep the running version, leave out --image");
+    checked.map_err(|status| client.explain(status))?;
+    let choice = choose(&image, candidates);
     notes.iter().chain(&choice.note).for_each(|text| note(&format!("{text}\n")));
     choice.apply(spec);
     Ok(())

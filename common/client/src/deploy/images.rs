@@ -287,7 +287,7 @@ impl<'a> Settling<'a> {
             }
         }
         let scheduled: Vec<bool> = stack.services.iter().map(|spec| self.follows_schedule(spec, stack)).collect();
-        let (mut looked_up, mut unresolved) = (Vec::new(), BTreeMap::new());
+        let mut looked_up = Vec::new();
         for (spec, is_scheduled) in stack.services.iter_mut().zip(scheduled) {
             let image = spec.task.container.image.clone();
             let known = self.candidates(spec, records);
@@ -308,8 +308,12 @@ impl<'a> Settling<'a> {
                     if stack.pulls.get(&image) == Some(&Pull::Always) || self.refreshed.contains(&image) {
                         return Err(Status::unknown(problem));
                     }
-                    if !image.contains('@') {
-                        unresolved.insert(spec.name.clone(), problem);
+                    // `up` asks only for the services that lack an image.
+                    if self.lookup != Lookup::Policy {
+                        candidates.check_look_up(
+                            &image,
+                            "to deploy with the running version, add: --resolve-image changed",
+                        )?;
                     }
                 }
                 _ => {}
@@ -333,44 +337,14 @@ impl<'a> Settling<'a> {
             }
             notes.extend(choice.note.filter(|note| !notes.contains(note)));
         }
-        self.check_migrations(stack, &looked_up, &unresolved)?;
         Ok(looked_up)
-    }
-
-    /// Refuses half a release: a service or its migration gets a new image, while a failed look-up keeps the other
-    /// one's. An image from another registry is no part of the release. `unresolved` has the problems by service.
-    fn check_migrations(
-        &self,
-        stack: &Stack,
-        looked_up: &[String],
-        unresolved: &BTreeMap<String, String>,
-    ) -> Result<(), Status> {
-        let stays = |spec: &ServiceSpec| {
-            spec_named(self.present, &spec.name)
-                .is_some_and(|old| old.task.container.image == spec.task.container.image)
-        };
-        let all: Vec<&ServiceSpec> = stack.services.iter().collect();
-        let awaits =
-            |spec: &ServiceSpec, job: &ServiceSpec| spec.awaited_jobs(&all).iter().any(|own| own.name == job.name);
-        for kept in &stack.services {
-            let Some(problem) = unresolved.get(&kept.name).filter(|_| stays(kept)) else { continue };
-            for new in stack.services.iter().filter(|new| looked_up.contains(&new.name)) {
-                if !stays(new) && new.registry() == kept.registry() && (awaits(new, kept) || awaits(kept, new)) {
-                    return Err(Status::unavailable(format!(
-                        "{problem}\n       {} would get a new version without {}, so nothing was deployed; try again",
-                        new.name, kept.name
-                    )));
-                }
-            }
-        }
-        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use rswarm_types::service::Service;
-    use rswarm_types::spec::{Dependency, DependencyCondition, STACK_LABEL};
+    use rswarm_types::spec::STACK_LABEL;
 
     use super::*;
 
@@ -444,30 +418,9 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_look_up_does_not_part_a_service_from_its_migration() {
-        let deploy = |sql: &str, unresolved: &str, digest: &str| {
-            let specs = |suffix: &str| {
-                let on = Dependency { service: "app_migrate".into(), condition: DependencyCondition::Completed };
-                vec![
-                    ServiceSpec { depends_on: vec![on], ..service(&format!("web:main{suffix}"), "web:main") },
-                    ServiceSpec { name: "app_migrate".into(), ..service(&format!("{sql}{suffix}"), sql) },
-                ]
-            };
-            let known =
-                |image: &str| Resolution::Known { reference: format!("{image}@{digest}"), platforms: Vec::new() };
-            let mut found = Images::from(["web:main", sql].map(|image| (image.to_owned(), known(image))));
-            found.insert(unresolved.to_owned(), Resolution::Failed { why: "503".into(), held: None });
-            let (present, mut stack) = (views(specs("@sha256:1")), Stack { services: specs(""), ..Stack::default() });
-            let deploy = settling(&present, Lookup::Always);
-            deploy
-                .settle_all(&mut stack, (&found, &BTreeMap::new()), &[], &mut Vec::new())
-                .err()
-                .map(|error| error.code())
-        };
-        assert_eq!(deploy("sql:main", "sql:main", "sha256:2"), Some(Code::Unavailable));
-        assert_eq!(deploy("sql:main", "web:main", "sha256:2"), Some(Code::Unavailable));
-        assert_eq!(deploy("sql:main", "sql:main", "sha256:1"), None);
-        assert_eq!(deploy("other.test/tool:1", "other.test/tool:1", "sha256:2"), None);
+    fn a_failed_look_up_fails_a_deploy_that_would_keep_the_old_image() {
+        let present = views([service("nginx:latest@sha256:1", "nginx")]);
+        assert_eq!(settled(&settling(&present, Lookup::Unfollowed), &failed()), Err(Code::Unavailable));
     }
 
     #[test]

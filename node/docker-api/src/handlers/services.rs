@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use http::StatusCode;
 use rswarm_api::lists::{first_page, turn_page};
 use rswarm_api::{Wire, pb};
+use rswarm_client::choose::{Candidates, has_version_of};
 use rswarm_client::lists::networks_of;
 use rswarm_client::{Daemon, new_service_name, reference};
 use rswarm_types::network::Network;
@@ -203,6 +204,7 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
         check_ingress(engine, &spec).await?;
     }
     let auth = asked.registry_auth();
+    check_registry(engine, now, &spec.task.container.image, &auth).await?;
     let request = pb::UpdateServiceRequest {
         name: view.service.id.to_string(),
         version,
@@ -226,6 +228,20 @@ pub async fn update(engine: &Engine, mut asked: Request, name: &str) -> Result<R
 pub async fn remove(engine: &Engine, name: &str) -> Result<Response, ApiError> {
     engine.daemon.change(reference(name), |mut c, r| async move { c.remove_service(r).await }).await?;
     Ok(empty(StatusCode::OK))
+}
+
+/// Fails if an update drops the digest of the running tag, and the registry does not answer. Docker's client sends such
+/// an update after a failed look-up, and the nodes would start their old image again.
+async fn check_registry(engine: &Engine, now: &ServiceSpec, image: &str, login: &str) -> Result<(), ApiError> {
+    if image.contains('@') || !now.task.container.image.contains('@') || !has_version_of(now, image) {
+        return Ok(());
+    }
+    let (found, _) = engine.daemon.resolve_for(now.stack().unwrap_or_default(), image, login.to_owned()).await?;
+    let candidates = Candidates { found: Some(&found), running: Some(now), ..Candidates::default() };
+    let remedy = "to keep the running version, name its digest, or deploy with --resolve-image changed";
+    candidates
+        .check_look_up(image, remedy)
+        .map_err(|status| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, status.message()))
 }
 
 /// Returns whether rswarm's own client has deployed a stack. Otherwise, its labels come from the file that Docker's
