@@ -6,6 +6,7 @@ pub(crate) mod project;
 #[cfg(test)]
 mod tests;
 mod unsaved;
+pub(crate) mod volume_options;
 
 use std::time::Duration;
 
@@ -150,6 +151,9 @@ impl Admission<'_> {
         self.check_sidecars()?;
         self.check_node()?;
         self.check_obstacles()?;
+        if !matches!(self.body, Body::RollBackStack(_) | Body::UpdateService { rollback: true, .. }) {
+            volume_options::check(self.before, self.service)?;
+        }
         self.check_single_rename(now)
     }
 

@@ -12,6 +12,7 @@ use rswarm_types::volume::{VolumeLocation, storage};
 use rswarm_types::{NodeId, ServiceId};
 
 use super::{Finding, finding};
+use crate::admit::volume_options::is_renewed;
 use crate::orchestrate::home::is_sent_away;
 use crate::orchestrate::sharing;
 use crate::volumes::drain;
@@ -102,10 +103,8 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         }
         let (id, spec) = (service.id, &*service.spec);
         let mut warn = |text: String| all.insert(format!("service {}: {text}", spec.name));
-        for (problem, advice) in second_writers(after, service, spec.written_by_replicas(id))
-            .into_iter()
-            .chain(undivided(after, service))
-            .chain(ignored_options(after, service))
+        for (problem, advice) in
+            second_writers(after, service, spec.written_by_replicas(id)).into_iter().chain(undivided(after, service))
         {
             warn(format!("{problem}\n         {advice}"));
         }
@@ -242,7 +241,7 @@ fn ignored_options(state: &State, service: &Service) -> Vec<(String, String)> {
         // A mount that only names its volume takes it as it is.
         let is_defined = !wanted.is_empty() || mount.volume.labels.contains_key(STACK_LABEL);
         let mut reports = state.reports_of(&name).take_while(|_| is_defined && !wanted.contains("{{"));
-        let node = state.node_name(reports.find(|one| one.storage != wanted)?.node);
+        let node = state.node_name(reports.find(|one| one.storage != wanted && !is_renewed(mount, one))?.node);
         Some((
             format!(
                 "volume {name} exists on {node} with another type, device or server; the new options do not apply there, and move no data"

@@ -21,7 +21,9 @@ use rswarm_types::conflict::VolumeInUse;
 use rswarm_types::parse::parse_bytes;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ANONYMOUS_LABEL;
+use rswarm_types::spec::data::is_file_server;
 use rswarm_types::validate::{SIZE_OPTION, volume_name};
+use rswarm_types::volume::storage;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::gone;
@@ -52,6 +54,10 @@ impl VolumeWish {
     #[must_use]
     pub fn is_folder(&self) -> bool {
         self.driver.is_empty() && !self.options.contains_key("device")
+    }
+
+    fn is_on_file_server(&self) -> bool {
+        self.driver.is_empty() && !self.is_folder() && is_file_server(&storage(&self.options))
     }
 }
 
@@ -231,6 +237,16 @@ impl VolumeStore {
             };
         }
         self.inspect(name)
+    }
+
+    /// Replaces the options in a volume's record.
+    fn set_options(&self, volume: Volume, options: BTreeMap<String, String>) -> Result<(), VolumeError> {
+        let (folder, VolumeWish { driver, labels, .. }) = (self.dir.join(&volume.name), volume.wish);
+        let text = serde_json::to_vec(&Meta { labels, created_at_ms: volume.created_at_ms, driver, options });
+        let (path, temporary) = (folder.join(META), folder.join(META).with_added_extension("tmp"));
+        let written =
+            text.map_err(io::Error::other).and_then(|text| rswarm_files::replace(&path, &temporary, &text, 0o600));
+        written.map_err(|source| VolumeError::Io { path, source })
     }
 
     /// Returns a volume.

@@ -211,6 +211,32 @@ impl Volumes {
         Ok((self.inner.store.create(name, wish)?, true))
     }
 
+    /// Gives an existing volume on a file server the options of another such volume, for the containers that start from
+    /// now on. Running containers keep their mount. Other volumes stay as they are.
+    ///
+    /// # Errors
+    /// Returns an error if a container other than `container` is about to start with the old options.
+    pub async fn renew_options(&self, name: &str, wish: &VolumeWish, container: &str) -> Result<(), VolumeError> {
+        if !wish.is_on_file_server() {
+            return Ok(());
+        }
+        let _turn = self.turn(name).await;
+        let is_outdated = |known: &Volume| known.wish.is_on_file_server() && known.wish.options != wish.options;
+        let Some(known) = self.record(name)?.filter(is_outdated) else { return Ok(()) };
+        // Such a container would find the empty folder below the mount.
+        let users = Vec::from_iter(self.starting_with(name).into_iter().filter(|other| other != container));
+        if !users.is_empty() {
+            return Err(VolumeError::InUse { name: name.to_owned(), users });
+        }
+        let (store, options) = (self.inner.store.clone(), wish.options.clone());
+        blocking(move || {
+            local::unmount_all(&known.data)
+                .map_err(|source| VolumeError::Mount { name: known.name.clone(), source })?;
+            store.set_options(known, options)
+        })
+        .await?
+    }
+
     /// Creates a plain volume with the content that `fill` writes to its folder, unless the volume exists.
     ///
     /// # Errors

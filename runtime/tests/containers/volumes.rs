@@ -219,6 +219,26 @@ async fn a_volume_that_cannot_be_mounted_is_reported() {
     tasks.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_file_servers_volume_gets_new_options_and_loses_its_old_mount() {
+    let lab = Lab::embedded();
+    let mut tasks = JoinSet::new();
+    let all = volumes(&lab, &mut tasks);
+    let nfs = |server| wish("", &[("type", "nfs"), ("device", ":/srv"), ("o", server)]);
+    let (shared, _) = all.create("shared", &nfs("addr=127.0.0.1")).await.unwrap();
+    all.create("plain", &wish("", &[])).await.unwrap();
+    // This stands for the server's mount.
+    rustix::mount::mount("tmpfs", &shared.data, "tmpfs", rustix::mount::MountFlags::empty(), None).unwrap();
+    all.renew_options("shared", &nfs("addr=127.0.0.1"), "a").await.unwrap();
+    let was_kept = is_mounted(&shared.data);
+    for name in ["shared", "plain"] {
+        all.renew_options(name, &nfs("addr=127.0.0.2"), "a").await.unwrap();
+    }
+    assert!(was_kept && !is_mounted(&shared.data));
+    assert_eq!(["shared", "plain"].map(|name| all.stored(name).unwrap().wish), [nfs("addr=127.0.0.2"), wish("", &[])]);
+    tasks.shutdown().await;
+}
+
 /// A plugin that stores its volumes in a folder, and records the requests.
 #[derive(Clone)]
 struct Plugin {

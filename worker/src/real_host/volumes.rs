@@ -57,7 +57,15 @@ impl RealHost {
             {
                 continue;
             }
-            let made = self.volumes.create(&mount.source, &VolumeWish { driver, options, labels }).await;
+            let wish = VolumeWish { driver, options, labels };
+            // As in Docker, a standalone container takes an existing volume as it is.
+            if !task.is_standalone() {
+                let renewed = self.volumes.renew_options(&mount.source, &wish, &container).await;
+                renewed.map_err(|error| {
+                    PrepareError::Failed(format!("cannot change a volume's options: {}", chain(&error)))
+                })?;
+            }
+            let made = self.volumes.create(&mount.source, &wish).await;
             let (_, is_new) = made.map_err(|error| {
                 let text = format!("volume {}: {}", mount.source, chain(&error));
                 match error {

@@ -27,6 +27,12 @@ const WITHOUT_DATA: [&str; 7] = ["/dev", "/etc/localtime", "/etc/timezone", "/pr
 /// File systems on a server, with the same content on every node.
 const FILE_SERVERS: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "9p"];
 
+/// Returns whether a volume of the local driver with this [`storage`](crate::volume::storage) is on a file server.
+#[must_use]
+pub fn is_file_server(storage: &str) -> bool {
+    storage.split_once(' ').is_some_and(|(kind, _)| FILE_SERVERS.contains(&kind))
+}
+
 impl ServiceSpec {
     /// Returns the mounts whose data stays on the node when a task moves to another one.
     ///
