@@ -35,8 +35,6 @@ pub(crate) enum Code {
     Data,
     /// Backups, standby copies, failover or the limit of one writer end.
     EndedProtection,
-    /// The new content of a secret or config reaches another stack.
-    SharedPayload,
     /// The project was renamed, or writes the folder of another one.
     Project,
     /// A port opens further, or its list has no effect. The clients ask about other sites, in `deploy/public_ports.rs`.
@@ -57,7 +55,7 @@ impl Code {
         let (for_person, for_commit) = match self {
             Self::SecondDatabase | Self::DataOutOfReach => (Refuse, Refuse),
             Self::LeftDatabase => (Ask, Ignore),
-            Self::Data | Self::EndedProtection | Self::SharedPayload => (Warn, Refuse),
+            Self::Data | Self::EndedProtection => (Warn, Refuse),
             Self::OtherData => (Ignore, Refuse),
             Self::Project | Self::Ports | Self::Roles | Self::NoEffect | Self::Undone => (Warn, Warn),
             Self::MovableDatabase => (Note, Note),

@@ -15,6 +15,7 @@ mod named;
 mod networks;
 mod page;
 mod payloads;
+mod plan_secrets;
 mod preflight;
 mod review;
 mod services;

@@ -66,13 +66,13 @@ impl ControlService {
         ids.dedup();
         let networks = ids.into_iter().filter_map(|id| state.network(id));
         let networks = networks.filter(|network| !network.removing && permit.sees_network(&state, network));
-        Ok(pb::NetworkList { networks: networks.map(|network| network.to_pb()).collect() })
+        Ok(pb::NetworkList { networks: networks.map(|network| permit.shown_network(network).to_pb()).collect() })
     }
 
     pub(super) async fn network(&self, request: Request<pb::Ref>) -> Result<pb::Network, Status> {
         let permit = self.permit(&request, "GetNetwork")?;
         let snapshot = self.read().await?;
-        Ok(permit.network(&snapshot.state, &request.into_inner().name)?.to_pb())
+        Ok(permit.shown_network(permit.network(&snapshot.state, &request.into_inner().name)?).to_pb())
     }
 
     /// Gives the ingress network another subnet, and returns that subnet.

@@ -3,20 +3,25 @@
 
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::{State, rules};
-use rswarm_types::access::AccessRole;
+use rswarm_types::access::{AccessRole, hide};
 use rswarm_types::command::{Answer, Body, NewPayload};
 use rswarm_types::level::KEPT_PAYLOADS_LEVEL;
 use rswarm_types::payload::{Content, Payload, PayloadKind};
+use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::{PayloadId, Refusal, validate};
 use tonic::{Request, Status};
 
 use super::access::authorize::Permit;
+use super::stack::payloads as stack_payloads;
 use super::{ControlService, refuse, unexpected};
 
 /// Returns a payload without content that clients must not see. With `has_content`, a config keeps the content of its
 /// latest version.
-pub(super) fn shown(payload: &Payload, has_content: bool) -> pb::Payload {
+pub(super) fn shown(permit: &Permit, payload: &Payload, has_content: bool) -> pb::Payload {
     let mut shown = Payload { replaced_deploy: String::new(), ..payload.clone() };
+    if !permit.sees_labels(rules::stack_of_payload(payload)) {
+        hide::labels(&mut shown.spec.labels);
+    }
     for version in &mut shown.versions {
         let is_seen = has_content && payload.spec.kind == PayloadKind::Config && version.number == payload.latest();
         if !is_seen {
@@ -48,8 +53,9 @@ impl ControlService {
         ask.permit.check_new(&new.spec.kind.to_string(), &new.spec.name, &new.spec.labels)?;
         let id = PayloadId(self.core.consensus.environment().random());
         let body = Body::CreatePayload(Box::new(NewPayload { id, ..new }));
+        let permit = ask.permit.clone();
         let answer = self.change(ask, |_| Ok(body)).await?;
-        self.payload_of(&answer).await
+        self.payload_of(&permit, &answer).await
     }
 
     pub(super) async fn change_payload(
@@ -68,18 +74,27 @@ impl ControlService {
         let permit = ask.permit.clone();
         let answer = self.change(ask, |state| {
             let is_deploy = is_deploy && state.level() >= KEPT_PAYLOADS_LEVEL;
-            Ok(Body::UpdatePayload { id: own(&permit, state, &wanted, "update")?, version, labels, content, is_deploy })
+            let id = own(&permit, state, &wanted, "update")?;
+            // Docker's client deploys a stack's secrets and configs one by one.
+            if let Some(((old, stack), new)) = state.payload(id).zip(labels.get(STACK_LABEL)).zip(content.as_ref())
+                && is_deploy
+                && stack_payloads::is_borrowed(state, old, stack, new).map_err(refuse)?
+            {
+                let labels = old.spec.labels.clone();
+                return Ok(Body::UpdatePayload { id, version, labels, content: None, is_deploy });
+            }
+            Ok(Body::UpdatePayload { id, version, labels, content, is_deploy })
         });
         let answer = answer.await?;
-        self.payload_of(&answer).await
+        self.payload_of(&permit, &answer).await
     }
 
     /// Returns the current state of the object that was just changed.
-    async fn payload_of(&self, answer: &Answer) -> Result<pb::Payload, Status> {
+    async fn payload_of(&self, permit: &Permit, answer: &Answer) -> Result<pb::Payload, Status> {
         let Answer::Payload { id, .. } = answer else { return Err(unexpected(answer)) };
         let state = self.read().await?.state;
         let payload = state.payload(*id).ok_or_else(|| refuse(Refusal::not_found("secret or config", id)))?;
-        Ok(shown(payload, false))
+        Ok(shown(permit, payload, false))
     }
 
     pub(super) async fn payloads(&self, request: Request<pb::PayloadRef>) -> Result<pb::PayloadList, Status> {
@@ -87,14 +102,14 @@ impl ControlService {
         let kind = kind(request.into_inner().kind)?;
         let state = self.read().await?.state;
         let all = state.payloads().filter(|payload| payload.spec.kind == kind && permit.sees_payload(&state, payload));
-        Ok(pb::PayloadList { payloads: all.map(|payload| shown(payload, false)).collect() })
+        Ok(pb::PayloadList { payloads: all.map(|payload| shown(&permit, payload, false)).collect() })
     }
 
     pub(super) async fn payload(&self, request: Request<pb::PayloadRef>) -> Result<pb::Payload, Status> {
         let permit = self.permit(&request, "GetPayload")?;
         let state = self.read().await?.state;
         let payload = permit.payload(&state, kind(request.get_ref().kind)?, &request.get_ref().name)?;
-        Ok(shown(payload, permit.sees_values(rules::stack_of_payload(payload))))
+        Ok(shown(&permit, payload, permit.sees_values(rules::stack_of_payload(payload))))
     }
 
     pub(super) async fn drop_payload(&self, request: Request<pb::PayloadRef>) -> Result<pb::Empty, Status> {

@@ -11,7 +11,6 @@ use rswarm_client::Daemon as Client;
 use rswarm_types::access::confine::stack_of;
 use rswarm_types::access::{AccessRole, Rights, hide};
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::ServiceSpec;
 use rswarm_types::standalone::Standalone;
 use rswarm_types::{Refusal, ServiceId};
 use rswarm_worker::CallError;
@@ -88,7 +87,12 @@ impl Roles {
             _ => self.role(None),
         };
         if role == Some(AccessRole::Viewer) {
-            hide_labels(&mut event.attributes, &self.rights);
+            if event.kind == "container" {
+                let facts = EVENT_FACTS.iter().filter_map(|key| event.attributes.remove_entry(*key));
+                let mut facts: Labels = facts.collect_tree();
+                hide_labels(&mut event.attributes, &self.rights);
+                event.attributes.append(&mut facts);
+            }
             // The actions of `exec` contain its command line.
             if let Some(end) = event.action.find(':').filter(|_| event.action.starts_with("exec_")) {
                 event.action.truncate(end);
@@ -98,28 +102,41 @@ impl Roles {
     }
 }
 
+/// The attributes of a container's event that are not labels.
+const EVENT_FACTS: [&str; 9] =
+    ["comment", "execID", "exitCode", "image", "imageID", "imageRef", "name", "oldName", "signal"];
+
 /// Returns the id of a container's service. An image can give a standalone container any label, but cannot know its id.
 fn service_of<'a>(container: &str, labels: &'a Labels) -> Option<&'a String> {
     let names_it = |label: &str| labels.get(label).is_some_and(|id| id == container);
     labels.get(SERVICE_LABEL).filter(|_| names_it(TASK_LABEL) || names_it(rswarm_types::spec::CONTAINER_LABEL))
 }
 
-/// Hides the credentials in a container's labels. Proxies on the read-only socket need them.
+/// Hides the values of labels. Proxies on the read-only socket need them.
 fn hide_labels(labels: &mut Labels, rights: &Rights) {
     if *rights != Rights::read_only() {
-        *labels = hide::spec(&ServiceSpec { labels: std::mem::take(labels), ..ServiceSpec::default() }).labels;
+        hide::labels(labels);
     }
 }
 
-fn hide_options<'a>(mounts: impl Iterator<Item = &'a mut pb::Mount>) {
-    mounts.filter_map(|mount| mount.volume.as_mut()).for_each(|volume| volume.options.clear());
+fn hide_options<'a>(mounts: impl Iterator<Item = &'a mut pb::Mount>, rights: &Rights) {
+    for volume in mounts.filter_map(|mount| mount.volume.as_mut()) {
+        volume.options.clear();
+        hide_labels(&mut volume.labels, rights);
+    }
+}
+
+fn hide_network(network: &mut pb::LocalNetwork, rights: &Rights) {
+    if let Some(spec) = network.network.as_mut().and_then(|own| own.spec.as_mut()).filter(|_| !rights.is_admin()) {
+        hide_labels(&mut spec.labels, rights);
+    }
 }
 
 fn hide_container(container: &mut pb::Container, rights: &Rights) {
     hide_labels(&mut container.labels, rights);
     container.command.clear();
     let mounted = container.mounted.iter_mut().filter_map(|point| point.mount.as_mut());
-    hide_options(container.mounts.iter_mut().chain(mounted));
+    hide_options(container.mounts.iter_mut().chain(mounted), rights);
 }
 
 fn hide_details(details: &mut pb::ContainerDetails, record: &mut Standalone, rights: &Rights) {
@@ -134,7 +151,7 @@ fn hide_details(details: &mut pb::ContainerDetails, record: &mut Standalone, rig
     Arc::make_mut(&mut record.host).annotations.clear();
     details.argv.clear();
     details.checks.iter_mut().for_each(|check| check.output.clear());
-    hide_options(details.mounted.iter_mut().filter_map(|point| point.mount.as_mut()));
+    hide_options(details.mounted.iter_mut().filter_map(|point| point.mount.as_mut()), rights);
 }
 
 /// Returns a volume as the caller may see it.
@@ -146,6 +163,7 @@ fn shown_volume(rights: &Rights, mut volume: pb::Volume) -> Option<pb::Volume> {
     if role < needed {
         volume.options.clear();
         volume.status.clear();
+        hide_labels(&mut volume.labels, rights);
     }
     Some(volume)
 }
@@ -287,6 +305,8 @@ impl LocalApi {
             let used = names.iter().filter_map(|name| self.daemon.images.get(name));
             let used: BTreeSet<String> = used.map(|image| image.id.to_string()).collect_tree();
             list.images.retain(|image| used.contains(&image.id));
+            // Several stacks may use one image, so no role for a stack opens its labels.
+            list.images.iter_mut().for_each(|image| hide_labels(&mut image.labels, &visitor.rights));
         }
         Ok(list)
     }
@@ -311,23 +331,27 @@ impl LocalApi {
         visitor: &Visitor,
         request: pb::Empty,
     ) -> Result<pb::LocalNetworkList, Status> {
-        match visitor.rights.role(None) {
-            Some(_) => self.network_list(request).await,
-            None => Ok(pb::LocalNetworkList::default()),
-        }
+        let mut list = match visitor.rights.role(None) {
+            Some(_) => self.network_list(request).await?,
+            None => pb::LocalNetworkList::default(),
+        };
+        list.networks.iter_mut().for_each(|network| hide_network(network, &visitor.rights));
+        Ok(list)
     }
 
     pub(super) async fn network_for(&self, visitor: &Visitor, request: pb::Ref) -> Result<pb::LocalNetwork, Status> {
-        match visitor.rights.role(None) {
-            Some(_) => self.network(request).await,
-            None => Err(status::from_refusal(&Refusal::not_found("network", request.name.as_str()))),
+        if visitor.rights.role(None).is_none() {
+            return Err(status::from_refusal(&Refusal::not_found("network", request.name.as_str())));
         }
+        let mut network = self.network(request).await?;
+        hide_network(&mut network, &visitor.rights);
+        Ok(network)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::spec::STACK_LABEL;
+    use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
 
     use super::*;
 
@@ -367,6 +391,14 @@ mod tests {
         let task = |service| [(SERVICE_LABEL, service), (TASK_LABEL, "t1")];
         assert_eq!(exec_seen("deployer", &task("s1")).await.as_deref(), Some("exec_start: login hunter2"));
         assert_eq!(exec_seen("deployer", &task("s2")).await.as_deref(), Some("exec_start"));
+    }
+
+    #[tokio::test]
+    async fn a_viewer_sees_the_facts_of_an_event_without_the_values_of_labels() {
+        let mut roles = Roles { rights: rights("viewer"), team: None, stacks: BTreeMap::new() };
+        let with = |key| labels(&[("name", "web"), ("exitCode", "1"), (STACK_LABEL, "shop"), ("key", key)]);
+        let event = pb::Event { kind: "container".into(), attributes: with("hunter2"), ..Default::default() };
+        assert_eq!(roles.shown(event).await.unwrap().unwrap().attributes, with(hide::HIDDEN));
     }
 
     #[tokio::test]

@@ -107,9 +107,8 @@ fn a_changed_network_is_replaced(cluster: &Cluster) {
     blog.says(&format!("export NET=2 INTERNAL=true LABEL=two; {reach}; {label}"), "two");
 
     blog.says("rswarm run -d --name guest --network blog_default $(rswarm compose config --images web) sleep 999", "");
-    let said =
-        blog.says(&format!("export NET=3 INTERNAL=true; {reach}"), "network blog_default keeps its current settings");
-    assert!(said.contains("(10.77.2.") && !said.contains("Stopped"), "{said}");
+    blog.refuses("NET=3 INTERNAL=true rswarm compose up -d", "network blog_default cannot get its new settings");
+    blog.says("rswarm compose exec -T web ping -c 1 db", "(10.77.2.");
 }
 
 fn output_arrives_completely(cluster: &Cluster) {

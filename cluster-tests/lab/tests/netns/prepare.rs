@@ -59,6 +59,7 @@ fn no_deploy_ignores_what_another_client_or_docker_has() {
         for part in [
             edits_are_named,
             dockers_client_keeps_settings,
+            a_swarm_stack_gets_its_network_and_keeps_its_secret,
             a_checkout_has_the_files_of_up,
             the_dashboard_starts_a_project,
         ] {
@@ -106,6 +107,22 @@ fn dockers_client_keeps_settings(cluster: &Cluster) {
     );
     assert!(
         !news.says("rswarm service inspect --format '{{json .Spec.Labels}}' news_web", "other").contains("auto-update")
+    );
+}
+
+fn a_swarm_stack_gets_its_network_and_keeps_its_secret(cluster: &Cluster) {
+    let rest = "secrets: {key: {name: live_key, file: key}}\nnetworks: {default: {internal: '${INTERNAL:-false}'}}";
+    let live = Project::new(cluster, "live", "secrets: [key]", rest);
+    let (deploy, docker) =
+        ("stack deploy --resolve-image never -c compose.yml", "docker -H unix:///run/rswarm/docker.sock");
+    live.says(&format!("echo one >key; rswarm {deploy} -q live; INTERNAL=true rswarm {deploy} -q live"), "");
+    assert!(!live.says("rswarm exec live_web ip route", "eth0").contains("default"));
+    for client in ["rswarm", docker] {
+        live.refuses(&format!("echo two >key; {client} {deploy} trial"), "secret live_key belongs to stack live");
+    }
+    live.says(
+        &format!("echo one >key; {docker} {deploy} trial; rswarm secret inspect live_key"),
+        r#"namespace": "live""#,
     );
 }
 

@@ -6,7 +6,7 @@
 use super::audit::FieldChange;
 use super::fields::{Fields, joined};
 use super::hide;
-use crate::level::SETTINGS_LEVEL;
+use crate::level::{SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL};
 use crate::settings::{self, Difference};
 use crate::sort::SortExt;
 use crate::spec::ServiceSpec;
@@ -20,13 +20,14 @@ pub fn of_service(
     network_name: &dyn Fn(&str) -> String,
     level: u32,
 ) -> Vec<FieldChange> {
-    let [before, after] = Fields::of_services(old, new, network_name);
+    let [before, after] = Fields::of_services(old, new, network_name, level);
     let mut changes = before.changes(&after, object);
     if level < SETTINGS_LEVEL {
         return changes;
     }
     let list = |spec: &ServiceSpec| settings::of_service(spec, network_name, |name| !had_field(name));
-    let shown = std::cell::LazyCell::new(|| list(&hide::spec(old)).differences(list(&hide::spec(new))));
+    let hidden = |spec| list(&hide::hidden_spec(spec, level >= SAFE_DEFAULTS_LEVEL));
+    let shown = std::cell::LazyCell::new(|| hidden(old).differences(hidden(new)));
     for Difference { field, .. } in list(old).differences(list(new)) {
         let visible = shown.iter().find(|one| one.field == field).cloned();
         changes.push(change(object, visible.unwrap_or(Difference { field, before: Vec::new(), after: Vec::new() })));
@@ -99,5 +100,19 @@ mod tests {
         let target = BackupTarget { url: "/srv".into(), is_default: true, ..BackupTarget::default() };
         let of_target = |level| names(&of_backup_target(None, &target, level));
         assert_eq!([6, 7].map(of_target), ["Recovery key, URL", "Default, Recovery key, URL"]);
+    }
+
+    #[test]
+    fn the_values_of_labels_are_recorded_only_below_level_8_and_never_read() {
+        let (old, mut new) = (ServiceSpec::default(), ServiceSpec::default());
+        new.labels = [("key", "one"), ("rswarm.edge", "true"), ("traefik.frontend.auth.basic", "me:two")]
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .into();
+        let recorded = |level| of_service([&old, &new], "", &str::to_owned, level);
+        let values = |changes: Vec<FieldChange>| Vec::from_iter(changes.into_iter().map(|change| change.after));
+        assert_eq!([7, 8].map(recorded).map(values), [["one", "true", ""], ["", "true", ""]]);
+        let mut read = recorded(7);
+        read.iter_mut().for_each(hide::recorded_label);
+        assert_eq!(read, recorded(8));
     }
 }

@@ -9,6 +9,7 @@ use std::fmt::{Debug, Display};
 use super::audit::FieldChange;
 use super::hide;
 use crate::cluster::Cluster;
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::payload::Payload;
 use crate::sort::CollectExt;
 use crate::spec::{Mount, MountKind, NodeSpec, ServiceMode, ServiceSpec, UpdateConfig};
@@ -48,6 +49,7 @@ impl Fields {
         old: &ServiceSpec,
         new: &ServiceSpec,
         network_name: &dyn Fn(&str) -> String,
+        level: u32,
     ) -> [Self; 2] {
         let ServiceSpec { task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule, .. } = old;
         let has_same_settings = (mode, autoscale, update) == (&new.mode, &new.autoscale, &new.update)
@@ -57,9 +59,10 @@ impl Fields {
         let has_same_task = *task == new.task;
         [(old, new), (new, old)].map(|(spec, other)| {
             let mut fields = if has_same_settings { Self::default() } else { Self::of_settings(spec) };
-            fields.changed_labels("Label", &spec.labels, &other.labels);
+            fields.changed_labels("Label", &spec.labels, &other.labels, level);
             if !has_same_task {
-                fields.changed_labels("Container label", &spec.task.container.labels, &other.task.container.labels);
+                let (own, other) = (&spec.task.container.labels, &other.task.container.labels);
+                fields.changed_labels("Container label", own, other, level);
                 fields.networks(spec, network_name);
                 fields.task(spec);
                 fields.container(spec);
@@ -123,10 +126,14 @@ impl Fields {
         fields
     }
 
-    pub fn of_payload(payload: &Payload) -> Self {
+    pub fn of_payload(payload: &Payload, level: u32) -> Self {
         let mut fields = Self::default();
         fields.show("Version", &payload.latest());
-        fields.labels("Label", &payload.spec.labels, &payload.spec.labels);
+        let mut shown = payload.spec.labels.clone();
+        if level >= SAFE_DEFAULTS_LEVEL {
+            hide::labels(&mut shown);
+        }
+        fields.labels("Label", &payload.spec.labels, &shown);
         fields
     }
 
@@ -282,17 +289,25 @@ impl Fields {
         self.show(&format!("{kind} deadline"), &format_args!("{:?}", config.progress_deadline));
     }
 
-    /// Adds one field for each label. `shown` contains the labels as viewers get them.
-    /// Adds the labels that differ in `other`, and hides those with credentials.
-    fn changed_labels(&mut self, kind: &str, labels: &BTreeMap<String, String>, other: &BTreeMap<String, String>) {
+    /// Adds the labels that differ in `other`.
+    fn changed_labels(
+        &mut self,
+        kind: &str,
+        labels: &BTreeMap<String, String>,
+        other: &BTreeMap<String, String>,
+        level: u32,
+    ) {
         for (key, text) in labels.iter().filter(|(key, text)| other.get(*key) != Some(text)) {
             let mut shown = text.clone();
-            hide::label(key, &mut shown);
+            if level >= SAFE_DEFAULTS_LEVEL || hide::is_public_label(key) || is_hidden_below_level_8(key, text) {
+                hide::label(key, &mut shown);
+            }
             let value = if shown == *text { Value::Shown(shown) } else { Value::Hidden(text.clone()) };
             self.0.insert(format!("{kind} {key}"), value);
         }
     }
 
+    /// Adds one field for each label. `shown` contains the labels as viewers get them.
     fn labels(&mut self, kind: &str, labels: &BTreeMap<String, String>, shown: &BTreeMap<String, String>) {
         for (key, text) in labels {
             let value =
@@ -336,6 +351,18 @@ pub fn joined(items: impl IntoIterator<Item = impl Display>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
+/// Returns whether the entries below feature level 8 lack a label's value. The list is closed: only replays need it.
+fn is_hidden_below_level_8(key: &str, value: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    let parts = [".users", ".auth.basic", ".customrequestheaders", ".plugin.", ".healthcheck.headers", ".tls.key"];
+    let named = key.strip_prefix("traefik.http.").and_then(|rest| rest.split_once('.')).map_or(&*key, |(_, rest)| rest);
+    key.starts_with("traefik.")
+        && match key.ends_with(".address") {
+            true => hide::hidden_url(value) != value,
+            false => parts.iter().any(|part| named.contains(part)),
+        }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -344,7 +371,7 @@ mod tests {
     use crate::units::Bytes;
 
     fn lines(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
-        let [before, after] = Fields::of_services(before, after, &|id| format!("net-{id}"));
+        let [before, after] = Fields::of_services(before, after, &|id| format!("net-{id}"), SAFE_DEFAULTS_LEVEL);
         let line = |change: &FieldChange| format!("{}: {} -> {}", change.field, change.before, change.after);
         before.changes(&after, "").iter().map(line).collect()
     }
@@ -364,7 +391,7 @@ mod tests {
         after.task.networks = vec![NetworkAttachment { target: "7".into(), ..NetworkAttachment::default() }];
         let expected = [
             "Image: web:1 -> web:2",
-            "Label team: shop -> ",
+            "Label team:  -> ",
             "Mount /host:  -> bind /etc read-only",
             "Networks:  -> net-7",
             "Replicas: 1 -> 4",
@@ -380,7 +407,7 @@ mod tests {
             change(&mut after);
             assert_eq!(lines(&ServiceSpec::default(), &after), [expected]);
         };
-        check(&|spec| spec.labels = BTreeMap::from([("a".into(), "1".into())]), "Label a:  -> 1");
+        check(&|spec| spec.labels = BTreeMap::from([("a".into(), "1".into())]), "Label a:  -> ");
         check(&|spec| spec.is_stateful = true, "Stateful:  -> on");
         check(&|spec| spec.task.container.image = "web".into(), "Image:  -> web");
     }

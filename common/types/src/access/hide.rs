@@ -2,8 +2,10 @@
 //!
 //! Every struct is taken apart without `..`, so a new field does not compile until somebody decides about it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::audit::FieldChange;
 use crate::edge::{domain, rule};
 use crate::service::{RegistryAuth, Revision, Service};
 use crate::spec::{ContainerSpec, Healthcheck, LogDriver, Mount, ServiceSpec, TaskSpec, VolumeOptions, no_entrypoint};
@@ -14,10 +16,12 @@ pub const HIDDEN: &str = "<hidden>";
 /// Minimum length of an option's value that is removed from error messages. Shorter ones, such as `nfs`, are also
 /// ordinary words.
 const QUOTED_LENGTH_MIN: usize = 6;
+/// Namespaces of the labels that rswarm, Docker and Compose set.
+const PUBLIC_LABELS: [&str; 2] = ["rswarm.", "com.docker."];
 /// Start of the error of a failed health check. The exit code follows, and then a colon and the last line of output.
 pub const CHECK_EXITED: &str = "the health check exited with";
 
-/// Returns a spec for a viewer. The names of variables and options stay.
+/// Returns a spec for a viewer. The names of variables, labels and options stay.
 pub fn spec(spec: &ServiceSpec) -> ServiceSpec {
     hidden_spec(spec, true)
 }
@@ -30,6 +34,24 @@ pub fn service(service: &Service) -> Service {
 /// Returns a task for a viewer.
 pub fn task(task: &Task) -> Task {
     hidden_task(task, true)
+}
+
+/// Hides the values of an object's labels, except for those that rswarm, Docker and Compose set.
+pub fn labels(labels: &mut BTreeMap<String, String>) {
+    labels.iter_mut().for_each(|(key, value)| label(key, value));
+}
+
+/// Returns whether viewers see the value of a label, apart from the credentials in a domain.
+pub fn is_public_label(key: &str) -> bool {
+    PUBLIC_LABELS.iter().any(|namespace| key.starts_with(namespace))
+}
+
+/// Removes the values of a label from a change that was recorded below feature level 8.
+pub fn recorded_label(change: &mut FieldChange) {
+    let key = ["Label ", "Container label "].iter().find_map(|kind| change.field.strip_prefix(kind));
+    if key.is_some_and(|key| !is_public_label(key)) {
+        (change.before, change.after) = Default::default();
+    }
 }
 
 /// Like [`service`], for proxies on the read-only socket, which need the credentials in their labels.
@@ -119,7 +141,7 @@ fn hide_quotes(message: &mut String, spec: &ServiceSpec) {
     }
 }
 
-fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
+pub(super) fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
     let mut shown = spec.clone();
     #[rustfmt::skip]
     let ServiceSpec {
@@ -143,7 +165,8 @@ fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec {
         canary.header.iter_mut().chain(&mut canary.cookie).for_each(|(_, value)| *value = HIDDEN.to_owned());
     }
     if hides_labels {
-        labels.iter_mut().chain(container_labels).for_each(|(key, value)| label(key, value));
+        let of_volumes = mounts.iter_mut().map(|mount| &mut mount.volume.labels);
+        [labels, container_labels].into_iter().chain(of_volumes).for_each(self::labels);
     }
     if *command != no_entrypoint() {
         hide_words(command, 0);
@@ -176,25 +199,12 @@ fn hide_words(words: &mut Vec<String>, kept: usize) {
     }
 }
 
-/// Hides the credentials in a label of the edge or of Traefik.
 pub(super) fn label(key: &str, value: &mut String) {
-    let lower = key.to_ascii_lowercase();
     if key.starts_with(domain::LABEL) {
         hide_in_domain(value);
-    } else if lower.starts_with("traefik.") {
-        let parts = [".users", ".auth.basic", ".customrequestheaders", ".plugin.", ".healthcheck.headers", ".tls.key"];
-        if lower.ends_with(".address") {
-            *value = hidden_url(value);
-        } else if parts.iter().any(|part| has_option(&lower, part)) {
-            *value = HIDDEN.to_owned();
-        }
+    } else if !is_public_label(key) {
+        *value = HIDDEN.to_owned();
     }
-}
-
-/// Returns whether a key of Traefik has this part after the name of a router, service or middleware.
-fn has_option(key: &str, part: &str) -> bool {
-    let named = key.strip_prefix("traefik.http.").and_then(|rest| rest.split_once('.')).map(|(_, named)| named);
-    named.unwrap_or(key).contains(part)
 }
 
 fn hide_in_domain(text: &mut String) {
@@ -216,7 +226,7 @@ fn hide_in_domain(text: &mut String) {
 }
 
 /// Removes the user and hides the query of a URL.
-fn hidden_url(url: &str) -> String {
+pub(super) fn hidden_url(url: &str) -> String {
     let (place, query) = url.split_once('?').map_or((url, String::new()), |(place, _)| (place, format!("?{HIDDEN}")));
     match place.split_once("://").zip(place.rsplit_once('@')) {
         Some(((scheme, _), (_, host))) => format!("{scheme}://{host}{query}"),
@@ -233,7 +243,7 @@ mod tests {
 
     fn planted() -> Arc<ServiceSpec> {
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-        let map = |pairs: &[(&str, &str)]| -> std::collections::BTreeMap<String, String> {
+        let map = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };
         let labels = map(&[
@@ -243,12 +253,11 @@ mod tests {
             ),
             ("rswarm.domain.2", "\"hunter2"),
             ("traefik.http.middlewares.a.BasicAuth.users", "me:hunter2"),
-            ("traefik.http.middlewares.b.headers.customrequestheaders.x-key", PASSWORD),
-            ("traefik.http.middlewares.c.forwardauth.address", "http://me:hunter2@auth/"),
-            ("traefik.frontend.auth.basic", "me:hunter2"),
-            ("traefik.http.routers.users.rule", "Host(`a.org`)"),
+            ("widget.key", PASSWORD),
+            ("com.docker.compose.project", "shop"),
         ]);
-        let volume = VolumeOptions { options: map(&[("o", "user=me,pass=hunter2")]), ..VolumeOptions::default() };
+        let options = map(&[("o", "user=me,pass=hunter2")]);
+        let volume = VolumeOptions { options, labels: labels.clone(), ..VolumeOptions::default() };
         let container = ContainerSpec {
             labels: labels.clone(),
             command: words(&["sh", "-c", PASSWORD]),
@@ -294,7 +303,7 @@ mod tests {
         let shown = spec(&planted());
         assert_eq!(shown.task.container.env, ["KEY=<hidden>", "UNSET"]);
         assert_eq!(shown.task.container.healthcheck.unwrap().test, ["CMD", HIDDEN]);
-        assert_eq!(shown.labels["traefik.http.routers.users.rule"], "Host(`a.org`)");
+        assert_eq!([&shown.labels["com.docker.compose.project"], &shown.labels["widget.key"]], ["shop", HIDDEN]);
         let domains = domain::parse(&shown.labels[domain::LABEL]).unwrap();
         assert_eq!(domains[0].own.forward_auth, "https://b.org/c?<hidden>");
         assert_eq!(spec(&ServiceSpec::default()), ServiceSpec::default());

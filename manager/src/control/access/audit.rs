@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream};
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
 use rswarm_types::access::audit::AuditEntry;
-use rswarm_types::access::{AccessRole, Rights};
+use rswarm_types::access::{AccessRole, Rights, hide};
 use rswarm_types::level::{self, ACCESS_LEVEL};
 use rswarm_types::limits::AUDIT_ENTRY_BYTES_MAX;
 use tokio_util::sync::CancellationToken;
@@ -88,6 +88,11 @@ impl Reader {
     fn batch(&mut self) -> pb::AuditBatch {
         let (is_admin, sees_all) = (self.rights.is_admin(), self.rights.has(AccessRole::Viewer, None));
         let shown = |entry: Arc<AuditEntry>| {
+            let mut entry = Arc::unwrap_or_clone(entry);
+            // Everybody sees the labels of nodes, because constraints name their values.
+            if !entry.note.action.starts_with("node.") {
+                entry.changes.iter_mut().for_each(hide::recorded_label);
+            }
             let mut shown = entry.to_pb();
             // An admin's deploy may also change objects that do not belong to the stack.
             shown.changes.retain(|it| sees_all || it.object.is_empty() || has_prefix(&it.object, &entry.note.stack));

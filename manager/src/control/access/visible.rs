@@ -47,6 +47,11 @@ impl Permit {
         self.rights.has(if stack.is_some() { AccessRole::Deployer } else { AccessRole::Admin }, stack)
     }
 
+    /// Returns whether the caller sees the values of labels. Proxies on the read-only socket read their settings there.
+    pub fn sees_labels(&self, stack: Option<&str>) -> bool {
+        self.sees_values(stack) || self.author.kind == AuthorKind::ReadOnly
+    }
+
     pub fn sees_service(&self, service: &Service) -> bool {
         self.sees(rules::stack_of_service(service))
     }
@@ -93,6 +98,15 @@ impl Permit {
             && let Some(status) = &mut shown.to_mut().update
         {
             status.message = message;
+        }
+        shown
+    }
+
+    /// Returns a network without the values that the caller may not see.
+    pub fn shown_network<'a>(&self, network: &'a Network) -> Cow<'a, Network> {
+        let mut shown = Cow::Borrowed(network);
+        if !self.sees_labels(rules::stack_of_network(network)) {
+            hide::labels(&mut shown.to_mut().spec.labels);
         }
         shown
     }
@@ -302,6 +316,24 @@ pub(in crate::control) mod tests {
         let find = |grants: &[&str]| Permit::with(grants).service(&lab.state, "0000").map(|service| service.id);
         assert_eq!(find(&["viewer:shot"]).unwrap(), ServiceId(51));
         assert!(find(&["viewer:shop", "viewer:shot"]).unwrap_err().message().contains("several services"));
+    }
+
+    #[test]
+    fn a_viewer_sees_only_the_names_of_the_labels_of_networks_and_secrets() {
+        let (mut lab, name) = (Lab::new(1), "shop_a".to_owned());
+        let labels =
+            std::collections::BTreeMap::from([(STACK_LABEL.into(), "shop".into()), ("key".into(), "planted".into())]);
+        let spec = rswarm_types::spec::NetworkSpec { name: name.clone(), labels: labels.clone(), ..Default::default() };
+        lab.run(Body::CreateNetwork { id: rswarm_types::NetworkId(70), spec }).unwrap();
+        let spec = PayloadSpec { name, labels, ..PayloadSpec::default() };
+        lab.run(Body::CreatePayload(Box::new(NewPayload { id: PayloadId(30), spec, content: Content::default() })))
+            .unwrap();
+        for (grant, value) in [("viewer", hide::HIDDEN), ("deployer:shop", "planted")] {
+            let permit = Permit::with(&[grant]);
+            let network = permit.shown_network(lab.state.find_network("shop_a").unwrap());
+            let secret = crate::control::payloads::shown(&permit, lab.state.payload(PayloadId(30)).unwrap(), false);
+            assert_eq!([&network.spec.labels["key"], &secret.spec.unwrap().labels["key"]], [value; 2]);
+        }
     }
 
     #[test]

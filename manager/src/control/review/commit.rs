@@ -11,7 +11,7 @@ use crate::orchestrate::gate::{guarded_twins, stops};
 use crate::troubles::{data, left};
 use crate::volumes::requests::try_out;
 
-pub(in crate::control) fn check_commit(before: &State, change: &StackChange, is_admin: bool) -> Result<(), Refusal> {
+pub(in crate::control) fn check_commit(before: &State, change: &StackChange) -> Result<(), Refusal> {
     let (mut after, name) = (before.clone().without_logs(), &change.name);
     // The log refuses an invalid deploy for its own reason.
     if try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result.is_err() {
@@ -21,8 +21,6 @@ pub(in crate::control) fn check_commit(before: &State, change: &StackChange, is_
     // Warnings that already apply to the running services are no reason to refuse a commit.
     let known = data::of_stack(&State::empty(), before, name);
     let mut refusing: Vec<&Concern> = review.with(Reaction::Refuse).filter(|one| !known.contains(&one.text)).collect();
-    // The log refuses this to deployers whatever the content, so that they cannot confirm a guess.
-    refusing.retain(|one| is_admin || one.code != Code::SharedPayload);
     // An obstacle usually repeats a warning in other words.
     if refusing.iter().any(|one| one.code != Code::OtherData) {
         refusing.retain(|one| one.code != Code::OtherData);

@@ -20,7 +20,6 @@ use rswarm_types::{ServiceId, TokenId};
 
 use super::access::deployers;
 use super::services::port_access;
-use super::stack;
 use crate::admit::concern::{Asker, Code, Reaction};
 use crate::admit::project;
 use crate::troubles::{data, left};
@@ -110,7 +109,6 @@ impl Review {
             Subject::Deploy(change, token) => {
                 self.add(Code::NoEffect, no_effect::unchanged(before, after, change));
                 self.add(Code::NoEffect, no_effect::published_although_internal(before, after, &change.name));
-                self.add(Code::SharedPayload, stack::payloads::overwritten(before, change));
                 self.add(Code::Undone, replaced_by_commit(before, change, token));
                 self.add(Code::Roles, deployers::capability_warning(before, after, &change.name));
                 self.add(Code::Project, project::warnings(before, after, change));

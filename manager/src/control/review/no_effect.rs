@@ -3,8 +3,6 @@
 use rswarm_store::State;
 use rswarm_types::command::StackChange;
 use rswarm_types::service::Service;
-use rswarm_types::settings;
-use rswarm_types::spec::NetworkSpec;
 use rswarm_types::spec::{NetworkAttachment, ServiceSpec};
 
 use crate::control::services::port_access;
@@ -24,8 +22,7 @@ pub(super) fn unchanged(state: &State, after: &State, change: &StackChange) -> V
              to use the file again: rswarm {kind} update {name} FILE"
         )
     });
-    let others = kept.chain(port_access::kept(state, change)).chain(still_saved(after, change));
-    unchanged_networks(after, change).into_iter().chain(others).collect()
+    kept.chain(port_access::kept(state, change)).chain(still_saved(after, change)).collect()
 }
 
 /// Returns warnings for a project's new or changed services that publish ports from internal networks alone. Docker
@@ -64,32 +61,4 @@ fn still_saved(after: &State, change: &StackChange) -> Vec<String> {
         )
     };
     stack.without_backup.iter().filter(is_saved).map(warning).collect()
-}
-
-/// Returns warnings for the networks whose settings still differ from the stack's after its deploy.
-fn unchanged_networks(state: &State, change: &StackChange) -> Vec<String> {
-    let there = |name: &str| state.networks().find(|network| network.spec.name == name && !network.removing);
-    let told = |wanted: &NetworkSpec| {
-        let network = there(&wanted.name)?;
-        let differences = settings::network_differences(&network.spec, wanted);
-        let is_same = differences.is_empty();
-        let is_project = change.services.iter().any(|new| new.spec.is_compose());
-        let advice = || match is_project && state.level() >= rswarm_types::level::REPLACE_LEVEL {
-            true => match state.check_replacement(network, wanted) {
-                Ok(()) => "to replace it, take all other containers off it, and let an admin run: rswarm up".into(),
-                Err(refusal) => refusal.to_string(),
-            },
-            false => "existing networks cannot be changed: rename the network in the file, or remove the stack first"
-                .to_owned(),
-        };
-        (!is_same).then(|| {
-            format!(
-                "network {} keeps its current settings, although the file changes: {}\n       {}",
-                wanted.name,
-                differences.join(", "),
-                advice()
-            )
-        })
-    };
-    change.networks.iter().filter_map(|network| told(&network.spec)).collect()
 }

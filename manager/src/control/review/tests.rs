@@ -1,9 +1,9 @@
 use std::time::Duration;
 
-use rswarm_types::command::{Body, NetworkSpecWithId, StackService};
-use rswarm_types::spec::{Mount, NetworkSpec, STACK_LABEL};
+use rswarm_types::TimestampMs;
+use rswarm_types::command::{Body, StackService};
+use rswarm_types::spec::{Mount, STACK_LABEL};
 use rswarm_types::volume::{BackupSettings, BackupTarget, StandbySettings, VolumeChange, VolumePolicy, VolumeSettings};
-use rswarm_types::{NetworkId, TimestampMs};
 
 use super::*;
 use crate::orchestrate::harness::{Lab, database};
@@ -31,7 +31,7 @@ fn warnings(lab: &Lab, change: &StackChange) -> String {
 
 /// Returns the reason why the leader refuses a commit; empty = it does not.
 fn objection(lab: &Lab, change: &StackChange) -> String {
-    check_commit(&lab.state, change, true).err().map(|refusal| refusal.to_string()).unwrap_or_default()
+    check_commit(&lab.state, change).err().map(|refusal| refusal.to_string()).unwrap_or_default()
 }
 
 #[test]
@@ -58,29 +58,6 @@ fn a_commit_cannot_end_or_narrow_the_backups_from_a_stacks_target() {
     }
     run(&mut lab, with_paths(vec!["dump".into()]));
     assert!(objection(&lab, &shop(|_| {})).contains("drops the backup settings of volume pgdata"));
-}
-
-#[test]
-fn an_existing_network_that_differs_from_the_stack_file_is_reported() {
-    let mut lab = Lab::new(0);
-    let spec = NetworkSpec { name: "shop_back".into(), ..NetworkSpec::default() };
-    lab.network(70, spec.clone());
-    let told = |spec: NetworkSpec| {
-        let networks = vec![NetworkSpecWithId { id: NetworkId(1), spec }];
-        no_effect::unchanged(&lab.state, &lab.state, &StackChange { networks, ..StackChange::default() })
-    };
-    assert_eq!(told(spec.clone()), [""; 0]);
-    assert_eq!(told(NetworkSpec { name: "shop_new".into(), internal: true, ..spec.clone() }), [""; 0]);
-    let labels = [("team".into(), "a".into())].into();
-    let mut other = NetworkSpec { internal: true, labels, ..spec };
-    other.driver_opts.insert("encrypted".into(), String::new());
-    let said = told(other);
-    assert!(
-        said.len() == 1
-            && said[0].contains("shop_back keeps")
-            && said[0].contains("changes: driver_opts, internal, labels\n"),
-        "{said:?}"
-    );
 }
 
 #[test]

@@ -5,6 +5,7 @@ use rswarm_store::State;
 use tonic::{Request, Status};
 
 use super::update_body;
+use crate::control::plan_secrets::PlanSecrets;
 use crate::control::review::{Review, Subject};
 use crate::control::{ControlService, refuse};
 use crate::preview;
@@ -33,6 +34,9 @@ impl ControlService {
         let planned =
             pb::PlannedService { before: shown(&before), after: shown(&after), effects: None, left_databases };
         let mut planned = preview::with_effects(vec![planned], &before, &after, self.core.consensus.now()).await?;
-        planned.pop().ok_or_else(|| Status::internal("the preview has lost its service"))
+        let mut planned = planned.pop().ok_or_else(|| Status::internal("the preview has lost its service"))?;
+        let stack = before.service(id).and_then(|service| service.spec.stack());
+        PlanSecrets::of(&permit, [&before, &after], stack, &[id]).hide_in_service(&mut planned)?;
+        Ok(planned)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::State;
 use rswarm_types::Refusal;
-use rswarm_types::access::AccessRole;
+use rswarm_types::access::{AccessRole, hide};
 use rswarm_types::command::Body;
 use rswarm_types::history::{Deploy, DeployedService, StackRollback};
 use rswarm_types::level::{self, HISTORY_LEVEL};
@@ -134,12 +134,14 @@ fn shown(permit: &Permit, deploy: &Deploy) -> Deploy {
         DeployedService { spec: Arc::new(spec), ..DeployedService::default() }
     };
     let reason = permit.without_rollback_refusal(&deploy.reason);
+    let mut changes = Vec::from_iter(deploy.changes.iter().filter(|change| sees(&change.object)).cloned());
+    changes.iter_mut().for_each(hide::recorded_label);
     Deploy {
         reason: permit.without_others(reason.as_deref().unwrap_or(&deploy.reason)),
         services: deploy.specs().filter(|spec| sees(&spec.name)).map(brief).collect(),
         networks: Vec::new(),
         source: None,
-        changes: deploy.changes.iter().filter(|change| sees(&change.object)).cloned().collect(),
+        changes,
         ..deploy.clone()
     }
 }

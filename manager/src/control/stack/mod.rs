@@ -28,6 +28,7 @@ use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, settings, validate}
 use tonic::{Request, Status};
 
 use super::access::authorize::Permit;
+use super::plan_secrets::PlanSecrets;
 use super::review::{Review, Subject, check_commit};
 use super::services::{port_access, prepare};
 use super::{ControlService, refuse, unexpected};
@@ -46,12 +47,10 @@ impl ControlService {
         let answer = self.change_services(ask, move |state| {
             let follow = state.follow(&change.name).filter(|own| own.is_deployed_with(token));
             let is_unattended = follow.is_some_and(|own| !own.is_asked());
-            let empty =
-                networks::replaceable(state, &change, is_admin).into_iter().filter(|own| own.running.is_empty());
-            change.replaced_networks = empty.map(|own| own.name).collect();
-            resolve(state, &mut change, environment, is_unattended)?;
+            change.replaced_networks = networks::replaced(state, &change, is_admin).map_err(refuse)?;
+            resolve(state, &mut change, environment, is_admin, is_unattended)?;
             if follow.is_some_and(|own| !state.has_commit_consent(own)) {
-                check_commit(state, &change, is_admin).map_err(refuse)?;
+                check_commit(state, &change).map_err(refuse)?;
             }
             Ok(Body::DeployStack(Box::new(change)))
         });
@@ -83,10 +82,11 @@ impl ControlService {
         let before = self.read().await?.state;
         let asked = change.clone();
         // The client stops the services on these networks before it deploys.
-        let replaceable = networks::replaceable(&before, &change, permit.rights.is_admin());
+        let is_admin = permit.rights.is_admin();
+        let replaceable = networks::replaceable(&before, &change, is_admin).map_err(refuse)?;
         change.replaced_networks = replaceable.iter().map(|own| own.name.clone()).collect();
         let running: BTreeSet<String> = replaceable.into_iter().flat_map(|own| own.running).collect();
-        resolve(&before, &mut change, self.core.consensus.environment(), false)?;
+        resolve(&before, &mut change, self.core.consensus.environment(), is_admin, false)?;
         let subject = Subject::Deploy(&asked, permit.author.token);
         let plan = self.plan_of(&permit, &before, &asked.name, Body::DeployStack(Box::new(change)), subject).await?;
         Ok(pb::StackPlan { on_replaced_networks: running.into_iter().collect(), ..plan })
@@ -124,10 +124,14 @@ impl ControlService {
             effects: None,
             left_databases: review.questions(*id),
         });
-        let services =
+        let mut services =
             crate::preview::with_effects(services.collect(), before, &after, self.core.consensus.now()).await?;
-        let volumes = volumes::planned(before, &after);
-        let (stack, warnings) = (planned_record(before, &after, name), review.warnings());
+        let mut volumes = volumes::planned(before, &after);
+        let changed = Vec::from_iter(applied.changed.services.iter().copied());
+        let secrets = PlanSecrets::of(permit, [before, &after], Some(name), &changed);
+        services.iter_mut().try_for_each(|planned| secrets.hide_in_service(planned))?;
+        volumes.iter_mut().try_for_each(|planned| secrets.hide_in_volume(planned))?;
+        let (stack, warnings) = (planned_record(before, &after, name, &secrets), review.warnings());
         Ok(pb::StackPlan {
             outcomes: outcomes.to_pb(),
             services,
@@ -150,11 +154,13 @@ impl ControlService {
     }
 }
 
-/// Returns the settings of a stack, and of its secrets and configs, that differ between two states.
-fn planned_record(before: &State, after: &State, name: &str) -> Option<pb::PlannedStack> {
+/// Returns the settings of a stack, and of its networks, secrets and configs, that differ between two states.
+fn planned_record(before: &State, after: &State, name: &str, secrets: &PlanSecrets<'_>) -> Option<pb::PlannedStack> {
     let list = |state: &State| settings::of_stack(state.stack(name).unwrap_or(&StackRecord::default()), settings::ALL);
     let mut changes = list(before).differences(list(after));
     changes.extend(after.payloads().filter_map(|new| changed_labels(&before.payload(new.id)?.spec, &new.spec)));
+    changes.extend(networks::planned(before, after));
+    changes.iter_mut().for_each(|change| secrets.hide_in_difference(change));
     (!changes.is_empty()).then(|| pb::PlannedStack { name: name.to_owned(), changes: changes.to_pb() })
 }
 
@@ -229,6 +235,7 @@ fn resolve(
     state: &State,
     change: &mut StackChange,
     environment: &Environment,
+    is_admin: bool,
     is_unattended: bool,
 ) -> Result<(), Status> {
     check_ports(state, change).map_err(refuse)?;
@@ -254,7 +261,10 @@ fn resolve(
         };
         own.insert(network.spec.name.clone(), network.id.to_string());
     }
-    payloads::mark_shared(state, change);
+    // The log refuses a deployer whatever the content, so that no deploy confirms a guess.
+    if is_admin {
+        payloads::leave_out_borrowed(state, change).map_err(refuse)?;
+    }
     for payload in &mut change.payloads {
         payload.id = PayloadId(environment.random());
     }
@@ -304,14 +314,19 @@ mod tests {
         let mut deploy = |owner: &str| {
             let labels = [(STACK_LABEL.into(), "shop".into()), ("owner".into(), owner.into())].into();
             let spec = PayloadSpec { name: "shop_key".into(), labels, ..PayloadSpec::default() };
-            let payloads =
-                vec![NewPayload { id: PayloadId(1), spec, content: Content { bytes: [1].into(), is_template: false } }];
+            let payloads = vec![NewPayload {
+                id: PayloadId(1),
+                spec,
+                content: Content { bytes: "pw1".as_bytes().into(), is_template: false },
+            }];
             let (before, change) =
                 (lab.state.clone(), StackChange { name: "shop".into(), payloads, ..Default::default() });
             lab.run(Body::DeployStack(Box::new(change))).unwrap();
-            planned_record(&before, &lab.state, "shop").map(|planned| planned.changes[0].after.concat())
+            let secrets = PlanSecrets::of(&Permit::with(&["admin"]), [&before, &lab.state], Some("shop"), &[]);
+            planned_record(&before, &lab.state, "shop", &secrets).map(|planned| planned.changes[0].after.concat())
         };
         deploy("ops");
         assert_eq!((deploy("ops"), deploy("dev")), (None, Some("owner=dev".into())));
+        assert_eq!(deploy("pw1").unwrap(), "owner=rswarm-hidden(changed)");
     }
 }

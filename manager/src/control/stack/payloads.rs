@@ -1,54 +1,48 @@
-//! Notices a secret or config that the files of two stacks define under one name. Pure.
-//!
-//! A stack that declares it as external expects its owner's new versions. A stack with its own file does not.
+//! Keeps a secret or config with the stack that created it, if the files of another stack define it too. Pure.
 
 use rswarm_store::State;
+use rswarm_types::Refusal;
+use rswarm_types::access::confine::has_prefix;
 use rswarm_types::command::{NewPayload, StackChange};
-use rswarm_types::payload::Payload;
+use rswarm_types::payload::{Content, Payload};
 use rswarm_types::spec::STACK_LABEL;
 
-/// Label with the other stack that has deployed the same content. Each deploy replaces the stack's own label.
-const SHARED_LABEL: &str = "rswarm.stack.shared-with";
-
-/// Remembers the other stack, until a deploy changes the content. That stack may have declared it as external since.
-pub(in crate::control) fn mark_shared(state: &State, change: &mut StackChange) {
-    for new in &mut change.payloads {
-        let other = shared_with(state, new).filter(|(old, _)| !is_replaced(state, old, new));
-        if let Some((_, stack)) = other {
-            new.spec.labels.insert(SHARED_LABEL.to_owned(), stack.to_owned());
+/// Lets a deploy use the secrets and configs of others as if they were external.
+pub(super) fn leave_out_borrowed(state: &State, change: &mut StackChange) -> Result<(), Refusal> {
+    for new in std::mem::take(&mut change.payloads) {
+        let old = state.find_payload(new.spec.kind, &new.spec.name).ok().filter(|old| old.spec.name == new.spec.name);
+        if !old.map_or(Ok(false), |old| is_borrowed(state, old, &change.name, &new.content))? {
+            change.payloads.push(new);
         }
     }
+    Ok(())
 }
 
-/// Returns a warning for each secret or config in which a deploy replaces the content from another stack's file.
-pub(in crate::control) fn overwritten(state: &State, change: &StackChange) -> Vec<String> {
-    let url = |stack: &str| state.follow(stack).map(|follow| follow.spec.url.clone());
-    let told = |new: &NewPayload| {
-        let (old, other) = shared_with(state, new)?;
-        let is_used = state.services_with_payload(old.id).any(|own| !own.removing && own.spec.stack() == Some(other));
-        let gets_same_commit = url(other).is_some() && url(other) == url(&change.name);
-        (is_used && !gets_same_commit && is_replaced(state, old, new)).then(|| {
-            format!(
-                "the new content of {} {} also reaches stack {other}, whose file defines it too; \
-                 give each stack its own name, or declare it as external in one",
-                new.spec.kind, new.spec.name
-            )
-        })
-    };
-    change.payloads.iter().filter_map(told).collect()
-}
-
-/// Returns the existing secret or config, and the other stack that has deployed it.
-fn shared_with<'a>(state: &'a State, new: &NewPayload) -> Option<(&'a Payload, &'a str)> {
-    let old: &Payload = state.find_payload(new.spec.kind, &new.spec.name).ok()?;
-    let own = new.spec.labels.get(STACK_LABEL).filter(|_| old.spec.name == new.spec.name)?;
-    let mut stacks = [STACK_LABEL, SHARED_LABEL].into_iter().filter_map(|label| old.spec.labels.get(label));
-    let other = stacks.find(|stack| *stack != own)?;
-    Some((old, other.as_str()))
-}
-
-fn is_replaced(state: &State, old: &Payload, new: &NewPayload) -> bool {
-    !state.keeps_updated_payload(new) && old.versions.last().is_some_and(|last| last.content != new.content)
+/// Returns whether a stack's files repeat a secret or config that is not the stack's. One that was created by hand
+/// belongs to the stack whose prefix it has.
+///
+/// # Errors
+/// If the files give it other content.
+pub(in crate::control) fn is_borrowed(
+    state: &State,
+    old: &Payload,
+    stack: &str,
+    content: &Content,
+) -> Result<bool, Refusal> {
+    let (kind, name, owner) = (old.spec.kind, &old.spec.name, old.spec.labels.get(STACK_LABEL));
+    if owner.map_or(has_prefix(name, stack), |owner| owner == stack) {
+        return Ok(false);
+    }
+    let new = NewPayload { id: old.id, spec: old.spec.clone(), content: content.clone() };
+    if state.keeps_updated_payload(&new) || old.versions.last().is_some_and(|last| last.content == *content) {
+        return Ok(true);
+    }
+    let origin =
+        owner.map_or_else(|| "was created outside stacks".to_owned(), |owner| format!("belongs to stack {owner}"));
+    Err(Refusal::Conflict(format!(
+        "{kind} {name} {origin}, and the files of stack {stack} give it other content\n       \
+         give it another name in these files, or declare it as external"
+    )))
 }
 
 #[cfg(test)]
@@ -76,23 +70,34 @@ mod tests {
         StackChange { name: stack.into(), services, payloads: defined.into_iter().collect(), ..StackChange::default() }
     }
 
-    fn deploy(lab: &mut Lab, mut change: StackChange) {
-        mark_shared(&lab.state, &mut change);
-        lab.run(Body::DeployStack(Box::new(change))).unwrap();
+    fn deploy(lab: &mut Lab, stack: &str, content: Option<&str>) -> Result<(), Refusal> {
+        let mut change = file(stack, content);
+        leave_out_borrowed(&lab.state, &mut change)?;
+        lab.run(Body::DeployStack(Box::new(change))).map(drop)
     }
 
     #[test]
-    fn new_content_is_reported_only_if_another_stack_defines_the_config_too() {
+    fn only_the_stack_that_created_a_config_gives_it_new_content() {
         let mut lab = Lab::new(1);
-        let said = |lab: &Lab, stack: &str, text: &str| overwritten(&lab.state, &file(stack, Some(text))).concat();
-        deploy(&mut lab, file("shop", Some("one")));
-        deploy(&mut lab, file("staging", None));
-        assert_eq!(said(&lab, "shop", "two"), "");
-        for _ in 0..2 {
-            deploy(&mut lab, file("staging", Some("one")));
-            assert_eq!(said(&lab, "staging", "one"), "");
-            assert!(said(&lab, "staging", "two").contains("config app also reaches stack shop"));
-            assert!(said(&lab, "shop", "two").contains("config app also reaches stack staging"));
+        deploy(&mut lab, "shop", Some("one")).unwrap();
+        for content in [None, Some("one"), Some("one")] {
+            deploy(&mut lab, "staging", content).unwrap();
+            let refusal = deploy(&mut lab, "staging", Some("two")).unwrap_err().to_string();
+            assert!(refusal.starts_with("config app belongs to stack shop"), "{refusal}");
+        }
+        deploy(&mut lab, "shop", Some("two")).unwrap();
+        assert_eq!(lab.state.payload(PayloadId(30)).unwrap().latest(), 2);
+    }
+
+    #[test]
+    fn a_config_that_was_created_by_hand_belongs_only_to_the_stack_in_its_name() {
+        for (name, is_replaced) in [("app", false), ("shop_app", true)] {
+            let (mut lab, mut change) = (Lab::new(1), file("shop", Some("two")));
+            let spec = PayloadSpec { kind: PayloadKind::Config, name: name.into(), labels: [].into() };
+            let content = Content { bytes: [1].into(), is_template: false };
+            lab.run(Body::CreatePayload(Box::new(NewPayload { id: PayloadId(31), spec, content }))).unwrap();
+            change.payloads[0].spec.name = name.into();
+            assert_eq!(leave_out_borrowed(&lab.state, &mut change).is_ok(), is_replaced, "{name}");
         }
     }
 }

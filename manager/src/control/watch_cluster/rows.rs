@@ -117,14 +117,17 @@ impl Rows {
         }
         for &id in &changed.networks {
             let network = state.network(id).filter(|it| !it.removing && permit.sees_network(state, it));
-            self.set(Key::Network(id), network.map(|network| Content::Network(Box::new(network.to_pb()))));
+            self.set(
+                Key::Network(id),
+                network.map(|network| Content::Network(Box::new(permit.shown_network(network).to_pb()))),
+            );
         }
         if changed.payloads || changed.access {
             for old in before.iter().flat_map(|it| it.payloads()).filter(|old| state.payload(old.id).is_none()) {
                 self.set(Key::Payload(old.id), None);
             }
             for payload in state.payloads() {
-                let shown = permit.sees_payload(state, payload).then(|| payloads::shown(payload, false));
+                let shown = permit.sees_payload(state, payload).then(|| payloads::shown(permit, payload, false));
                 self.set(Key::Payload(payload.id), shown.map(|shown| Content::Payload(Box::new(shown))));
             }
         }

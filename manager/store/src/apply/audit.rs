@@ -215,7 +215,7 @@ impl<'a> Compared<'a> {
     }
 
     fn payload_changes(self, id: PayloadId, object: &str) -> Vec<FieldChange> {
-        self.changes(object, &|state| state.payload(id).map(|payload| Fields::of_payload(payload)))
+        self.changes(object, &|state| state.payload(id).map(|payload| Fields::of_payload(payload, self.after.level())))
     }
 
     fn service(self, action: &str, id: ServiceId) -> Option<AuditEntry> {

@@ -1,4 +1,4 @@
-//! Gives the existing networks of a project the settings of its files. A network keeps its id, so the containers on it
+//! Gives the existing networks of a stack the settings of its files. A network keeps its id, so the containers on it
 //! keep their files, and earlier versions of their services stay valid.
 
 use rswarm_types::command::StackChange;
@@ -34,7 +34,7 @@ impl Draft {
                 continue;
             };
             if needs_empty_network(&network.spec, &wanted.spec) {
-                // The deploy goes on with the present network, and its review gives the reason.
+                // The manager has checked this, so another command has taken the subnet since.
                 if self.state.check_replacement(&network, &wanted.spec).is_err() {
                     continue;
                 }
