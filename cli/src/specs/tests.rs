@@ -352,7 +352,7 @@ fn ports_on_single_addresses_are_added_and_replace_those_on_all_addresses() {
     assert_eq!(texts(&all), ["8080:80/tcp"]);
     let one = update(&all, "--publish-add 127.0.0.1:8080:80").unwrap();
     assert_eq!(texts(&one), ["127.0.0.1:8080:80/tcp"]);
-    let error = update(&one, "--publish-add [::]:8080:81").unwrap_err().to_string();
+    let error = update(&one, "--publish-add 0.0.0.0:8080:81").unwrap_err().to_string();
     assert!(error.contains("the service already publishes this port as 127.0.0.1:8080:80/tcp"), "{error}");
 }
 

@@ -324,9 +324,6 @@ impl Player<'_> {
             if !std::mem::take(&mut self.user.is_calm) && !typed.command.leaves_stack_alone() {
                 self.user.permits.grant(&[Place::Orders, Place::Pages], &Permit::Overtaken);
             }
-            if matches!(typed.command, Command::RollBack(_) | Command::RollBackStack | Command::RollBackWithData(_)) {
-                self.user.limited = None;
-            }
             self.user.stopped = self.user.stopped.after(&typed.command);
             if !typed.command.leaves_stack_alone() {
                 self.user.backups.upgrade = None;

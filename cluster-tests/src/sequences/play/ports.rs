@@ -1,4 +1,4 @@
-//! Checks that a service keeps its list of clients, until the user removes the service or types a rollback.
+//! Checks that a service keeps its list of clients, until the user removes the service.
 
 use super::{Player, Verdict, fault};
 use crate::sequences::{Command, STACK};

@@ -66,7 +66,7 @@ ports:
             "1000:1/tcp ingress",
             "127.0.0.1:1001:1/tcp ingress",
             "[::1]:1002:1/sctp ingress",
-            "1003:1/tcp ingress",
+            "0.0.0.0:1003:1/tcp ingress",
             "8080:80/tcp host",
             "9000:80/udp ingress",
             "9001:81/udp ingress"

@@ -380,3 +380,25 @@ fn the_level_rises_once_every_node_knows_it_and_then_older_builds_are_refused() 
     let text = cell.refused(open(FEATURE_LEVEL));
     assert!(text.contains("install rswarm"), "{text}");
 }
+
+#[test]
+fn an_upgraded_cluster_awaits_its_tunnels_unless_an_admin_has_turned_encryption_off() {
+    let level = rswarm_types::level::SAFE_DEFAULTS_LEVEL;
+    for was_on in [false, true] {
+        let mut spec = ClusterSpec::default();
+        spec.traffic.encrypts_public = was_on;
+        let mut init = init_body(spec);
+        if let Body::Init { cluster, .. } = &mut init {
+            cluster.feature_level = level - 1;
+        }
+        let mut cell = Cell { state: State::empty(), at: 1_000, changed: Changed::default() };
+        cell.run(init).unwrap();
+        let version = cell.state.cluster().unwrap().meta.version;
+        let mut off = cell.command(Body::UpdateCluster { version, spec: ClusterSpec::default(), unlock_key: None });
+        off.author = Some(Default::default());
+        cell.run_command(&off, [0; 32]).unwrap();
+        assert!(!cell.state.tries_tunnels());
+        cell.run(Body::RaiseLevel { level, open_names: Vec::new() }).unwrap();
+        assert_eq!(cell.state.tries_tunnels(), !was_on);
+    }
+}
