@@ -1,7 +1,7 @@
 //! Draws a user's actions from a seed, turns them into a script, and shortens a plan that fails.
 
 use super::file::{Edit, File, Part};
-use super::{Release, Script, Variant};
+use super::{Script, Variant};
 use crate::sim::dice::Dice;
 
 pub const UP: &str = "docker compose up -d";

@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use rswarm_lab::{Lab, Output, until};
 
-use super::Release;
 use super::engine::{Dockerd, Engine, PATIENCE, Program};
 use super::excuses::{self, Effect, Excuse, Situation};
 use super::facts::{self, Facts, Kind, Observer};

@@ -121,7 +121,11 @@ fn is_tied(state: &State, task: &Task) -> bool {
     }
     let has_one_node =
         !spec.task.placement.constraints.is_empty() && state.nodes().filter(|node| spec.allows(node)).count() <= 1;
-    spec.mode.is_global() || has_one_node || spec.volume_wait() == FOREVER && spec.data().next().is_some()
+    let waits = match spec.task.placement.volume_wait {
+        Some(wait) => wait == FOREVER && spec.data().next().is_some(),
+        None => spec.is_single() || !state.tethers(service.id, task.slot, spec).is_empty(),
+    };
+    spec.mode.is_global() || has_one_node || waits
 }
 
 /// Returns whether a task's volumes have a new owner. A failover by hand rests on the user's word, not on the cluster.

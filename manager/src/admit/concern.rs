@@ -34,8 +34,6 @@ pub(crate) enum Code {
     Data,
     /// Backups, standby copies, failover or the limit of one writer end.
     EndedProtection,
-    /// The new content of a secret or config reaches another stack.
-    SharedPayload,
     /// The project was renamed, or writes the folder of another one.
     Project,
     /// A port opens further, or its list has no effect.
@@ -54,7 +52,7 @@ impl Code {
         let (for_person, for_commit) = match self {
             Self::SecondDatabase | Self::DataOutOfReach => (Refuse, Refuse),
             Self::LeftDatabase => (Ask, Ignore),
-            Self::Data | Self::EndedProtection | Self::SharedPayload => (Warn, Refuse),
+            Self::Data | Self::EndedProtection => (Warn, Refuse),
             Self::OtherData => (Ignore, Refuse),
             Self::Project | Self::Ports | Self::Roles | Self::NoEffect | Self::Undone => (Warn, Warn),
         };

@@ -103,7 +103,7 @@ fn a_service_without_replicas_or_placement_is_one_container_that_shares_its_gpu(
     ] {
         let spec = only(lines, home(true));
         assert_eq!((spec.is_single(), spec.runs_once(), spec.port_home().is_some()), (is_single, runs_once, is_single));
-        assert_eq!(spec.task.resources.generic.is_empty(), is_single, "{lines}");
+        assert_eq!(spec.task.generic_resources.is_empty(), is_single, "{lines}");
     }
 }
 

@@ -58,6 +58,12 @@ pub fn is_system_path(path: &str) -> bool {
         || path.ends_with(".sock")
 }
 
+/// Returns whether a volume of the local driver with this [`storage`](crate::volume::storage) is on a file server.
+#[must_use]
+pub fn is_file_server(storage: &str) -> bool {
+    storage.split_once(' ').is_some_and(|(kind, _)| FILE_SERVERS.contains(&kind))
+}
+
 impl ServiceSpec {
     /// Returns the mounts whose data stays on the node when a task moves to another one.
     ///
