@@ -155,7 +155,9 @@ fn a_change_stops_a_download_and_restarts_nothing(world: &World) {
     world.run(&format!("service update -d --no-resolve-image --port-allow-rm 8002={FRIENDS} s8002"));
     world.shows("client", &format!("tail -1 {file}"), "curl: (28)");
     assert!(world.run("service inspect --pretty s8002").contains("8002/tcp, 8002/udp are closed to other machines"));
-    let said = world.sh("m1", "rswarm service rollback -d s8002");
+    refused(world.0.host("m1"), "service rollback -d s8002").says(4, &["would only admit more clients"]);
+    let said =
+        world.sh("m1", &format!("rswarm service update -d --no-resolve-image --port-allow-add 8002={FRIENDS} s8002"));
     assert!(
         said.contains("also on the public addresses 203.0.113.1") && said.contains("before, it was closed"),
         "{said}"
