@@ -63,7 +63,8 @@ fn the_host_is_where_compose_has_it(cluster: &Cluster) {
     wiki.says(&format!("rswarm run --rm --network proxy {BUSYBOX} timeout 20 wget -qO- web/hostname"), name.trim());
     wiki.says("rswarm compose exec -T web timeout 20 wget -qO- 10.77.0.1:8090/hostname", name.trim());
     wiki.says("rswarm compose up -d; rswarm compose exec -T web hostname", name.trim());
-    wiki.says("rswarm join-token worker", "8090/tcp: rswarm service update --port-site");
+    assert!(cluster.visit(cluster.manager().name(), 8090, "hostname").is_some());
+    assert_eq!(cluster.visit("w1", 8090, "hostname"), None, "the port is open only on the home");
     let other = Project::new(cluster, "other", "ports: ['8090:80']", "");
     wiki.says("rswarm compose stop", "");
     other.says("rswarm compose up -d", "");
@@ -83,7 +84,7 @@ fn a_restart_sends_edited_files(cluster: &Cluster) {
 }
 
 fn an_unhealthy_container_serves(cluster: &Cluster) {
-    let keys = "command: [sh, -c, 'echo run >>/etc/runs; exec httpd -f -h /etc'], ports: ['8091:80'], \
+    let keys = "command: [sh, -c, 'echo run >>/etc/runs; exec httpd -f -h /etc'], ports: ['8091:80'], deploy: {replicas: 1}, \
                 healthcheck: {test: test ! -e /ill, interval: 200ms, retries: 1}";
     let blog = Project::new(cluster, "blog", keys, "");
     blog.says("rswarm compose up -d --wait --wait-timeout 0; rswarm compose exec -T web touch /ill", "");
@@ -100,7 +101,7 @@ fn a_home_boots_its_project_without_managers_and_gets_its_services_back() {
     let file = format!(
         "services:
   db: {{{base}, command: httpd -f -h /run/secrets, secrets: [key], volumes: ['./rows:/rows']}}
-  web: {{{base}, command: httpd -f -h /etc, ports: ['8080:80'], volumes: ['./motd:/etc/motd:ro']}}
+  web: {{{base}, command: httpd -f -h /etc, ports: ['8080:80'], volumes: ['./motd:/etc/motd:ro'], deploy: {{replicas: 1}}}}
 secrets: {{key: {{file: key}}}}"
     );
     std::fs::create_dir_all(folder.join("rows")).unwrap();

@@ -92,7 +92,7 @@ fn a_partitioned_worker_keeps_its_containers_and_stops_them_when_it_reconnects()
     a_database_stays_with_its_volume(&cluster);
 }
 
-/// A task with a volume stays on its node during a short cut. After a longer one, it moves, and `service ps` shows
+/// A task with a volume stays on its node during a cut. With `--volume-wait`, it moves, and `service ps` shows
 /// where its data is.
 fn a_database_stays_with_its_volume(cluster: &Cluster) {
     let volume = "--mount src=pgdata,target=/data";
@@ -104,7 +104,7 @@ fn a_database_stays_with_its_volume(cluster: &Cluster) {
         cluster.until("its node is Down", || cluster.is_down(&home));
     };
     cut();
-    cluster.until("it says why it stays", || cluster.tasks("db")[0].error.contains("waiting up to 15s"));
+    cluster.until("it says why it stays", || cluster.tasks("db")[0].error.contains("waiting forever"));
     assert_eq!(cluster.run("service ls --format {{.Replicas}}"), "0/1\n");
     cluster.lab.heal().unwrap();
     cluster.until("its node is Ready", || cluster.is_ready(&home));
