@@ -153,7 +153,7 @@ impl Cluster {
     pub fn remove_task(&mut self, id: TaskId) {
         let Some(Placed { at, service, is_wanted, spec }) = self.tasks.remove(&id) else { return };
         let slot = &mut self.slots[at as usize];
-        let reserved = &spec.task.resources;
+        let reserved = spec.booked();
         slot.reserved_cpu = slot.reserved_cpu.saturating_sub(reserved.reserve_cpu.0);
         slot.reserved_memory = slot.reserved_memory.saturating_sub(reserved.reserve_memory.0);
         for (kind, count) in &spec.task.generic_resources {
@@ -272,7 +272,7 @@ impl Cluster {
 
     fn count(&mut self, task: TaskId, placed: Placed) {
         let slot = &mut self.slots[placed.at as usize];
-        let reserved = &placed.spec.task.resources;
+        let reserved = placed.spec.booked();
         slot.reserved_cpu = slot.reserved_cpu.saturating_add(reserved.reserve_cpu.0);
         slot.reserved_memory = slot.reserved_memory.saturating_add(reserved.reserve_memory.0);
         for (kind, count) in &placed.spec.task.generic_resources {

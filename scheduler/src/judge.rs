@@ -103,10 +103,8 @@ impl Wants {
     }
 
     fn lacks(&self, slot: &Slot, node: &Node) -> Option<Reason> {
-        let wanted = &self.spec.task.resources;
-        // As under Compose, a reservation never keeps a project's only container from starting.
-        let lacks =
-            |wanted: u64, reserved: u64, total: u64| wanted > total.saturating_sub(reserved) && !self.spec.is_single();
+        let wanted = self.spec.booked();
+        let lacks = |wanted: u64, reserved: u64, total: u64| wanted > 0 && wanted > total.saturating_sub(reserved);
         if lacks(wanted.reserve_cpu.0, slot.reserved_cpu, node.description.cpus.0) {
             return Some(Reason::Cpu);
         }

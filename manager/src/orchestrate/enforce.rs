@@ -73,7 +73,7 @@ pub(super) struct Overload {
 impl Overload {
     /// Returns the reason for replacing a task, if its node is overloaded. The node's oldest tasks stay.
     pub fn reason(&mut self, state: &State, node: &Node, task: &Task) -> Option<String> {
-        let wanted = &task.spec.task.resources;
+        let wanted = task.spec.booked();
         if wanted.reserve_cpu.0 == 0 && wanted.reserve_memory.0 == 0 {
             return None;
         }
@@ -91,7 +91,7 @@ impl Overload {
         tasks.order_by_key(|task| (task.created, task.id));
         let (mut cpu, mut memory) = (node.description.cpus.0, node.description.memory.0);
         for task in tasks {
-            let wanted = &task.spec.task.resources;
+            let wanted = task.spec.booked();
             if wanted.reserve_cpu.0 > cpu || wanted.reserve_memory.0 > memory {
                 let reason = format!("node {} no longer has the reserved resources", node.display_name());
                 self.tasks.insert(task.id, reason);

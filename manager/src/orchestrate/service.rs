@@ -178,9 +178,7 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
                 Some((_, Some(node))) => drain::reason(node)
                     .filter(|_| view.is_drained && !drain::takes_turns(service, view))
                     .or_else(|| placeable.reason(node).filter(|_| leaves != Some(node.id)).map(Reason::other))
-                    .or_else(|| {
-                        overload.reason(state, node, view.task).filter(|_| !service.spec.is_single()).map(Reason::other)
-                    })
+                    .or_else(|| overload.reason(state, node, view.task).map(Reason::other))
                     .map(|reason| home::with_data(reason, view.task, node)),
                 None => None,
             };

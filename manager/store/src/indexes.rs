@@ -294,7 +294,7 @@ impl Indexes {
     }
 
     fn load(&mut self, node: NodeId, task: &Task) {
-        let reserved = &task.spec.task.resources;
+        let reserved = task.spec.booked();
         let load = self.loads.entry(node).or_default();
         load.cpu.0 = load.cpu.0.saturating_add(reserved.reserve_cpu.0);
         load.memory.0 = load.memory.0.saturating_add(reserved.reserve_memory.0);
@@ -305,7 +305,7 @@ impl Indexes {
     }
 
     fn unload(&mut self, node: NodeId, task: &Task) {
-        let reserved = &task.spec.task.resources;
+        let reserved = task.spec.booked();
         let load = self.loads.entry(node).or_default();
         load.cpu.0 = load.cpu.0.saturating_sub(reserved.reserve_cpu.0);
         load.memory.0 = load.memory.0.saturating_sub(reserved.reserve_memory.0);

@@ -54,6 +54,12 @@ impl ServiceSpec {
         self.compose.as_ref().is_some_and(|own| own.is_single) && self.tasks_at_most() <= 1
     }
 
+    /// Returns the resources that the scheduler books for a task. As under Compose, a single service books none.
+    #[must_use]
+    pub fn booked(&self) -> super::Resources {
+        if self.is_single() { super::Resources::default() } else { self.task.resources }
+    }
+
     /// Returns whether a failure of the program ends the container. Its restart policy then only covers the failures
     /// of its host and its health check.
     #[must_use]

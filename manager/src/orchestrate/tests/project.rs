@@ -96,9 +96,8 @@ fn a_projects_only_container_starts_whatever_it_reserves() {
 fn a_failed_program_without_a_restart_policy_runs_again_only_for_up() {
     let mut lab = project(single);
     let own = lab.running(WEB)[0].clone();
-    let error_kind = Some(rswarm_types::message::TaskFailure::Exit);
-    let failed = TaskStatus { state: TaskState::Failed, sandbox_gone: true, error_kind, ..TaskStatus::default() };
-    report(&mut lab, &own, failed);
+    let failed = TaskStatus { state: TaskState::Failed, sandbox_gone: true, ..TaskStatus::default() };
+    report(&mut lab, &own, failed.with_error(rswarm_types::message::TaskFailure::Exit, "exit code 1".into()));
     lab.run_for(MINUTE);
     assert_eq!(lab.running(WEB).len(), 0);
     assert!(deploy(&mut lab, "shop", WEB, single));

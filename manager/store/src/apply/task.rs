@@ -163,7 +163,7 @@ impl Draft {
 
     fn takes(&self, node: &Node, task: &Task) -> bool {
         let load = self.state.load(node.id);
-        let wanted = &task.spec.task.resources;
+        let wanted = task.spec.booked();
         let fits = |wanted: u64, reserved: u64, total: u64| {
             wanted == 0 || reserved.checked_add(wanted).is_some_and(|sum| sum <= total)
         };
