@@ -173,11 +173,11 @@ pub fn file_systems_of(pid: u32) -> std::collections::BTreeMap<PathBuf, String> 
 
 /// Returns whether a file inside a system folder is on a disk that is mounted there.
 #[must_use]
-pub fn is_disk_inside(file: &std::fs::Metadata, folder: &str) -> bool {
+pub fn is_disk_inside(file: &std::fs::Metadata, file_system: &str, folder: &str) -> bool {
     use std::os::unix::fs::MetadataExt as _;
-    // File systems without a device, such as tmpfs and procfs, have the major number 0.
+    // File systems without a device, such as tmpfs and procfs, have the major number 0. So do those with several.
     let is_apart = std::fs::metadata(folder).is_ok_and(|outer| outer.dev() != file.dev());
-    is_apart && rustix::fs::major(file.dev()) != 0
+    is_apart && (rustix::fs::major(file.dev()) != 0 || ["bcachefs", "btrfs", "zfs"].contains(&file_system))
 }
 
 #[cfg(test)]

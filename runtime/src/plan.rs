@@ -142,6 +142,9 @@ pub struct PlannedHost {
     /// A file in memory with a JSON list of further variables, which must never reach a disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_env: Option<PathBuf>,
+    /// The image's `VOLUME`s that are folders in the volumes around them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inner_volumes: Vec<String>,
 }
 
 impl PlannedHost {

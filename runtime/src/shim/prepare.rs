@@ -253,12 +253,31 @@ fn sources(
                 if *copy && path.is_dir() {
                     fill_volume(root, &mount.target, &path).map_err(|e| context(&e))?;
                 }
+                for inner in &plan.host.inner_volumes {
+                    let around =
+                        plan.mounts.iter().filter(|own| own.is_at_or_above(inner)).max_by_key(|own| own.target.len());
+                    if around.is_some_and(|own| own.target == mount.target) {
+                        fill_inner(root, inner, &path, &inner[mount.target.len()..]).map_err(|e| context(&e))?;
+                    }
+                }
                 Source::Host(path)
             }
         };
         all.push(source);
     }
     Ok(all)
+}
+
+/// Gives a folder in a volume what a new volume at the path `inner` would have. A file or a link there stays.
+fn fill_inner(root: &Root, inner: &str, volume: &Path, folder: &str) -> io::Result<()> {
+    let volume = Root::open(volume)?;
+    let open = || volume.open_in(folder, OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW);
+    let found = match open() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => volume.make_dirs(folder).and_then(|()| open())?,
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
+        found => found?,
+    };
+    fill_volume(root, inner, Path::new(&format!("/proc/self/fd/{}", found.as_raw_fd())))
 }
 
 /// Returns the mode of the folder that a mount will cover. The folder is in the image, or in the innermost other mount

@@ -190,6 +190,7 @@ fn planned_host(host: &HostAccess) -> PlannedHost {
         users: None,
         is_volatile: false,
         secret_env: None,
+        inner_volumes: Vec::new(),
     }
 }
 

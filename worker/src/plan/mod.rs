@@ -286,10 +286,16 @@ fn is_data_in_use(task: &AssignedTask, assignments: &Assignments, tasks: &Locals
             && (local.container.is_some() || local.work.is_some())
             && assignments.tasks.get(id).is_some_and(is_mate)
     };
+    // The files of an inner volume move before the end of their container is reported.
+    let is_ending = |(id, local): (TaskId, &Local)| {
+        matches!(local.container, Some(Container::Exited { .. }))
+            && !local.status.state.is_terminal()
+            && assignments.tasks.get(id).is_some_and(is_in_the_way)
+    };
     // The managers have forgotten a container without a task, so its volumes are unknown. It is stopping too.
     let mut running = tasks.iter().filter(|(_, local)| local.is_running() || local.work == Some(Work::Start));
     running.any(|(id, local)| assignments.tasks.get(id).map_or(local.killed_ms.is_none(), is_in_the_way))
-        || tasks.iter().any(is_leaving)
+        || tasks.iter().any(|task| is_leaving(task) || is_ending(task))
 }
 
 /// Returns whether the task needs a sandbox. It needs one from shortly before its container starts until the container

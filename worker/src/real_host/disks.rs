@@ -87,7 +87,8 @@ impl RealHost {
             match tree {
                 None if is_shared || has_files == Some(false) => shared.push(mount.target.clone()),
                 Some(tree)
-                    if has_files == Some(true) && found.is_some_and(|found| disks::is_disk_inside(&found, tree)) =>
+                    if has_files == Some(true)
+                        && found.zip(kind).is_some_and(|(found, kind)| disks::is_disk_inside(&found, kind, tree)) =>
                 {
                     on_disks.push(mount.target.clone());
                 }

@@ -20,6 +20,9 @@ use rustix::io::Errno;
 use super::RealHost;
 use crate::host::Host as _;
 
+/// Time between two attempts to copy files to a full disk.
+const RETRY: std::time::Duration = std::time::Duration::from_secs(30);
+
 /// An anonymous volume inside a named one.
 pub(super) struct InnerVolume {
     anonymous: String,
@@ -28,12 +31,20 @@ pub(super) struct InnerVolume {
     folder: PathBuf,
 }
 
-/// Returns an image's settings without the `VOLUME`s that are a part of a task's named volumes.
+/// Returns an image's `VOLUME`s that are a part of a task's named volumes, outer folders first.
+pub(super) fn paths(task: &AssignedTask, image: &ImageConfig) -> Vec<String> {
+    let declared = image.volumes.iter().filter_map(|path| container_path(path));
+    let mut paths: Vec<_> =
+        declared.filter(|path| !task.is_standalone() && task.spec.volume_around(path).is_some()).collect();
+    paths.sort();
+    paths
+}
+
+/// Returns an image's settings without the `VOLUME`s of [`paths`].
 pub(super) fn config_for<'a>(task: &AssignedTask, image: &'a ImageConfig) -> Cow<'a, ImageConfig> {
-    let is_inner = |path: &String| container_path(path).is_some_and(|path| task.spec.volume_around(&path).is_some());
-    let mut config = Cow::Borrowed(image);
-    if !task.is_standalone() && image.volumes.iter().any(is_inner) {
-        config.to_mut().volumes.retain(|path| !is_inner(path));
+    let (inner, mut config) = (paths(task, image), Cow::Borrowed(image));
+    if !inner.is_empty() {
+        config.to_mut().volumes.retain(|path| container_path(path).is_none_or(|path| !inner.contains(&path)));
     }
     config
 }
@@ -79,9 +90,23 @@ impl RealHost {
         let held = self.volumes.hold(id, &[&inner.named]).await.map_err(|error| chain(&error))?;
         let named =
             held.places.get(&inner.named).cloned().unwrap_or_else(|| data_path(self.volumes.path(), &inner.named));
-        let (files, id) = (data_path(self.volumes.path(), &inner.anonymous), id.to_owned());
-        let merged = rswarm_runtime::blocking(move || merge(&files, &named, &inner.folder, &id)).await;
-        merged.map_err(io::Error::other).flatten().map_err(|error| error.to_string())
+        let files = data_path(self.volumes.path(), &inner.anonymous);
+        loop {
+            let (files, named, folder, id) = (files.clone(), named.clone(), inner.folder.clone(), id.to_owned());
+            let merged = rswarm_runtime::blocking(move || merge(&files, &named, &folder, &id)).await;
+            match merged.map_err(io::Error::other).flatten() {
+                // The next task must not start without these files.
+                Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                    let text = format!(
+                        "a task waits for room in volume {}, for the files of volume {}",
+                        inner.named, inner.anonymous
+                    );
+                    self.note_incident("inner volume", &text);
+                    tokio::time::sleep(RETRY).await;
+                }
+                result => return result.map_err(|error| error.to_string()),
+            }
+        }
     }
 }
 

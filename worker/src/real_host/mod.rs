@@ -171,6 +171,7 @@ impl RealHost {
             defaults,
         )?;
         self.mount_originals(task, &mut plan);
+        plan.host.inner_volumes = inner_volumes::paths(task, &image.config);
         // Unmounting a durable layer flushes its whole disk. Only layers that are used again need that, and volumes.
         let is_used_again = task.is_standalone() || self.hands_layer_on(task);
         plan.host.is_volatile = !is_used_again && !plan.keeps_data();

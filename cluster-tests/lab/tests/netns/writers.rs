@@ -32,14 +32,15 @@ fn a_second_writer_is_named_or_refused() {
 }
 
 #[test]
-fn a_service_finds_a_volume_that_a_container_has_filled_and_learns_what_its_image_covers() {
+fn a_service_finds_a_volume_that_a_container_has_filled_and_keeps_its_images_volume_in_it() {
     let cluster = Cluster::new(1, 1);
     let w1 = cluster.host("w1");
     must(w1, &format!("run --name fill --volume rows:/db {BUSYBOX} sh -c 'echo kept > /db/file'"));
     must(w1, "commit --change 'VOLUME /db/inner' fill db:1");
     cluster.create(&format!("--name busy --replicas 2 --constraint node.hostname==w1 {BUSYBOX} sleep 999"));
-    let create = "service create --quiet --no-resolve-image --name db --mount src=rows,dst=/db db:1 sleep 999";
-    let said = rswarm(cluster.manager(), create).stderr;
-    assert!(said.contains("/db/inner is not in volume rows"), "{said}");
-    assert_eq!(cluster.run("exec db.1 cat /db/file"), "kept\n");
+    let create = "service create --quiet --no-resolve-image --name db --stop-signal SIGKILL --mount src=rows,dst=/db db:1 sleep 999";
+    cluster.run(create);
+    cluster.run("exec db.1 cp /db/file /db/inner/file");
+    cluster.run("service update --quiet --update-monitor 200ms --force db");
+    assert_eq!(cluster.run("exec db.1 cat /db/file /db/inner/file"), "kept\nkept\n");
 }
