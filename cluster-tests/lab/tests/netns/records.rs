@@ -23,6 +23,7 @@ fn a_project_keeps_its_data_through_every_entrance() {
         for part in [
             every_entrance_refuses_only_a_second_database,
             a_folder_and_its_name_stay_together,
+            a_new_release_gets_its_own_folder_after_one_answer,
             an_image_moves_its_volume,
         ] {
             let cluster = &cluster;
@@ -119,6 +120,21 @@ fn a_folder_and_its_name_stay_together(cluster: &Cluster) {
     other.refuses("cd ../..; mv wiki notes; cd notes; rswarm up", "with -p wiki");
     other.refuses("cd ../../notes; rswarm up -p notes", "rswarm down -p wiki");
     other.says("cd ../../notes; rswarm up -q -p wiki; rswarm exec wiki_web ls /pages/home /db/rows", "");
+}
+
+fn a_new_release_gets_its_own_folder_after_one_answer(cluster: &Cluster) {
+    let site = Project::new(cluster, "site", "volumes: ['./app:/app']", "");
+    let release = |name: &str| {
+        format!("mkdir -p {name}/app; cp compose.yml {name}; cd {name}; echo {name} > app/name; rswarm up -q -p site")
+    };
+    let runs = |name: &str| site.says("rswarm exec site_web cat /app/name", name);
+    site.says(&release("first"), "");
+    site.refuses(&release("second"), "--accept-data /app");
+    runs("first");
+    site.says(&format!("{} --accept-data /app", release("second")), "");
+    runs("second");
+    site.says(&release("third"), "");
+    runs("third");
 }
 
 fn an_image_moves_its_volume(cluster: &Cluster) {

@@ -261,6 +261,7 @@ impl<C: Caller> Preparation<'_, C> {
             stack.pulls = stack.services.iter().map(|spec| (spec.task.container.image.clone(), pull)).collect();
         }
         let others = options.selection.as_ref().map_or(Ok(Vec::new()), |own| own.apply(&mut stack, &present))?;
+        choices.recreate(&mut stack, &present, options)?;
         if options.has_unused_networks {
             stack.networks.append(&mut stack.unused_networks);
         }
@@ -378,14 +379,14 @@ impl<C: Caller> Preparation<'_, C> {
         };
         let mut choices = places::choose(Path::new(&own.folder), &converted.stack, home, self.options, self.caller)
             .map_err(Reason::Cluster)?;
-        if choices.has_moved {
+        if !choices.moved.is_empty() {
             home.mounts_originals = converted.may_mount_originals;
             (converted.stack, converted.source) =
                 self.load_folder(folder, Some(home.clone())).map_err(Reason::Files)?;
         }
         let has_answers = !choices.following.is_empty() || !choices.staying.is_empty();
         if has_answers && self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await.is_err() {
-            choices = places::Choices::default();
+            choices = places::Choices { moved: choices.moved, ..places::Choices::default() };
         }
         Ok(choices)
     }
