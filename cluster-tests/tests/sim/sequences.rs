@@ -56,6 +56,7 @@ fn the_sequences_that_lost_data_in_0_5_0_lose_none() {
     check_texts(&[
         "1+0 Mount(FixedName) RenameFolder",
         "1+0 Mount(ProjectFolder) RenameFolder",
+        "1+1 RenameFolder RenameFolder RenameFolder",
         "1+0 Namesake",
         "1+0 Up Mount(Anonymous) Mount(HostPath) RollBackStack Mount(OtherName)",
         "1+0 Use(WithVolume)",

@@ -62,9 +62,14 @@ pub(crate) fn warnings(before: &State, after: &State, change: &StackChange) -> V
 /// Returns advice if a project becomes a new stack only because its folder has another name.
 pub(super) fn renamed(before: &State, after: &State, change: &StackChange) -> Option<String> {
     let project =
-        change.project.as_ref().filter(|project| !project.is_named && before.stack(&change.name).is_none())?;
-    let mut candidates =
-        project.vanished.iter().filter_map(|other| before.stack(other)).filter(|old| has_data(before, old));
+        change.project.as_ref().filter(|project| !project.is_named && before.members(&change.name).is_empty())?;
+    // The new name may have a record from an earlier attempt. It then only matters that the old stack still runs.
+    let is_left = |old: &&StackRecord| {
+        old.name != change.name
+            && has_data(before, old)
+            && (before.stack(&change.name).is_none() || !before.members(&old.name).is_empty())
+    };
+    let mut candidates = project.vanished.iter().filter_map(|other| before.stack(other)).filter(is_left);
     candidates.find_map(|old| {
         let origin = old.origin.as_ref()?;
         // A folder loses its identity when it moves to another file system.
