@@ -38,6 +38,8 @@ fn stranded(change: &Admission<'_>) -> Vec<(String, Option<String>)> {
         let node = change.after.node_name(node);
         let problem =
             format!("its constraints exclude node {node}, but its data in {name} cannot leave that node: {why}");
+        // Older managers would not record the consent.
+        let path = path.filter(|_| change.after.level() >= rswarm_types::level::SAFE_DEFAULTS_LEVEL);
         (format!("{problem}\n       let the service run there"), path)
     };
     all.into_iter().map(told).collect()

@@ -106,7 +106,7 @@ impl State {
         own.any(|text| Constraint::parse(text).is_ok_and(|rule| !rule.matches(node)))
     }
 
-    /// Returns a slot's own data on a node that its constraints exclude. A slot that may return to its earlier data
+    /// Returns a slot's own data on a node that its constraints exclude. A slot that they send back to its earlier data
     /// needs none of it.
     pub fn excluded_data<'a>(&self, service: &'a Service, slot: Slot) -> Vec<Tether<'a>> {
         if service.spec.task.placement.constraints.is_empty() {
@@ -114,9 +114,10 @@ impl State {
         }
         let is_excluded = |id: NodeId| Some(self.is_excluded(service, self.node(self.host_of(id)?)?));
         let mut all = self.tethers(service.id, slot, &service.spec);
-        all.retain(|it| {
-            it.is_own && is_excluded(it.node) == Some(true) && it.left.and_then(is_excluded) != Some(false)
-        });
+        let is_pinned_to = |id: NodeId| {
+            self.nodes().all(|node| self.is_excluded(service, node) != (self.host_of(id) == Some(node.id)))
+        };
+        all.retain(|it| it.is_own && is_excluded(it.node) == Some(true) && !it.left.is_some_and(is_pinned_to));
         all
     }
 }
