@@ -95,7 +95,8 @@ fn a_file_that_is_written_from_specs_has_every_field() {
     #[rustfmt::skip]
     let exceptions = [
         "ServiceSpec.one_off", "ComposeService.key", "ComposeService.container_name", "ComposeService.restarts_with",
-        "ComposeService.exposed", "TaskSpec.force_update", "Resources.limit_swap", "Resources.swappiness", "Placement.platforms",
+        "ComposeService.exposed", "ComposeService.is_single", "ComposeService.runs_once",
+        "TaskSpec.force_update", "Resources.limit_swap", "Resources.swappiness", "Placement.platforms",
         "ContainerSpec.host", "Privileges.selinux_disabled", "VolumeOptions.driver", "VolumeOptions.options",
         "FileRef.version", "FileRef.original",
     ];

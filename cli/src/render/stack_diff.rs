@@ -12,8 +12,16 @@ use crate::visible::visible;
 const WHOLE: [&str; 3] = ["Args", "Command", "Test"];
 
 /// Settings for which `service inspect` has no key. Scripts get them in words.
-const WITHOUT_KEY: [&str; 6] =
-    ["Canaries", "One-off job of", "Restarts with", "Name in the file", "Container name", "Exposed ports"];
+const WITHOUT_KEY: [&str; 8] = [
+    "Canaries",
+    "One-off job of",
+    "Restarts with",
+    "Name in the file",
+    "Container name",
+    "Exposed ports",
+    "One container on one host",
+    "Runs once for each up",
+];
 
 /// Describes a plan in the words of the dashboard.
 pub fn words(entries: &[Entry]) -> String {

@@ -103,6 +103,7 @@ mod tests {
         once.task.restart.condition = RestartCondition::None;
         assert_eq!(told(&once), ["volume data stays on w1: db.2 is not replaced, because --restart-condition is none"]);
         spec.make_stateful("db");
+        spec.task.placement.volume_wait = Some(FOREVER);
         assert_eq!(told(&spec), ["volume data-2 stays on w1: db.2 does not run until the node is active again"]);
     }
 }
