@@ -25,8 +25,8 @@ pub(crate) struct Stranded {
 
 fn is_constrained(service: &Service) -> bool {
     let spec = &service.spec;
-    !(spec.task.placement.constraints.is_empty() || spec.task.container.mounts.is_empty())
-        && !(spec.is_compose() || spec.mode.is_global() || spec.is_one_off() || service.removing)
+    let is_exempt = spec.is_compose() || spec.mode.is_global() || spec.is_one_off() || service.removing;
+    !(is_exempt || spec.task.placement.constraints.is_empty() || spec.task.container.mounts.is_empty())
 }
 
 fn slots(service: &Service, max: u64) -> impl Iterator<Item = Slot> + use<> {
