@@ -7,7 +7,6 @@ use rswarm_types::follow::{DEPLOY_TIME_MAX, Follow, GitOption, SetWith, short_co
 use rswarm_types::history::{Deploy, DeployState, Origin};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{Service, UpdateState};
-use rswarm_types::source::TrackedPath;
 use rswarm_types::spec::{DependencyCondition, Platform, ServiceSpec};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{TimestampMs, shell};
@@ -75,12 +74,6 @@ fn left_out<'a>(state: &'a State, stack: &str) -> Vec<&'a str> {
     };
     let names = state.members(stack).into_iter().map(|member| member.spec.name.as_str());
     names.filter(|name| record.services.iter().all(|listed| listed.name != *name)).collect()
-}
-
-/// Returns a path that has become data, and whose files a commit has changed since.
-fn unused_path<'a>(state: &'a State, stack: &str) -> Option<&'a TrackedPath> {
-    let source = state.deploys_of(stack).pop()?.source.as_ref()?;
-    source.tracked.iter().find(|one| one.accepted != one.latest)
 }
 
 /// Returns a service and the others that its automatic update also changes.
@@ -182,17 +175,6 @@ pub(crate) fn of_stack(state: &State, follow: &Follow) -> Option<Finding> {
         )
     } else if !refusal.is_empty() {
         (Code::GitCommitFailed, true, format!("commit {} cannot be deployed", short_commit(commit)), look)
-    } else if let Some(TrackedPath { path, target, .. }) = unused_path(state, stack) {
-        let advice = format!(
-            "to deploy the files, give the folder a new name and mount it with :ro; to keep the data: rswarm stack sync --accept-data {} {stack}",
-            shell::quoted(target)
-        );
-        (
-            Code::GitFilesUnused,
-            false,
-            format!("changes to {path} in Git do not reach its services, which keep data there"),
-            advice,
-        )
     } else if let Some(changed) = Some(drift(state, stack)).filter(|names| !names.is_empty()) {
         (
             Code::GitDrift,

@@ -19,6 +19,7 @@ pub mod link;
 pub mod local;
 mod payload_files;
 pub mod plan;
+pub mod tracked_files;
 pub mod volumes;
 
 mod agent;
@@ -68,6 +69,7 @@ pub use network::taken_ports;
 pub use newest_image::{ClusterImages, CopiedImage, ImageUse, NewestError};
 pub use news::WorkerEvent;
 pub use pressure::{DiskRoom, is_short};
+pub use real_host::is_empty_path;
 pub use rswarm_overlay::{
     AddressNews, Narrow, has_run_since_boot, has_sandboxes, host_network, mac_on, narrow_paths_from,
 };

@@ -265,6 +265,10 @@ pub struct Rollback {
     /// Leave this volume or folder as it is
     #[arg(long, value_name = "VOLUME", requires = "with_data")]
     pub skip_volume: Vec<String>,
+    /// Leave the content of this host path as it is; can be repeated
+    #[arg(long, value_name = "PATH", value_parser = container_path, requires = "with_data")]
+    pub keep_data: Vec<String>,
+
     #[command(flatten)]
     pub consent: DataConsent,
     #[command(flatten)]

@@ -43,6 +43,12 @@ pub struct Restore {
     /// Give up an unfinished restore or move, and start the tasks with the data that they have now
     #[arg(long, conflicts_with_all = ["at", "deploy", "dry_run"])]
     pub cancel: bool,
+    /// Replace the content of this host path; can be repeated
+    #[arg(long, value_name = "PATH", value_parser = super::stack::container_path, conflicts_with = "cancel")]
+    pub accept_data: Vec<String>,
+    /// Leave the content of this host path as it is; can be repeated
+    #[arg(long, value_name = "PATH", value_parser = super::stack::container_path, conflicts_with = "cancel")]
+    pub keep_data: Vec<String>,
     /// Show which backups would be restored, without changing anything
     #[arg(long)]
     pub dry_run: bool,

@@ -49,7 +49,7 @@ pub struct ProjectFlags {
     /// Use this node and the folders of this compose project, instead of those of its earlier deploys
     #[arg(long)]
     pub here: bool,
-    /// Keep the old place of the folder that is mounted at this path, if the project's new folder has content there too
+    /// Keep the folder that is mounted at this path as it is, although the project has other content there
     #[arg(long, value_name = "[SERVICE:]PATH", value_parser = super::stack::container_path)]
     pub keep_data: Vec<String>,
     /// Pull policy for all services of a compose project: always or never; missing keeps their own

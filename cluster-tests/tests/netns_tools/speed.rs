@@ -185,7 +185,7 @@ async fn an_unchanged_file_costs_a_standby_copy_what_is_recorded() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     // Other tests fill this disk, so the copier may measure the volume again. The hint's file then changes.
     let measured = state.join("measured");
-    let volumes = vec![Volume { name: "data".into(), folder, metadata: b"{}".to_vec() }];
+    let volumes = vec![Volume { name: "data".into(), folder, metadata: b"{}".to_vec(), except: Vec::new() }];
     let kind = Kind::Paused { max_pause: Duration::from_secs(120) };
     let order = Order { volumes, state, kind, limit_bytes_per_s: None, is_compressed: true };
     let (program, mut least) = (built("copier").unwrap().unwrap(), u64::MAX);

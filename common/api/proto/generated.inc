@@ -1219,6 +1219,8 @@ pub struct VolumeGroup {
     pub former: ::core::option::Option<FormerGroups>,
     #[prost(uint64, optional, tag = "52")]
     pub pause: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "8000")]
+    pub host_path: ::core::option::Option<HostData>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FormerGroups {
@@ -1348,6 +1350,10 @@ pub struct FolderPlace {
     pub is_arriving: bool,
     #[prost(string, tag = "4")]
     pub refusal: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "8000")]
+    pub spared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "8001")]
+    pub replaces: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreSource {
@@ -1413,6 +1419,8 @@ pub struct SnapshotSource {
     pub reader: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, repeated, tag = "7000")]
     pub older: ::prost::alloc::vec::Vec<SnapshotPart>,
+    #[prost(bool, tag = "8000")]
+    pub replaces: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotPart {
@@ -1568,6 +1576,8 @@ pub struct BackupStatus {
     pub pinned: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "7004")]
     pub keeps_failing: bool,
+    #[prost(message, repeated, tag = "8000")]
+    pub unfinished: ::prost::alloc::vec::Vec<EntryId>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Damage {
@@ -1598,6 +1608,10 @@ pub struct BackupRun {
     pub is_whole: bool,
     #[prost(message, repeated, tag = "7003")]
     pub items: ::prost::alloc::vec::Vec<BackupItem>,
+    #[prost(string, repeated, tag = "8000")]
+    pub except: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "8001")]
+    pub skips_disks: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupResult {
@@ -1719,6 +1733,8 @@ pub struct SeenFolders {
     pub run: ::core::option::Option<EntryId>,
     #[prost(message, repeated, tag = "2")]
     pub folders: ::prost::alloc::vec::Vec<FolderIdentity>,
+    #[prost(string, repeated, tag = "8000")]
+    pub disks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StackOperation {
@@ -2104,6 +2120,8 @@ pub struct FolderInPlace {
     pub path: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub is_file: bool,
+    #[prost(bool, tag = "8000")]
+    pub is_of_host: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Mark {
@@ -2161,6 +2179,8 @@ pub struct VolumeReport {
     pub folders: ::core::option::Option<SeenFolders>,
     #[prost(message, repeated, tag = "7001")]
     pub refused: ::prost::alloc::vec::Vec<FolderPlace>,
+    #[prost(message, optional, tag = "8000")]
+    pub found: ::core::option::Option<FoundPath>,
 }
 /// Nested message and enum types in `VolumeReport`.
 pub mod volume_report {
@@ -2224,6 +2244,77 @@ pub mod backup_work {
         #[prost(message, tag = "2")]
         Ended(super::BackupResult),
     }
+}
+/// Paths of hosts in the backups of stacks. Since level 8.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HostData {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub found: ::core::option::Option<FoundPath>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FoundPath {
+    #[prost(enumeration = "found_path::Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+}
+/// Nested message and enum types in `FoundPath`.
+pub mod found_path {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Folder = 0,
+        File = 1,
+        WithoutData = 2,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Folder => "KIND_FOLDER",
+                Self::File => "KIND_FILE",
+                Self::WithoutData => "KIND_WITHOUT_DATA",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_FOLDER" => Some(Self::Folder),
+                "KIND_FILE" => Some(Self::File),
+                "KIND_WITHOUT_DATA" => Some(Self::WithoutData),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SavedPath {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MountBackup {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4074,6 +4165,12 @@ pub struct StackChange {
     pub replaced_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "7002")]
     pub stop_grace: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "8200")]
+    pub mount_backups: ::prost::alloc::vec::Vec<MountBackup>,
+    #[prost(string, repeated, tag = "8201")]
+    pub own_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "8202")]
+    pub tracked: ::prost::alloc::vec::Vec<TrackedFolder>,
 }
 /// Nested message and enum types in `StackChange`.
 pub mod stack_change {
@@ -4168,6 +4265,16 @@ pub struct StackRecord {
     pub is_changed_by_deployer: bool,
     #[prost(message, repeated, tag = "8100")]
     pub admin_lists: ::prost::alloc::vec::Vec<AdminList>,
+    #[prost(bool, tag = "8200")]
+    pub saves_host_paths: bool,
+    #[prost(message, repeated, tag = "8201")]
+    pub saved_paths: ::prost::alloc::vec::Vec<SavedPath>,
+    #[prost(message, repeated, tag = "8202")]
+    pub mount_backups: ::prost::alloc::vec::Vec<MountBackup>,
+    #[prost(string, repeated, tag = "8203")]
+    pub own_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "8204")]
+    pub tracked: ::prost::alloc::vec::Vec<TrackedFolder>,
 }
 /// Nested message and enum types in `StackRecord`.
 pub mod stack_record {
@@ -4767,6 +4874,50 @@ pub struct StackSource {
     pub edited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "6001")]
     pub tracked: ::prost::alloc::vec::Vec<TrackedPath>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrackedFolder {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// The content of a secret with tracked files, before its compression with gzip. Since level 8.
+/// files: the checksum of each file. previous: the checksums of the deploy before, where they differ; empty = the file is new.
+/// is_baseline: the deploy changes no file. contents: all files if they fit, or else the changed ones.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrackedFiles {
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub previous: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(bool, tag = "3")]
+    pub is_baseline: bool,
+    #[prost(btree_map = "string, bytes", tag = "4")]
+    pub contents: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::bytes::Bytes,
+    >,
+}
+/// What a node has last written to a mounted path, and for which version of a service.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeliveredFiles {
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrackedPath {
@@ -6019,6 +6170,8 @@ pub struct AssignedTask {
     /// Only stored on the node itself, never sent to another node.
     #[prost(message, optional, boxed, tag = "690")]
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
+    #[prost(uint64, tag = "8200")]
+    pub files_version: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AssignedPayload {
@@ -8334,7 +8487,7 @@ pub mod upkeep_order {
 }
 /// A path of the host. If the node has `volume`, that volume's device counts instead. Without the flags, nothing changes.
 /// shares_users: a new folder belongs to the host's root, even if the node remaps users.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PathOrder {
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
@@ -8346,14 +8499,36 @@ pub struct PathOrder {
     pub creates: bool,
     #[prost(bool, tag = "5")]
     pub shares_users: bool,
+    #[prost(bool, tag = "8000")]
+    pub asks_content: bool,
+    #[prost(message, optional, tag = "8001")]
+    pub delivery: ::core::option::Option<Delivery>,
 }
 /// missing_disk: the mount point of a used disk that would have the path.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Delivery {
+    /// The tracked files for a mount. Without `writes`, the node only names the files that a service has changed too.
+    #[prost(message, optional, tag = "1")]
+    pub mount: ::core::option::Option<Mount>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub packed: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    #[prost(bool, tag = "4")]
+    pub writes: bool,
+    #[prost(bool, tag = "5")]
+    pub overwrites: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PathFacts {
     #[prost(string, tag = "1")]
     pub missing_disk: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub is_missing: bool,
+    #[prost(bool, tag = "8000")]
+    pub has_content: bool,
+    #[prost(string, repeated, tag = "8001")]
+    pub conflicts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -11600,6 +11775,10 @@ pub mod stack_data_request {
         pub rollback: ::core::option::Option<super::StackRollback>,
         #[prost(string, tag = "3")]
         pub home: ::prost::alloc::string::String,
+        #[prost(string, repeated, tag = "8000")]
+        pub accept_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(string, repeated, tag = "8001")]
+        pub keep_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Move {
@@ -11632,6 +11811,8 @@ pub struct RoundProgress {
     pub is_copied: bool,
     #[prost(string, tag = "4")]
     pub failure: ::prost::alloc::string::String,
+    #[prost(bool, tag = "8000")]
+    pub is_large: bool,
 }
 /// measures: ask the node for sizes and standalone containers.
 /// places_tasks: also run the scheduler on a copy of the state.
@@ -12620,8 +12801,11 @@ pub struct StackAnswer {
     pub unprotected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "1740")]
     pub restores: u64,
+    /// Only for the dry run of a restore: the host paths with content, for which the request has no answer.
     #[prost(string, repeated, tag = "7000")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8000")]
+    pub occupied: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// deploys: oldest first, without networks and logins. Their specs have only names and images.
 /// previous: the deploy that a rollback without a number restores; 0 = none.
@@ -12764,9 +12948,6 @@ pub struct StackHome {
     pub others: ::prost::alloc::vec::Vec<StackRecord>,
     #[prost(bool, tag = "6002")]
     pub stays_together: bool,
-    /// The cluster has no other node.
-    #[prost(bool, tag = "7100")]
-    pub is_only_node: bool,
 }
 /// home: the name of the stack's home; empty = it has none, or that node was removed.
 /// removed: the record's removed groups that a restore of the stack brings back.
@@ -12817,6 +12998,16 @@ pub struct StackDataRow {
     pub is_gone: bool,
     #[prost(bool, tag = "7002")]
     pub has_failed: bool,
+    /// is_host_path: a restore asks before it replaces the content. size: what the node has first found there, once it has looked.
+    /// is_large: nothing waits for its backups. is_lacking: the user has not left it out, so the stack's backup is incomplete.
+    #[prost(bool, tag = "8000")]
+    pub is_host_path: bool,
+    #[prost(uint64, optional, tag = "8001")]
+    pub size: ::core::option::Option<u64>,
+    #[prost(bool, tag = "8002")]
+    pub is_large: bool,
+    #[prost(bool, tag = "8003")]
+    pub is_lacking: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {

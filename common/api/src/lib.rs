@@ -16,6 +16,7 @@ pub mod roots;
 pub mod source;
 pub mod status;
 pub mod tls;
+pub mod tracked;
 pub mod wire;
 
 pub use encoded::Encoded;

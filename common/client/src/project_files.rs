@@ -1,8 +1,9 @@
 //! Reads the files and folders that travel with a compose project.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, Metadata};
-use std::io::{self, ErrorKind, Read};
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -28,11 +29,7 @@ pub fn look(project: &Path, path: &Path) -> io::Result<Found> {
     Ok(match existing.metadata()? {
         _ if existing != path => Found::Nothing,
         about if about.is_dir() => Found::Folder,
-        about if about.is_file() => {
-            let mut start = Vec::new();
-            File::open(path)?.take(Found::START_BYTES).read_to_end(&mut start)?;
-            Found::of_file(path, &start)
-        }
+        about if about.is_file() => Found::File,
         _ => Found::Foreign,
     })
 }
@@ -52,6 +49,50 @@ pub fn pack(path: &Path, folders: &[PathBuf]) -> io::Result<Vec<u8>> {
         archive.builder.append_data(&mut header(EntryType::Directory, [0o755, 0, 0]), name, io::empty())?;
     }
     archive.builder.into_inner()?.finish()
+}
+
+/// See [`crate::deploy::Caller::tracked`].
+///
+/// # Errors
+/// If the folder is unreadable, or Git fails.
+pub fn tracked(folder: &Path, is_commit: bool) -> io::Result<Option<Vec<PathBuf>>> {
+    if is_commit {
+        return all_files(folder, Path::new("")).map(Some);
+    }
+    if !folder.ancestors().any(|outer| outer.join(".git").exists()) {
+        return Ok(None);
+    }
+    if !folder.is_dir() {
+        return Ok(Some(Vec::new()));
+    }
+    // A pipeline's checkout often belongs to another user. Without a file monitor, this runs nothing from the repository.
+    let settings = ["-c", "safe.directory=*", "-c", "core.fsmonitor=false"];
+    let mut git = std::process::Command::new("git");
+    git.args(settings).arg("-C").arg(folder).args(["ls-files", "-z", "--recurse-submodules"]);
+    // A hook of another repository may run this deploy.
+    git.env_remove("GIT_DIR").env_remove("GIT_INDEX_FILE").env_remove("GIT_WORK_TREE");
+    let output = git
+        .output()
+        .map_err(|error| io::Error::other(format!("cannot run git, which lists its tracked files: {error}")))?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!("git ls-files: {}", String::from_utf8_lossy(&output.stderr).trim())));
+    }
+    let names = output.stdout.split(|byte| *byte == 0).filter(|name| !name.is_empty());
+    Ok(Some(names.map(|name| PathBuf::from(std::ffi::OsStr::from_bytes(name))).collect()))
+}
+
+/// Returns the files and links below a folder of a commit.
+fn all_files(folder: &Path, inner: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut all = Vec::new();
+    for entry in folder.is_dir().then(|| fs::read_dir(folder.join(inner))).transpose()?.into_iter().flatten() {
+        let entry = entry?;
+        match inner.join(entry.file_name()) {
+            _ if entry.file_name() == ".git" => {}
+            path if entry.file_type()?.is_dir() => all.extend(all_files(folder, &path)?),
+            path => all.push(path),
+        }
+    }
+    Ok(all)
 }
 
 /// See [`rswarm_stack::source::Uploads::pack`]. Browsers send no modes, so only scripts become executable.

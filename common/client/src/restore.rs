@@ -25,9 +25,21 @@ pub fn of_save_point(point: &SavePoint, skipped: &[String]) -> Vec<(String, Rest
     all
 }
 
+/// The host paths whose content a restore replaces, and those that it leaves alone.
+#[derive(Clone, Debug, Default)]
+pub struct Answers {
+    pub accept_data: Vec<String>,
+    pub keep_data: Vec<String>,
+}
+
 /// Returns the request for these restores. `home` replaces a lost home.
 #[must_use]
-pub fn action(wanted: &[(String, Restore)], rollback: Option<&StackRollback>, home: Option<NodeId>) -> Action {
+pub fn action(
+    wanted: &[(String, Restore)],
+    rollback: Option<&StackRollback>,
+    home: Option<NodeId>,
+    answers: &Answers,
+) -> Action {
     let item = |(volume, restore): &(String, Restore)| request::Item {
         volume: volume.clone(),
         restore: Some(Restore { keeps_node: true, ..restore.clone() }),
@@ -37,5 +49,7 @@ pub fn action(wanted: &[(String, Restore)], rollback: Option<&StackRollback>, ho
         items: wanted.iter().map(item).collect(),
         rollback: rollback.map(|own| own.to_pb()),
         home,
+        accept_data: answers.accept_data.clone(),
+        keep_data: answers.keep_data.clone(),
     })
 }

@@ -87,6 +87,7 @@ impl Daemon {
         let records: Vec<StackRecord> =
             Wire::from_pb(known.others.into_iter().chain(known.record).collect()).map_err(unreadable)?;
         let own = records.iter().find(|record| record.name == stack).into_iter();
+        let tracked = own.clone().flat_map(|record| record.tracked.clone()).collect();
         let folders = own.clone().flat_map(|record| &record.folders);
         let follows_project =
             folders.filter_map(|folder| Some((folder.path.clone(), folder.follows_project?))).collect();
@@ -100,7 +101,7 @@ impl Daemon {
             origins: records.into_iter().filter_map(|record| Some((record.name, record.origin?))).collect(),
             is_relocated: false,
             mounts_originals: known.stays_together && !known.has_deployers,
-            is_only_node: known.is_only_node,
+            tracked,
             is_here: false,
             node: if known.is_removed { Default::default() } else { Wire::from_pb(known.node).map_err(unreadable)? },
             node_name: known.node_name,

@@ -49,8 +49,8 @@ pub struct Home {
     pub follows_project: BTreeMap<String, bool>,
     /// Tasks on that node mount the files that travel with the stack from the client's folder.
     pub mounts_originals: bool,
-    /// The cluster has no other node.
-    pub is_only_node: bool,
+    /// See [`rswarm_types::stack::StackRecord::tracked`].
+    pub tracked: Vec<std::sync::Arc<rswarm_types::stack::TrackedFolder>>,
 }
 
 /// The kind of a path on the client's machine.
@@ -59,26 +59,26 @@ pub enum Found {
     Nothing,
     Folder,
     File,
-    /// A file that programs usually write, such as an empty one or a database.
-    DataFile,
     /// A link that leaves the project, a socket or a device.
     Foreign,
 }
 
-/// Ends of the names of files that programs write.
-const DATA_NAMES: [&str; 5] = [".db", ".log", ".sqlite", ".sqlite3", "acme.json"];
-const SQLITE: &[u8] = b"SQLite format 3";
-
-impl Found {
-    /// Number of bytes that [`Self::of_file`] needs.
-    pub const START_BYTES: u64 = SQLITE.len() as u64;
-
-    /// Returns the kind of a file whose content begins with `start`.
-    #[must_use]
-    pub fn of_file(path: &Path, start: &[u8]) -> Self {
-        let has_name = DATA_NAMES.iter().any(|end| path.to_string_lossy().ends_with(end));
-        if start.is_empty() || start.starts_with(SQLITE) || has_name { Self::DataFile } else { Self::File }
-    }
+/// A mounted path of the project that shows data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DataPath {
+    /// The path in the project, such as `./conf`.
+    pub path: String,
+    /// The path on the client's machine.
+    pub full: PathBuf,
+    pub found: Found,
+    /// The name of the secret with its tracked files.
+    pub secret: String,
+    /// The services that mount it, each with the path in its containers.
+    pub mounts: Vec<(String, String)>,
+    /// The data is this machine's own file or folder, so the deploy changes nothing there.
+    pub is_own: bool,
+    /// An earlier deploy has placed the data.
+    pub is_known: bool,
 }
 
 /// A `pull_policy` other than the default, which pulls missing images.

@@ -35,7 +35,9 @@ mod text;
 mod tree;
 mod yaml;
 
-pub use compose::{COMPATIBILITY, Compose, Found, Home, Pull, is_on, names_project, project_name, variable, variables};
+pub use compose::{
+    COMPATIBILITY, Compose, DataPath, Found, Home, Pull, is_on, names_project, project_name, variable, variables,
+};
 pub use convert::build::{Build, SERVICE_CONTEXT};
 pub use interpolate::UsedVariable;
 pub use outline::{Outline, OutlinedService, OutlinedVolume, outline};
@@ -106,6 +108,12 @@ pub struct Stack {
     pub backup: String,
     /// The volumes with `backup: none`.
     pub without_backup: Vec<String>,
+    /// The paths of hosts and of the project that services mount for writing, with their settings.
+    pub mount_backups: Vec<rswarm_types::volume::MountBackup>,
+    /// The project's paths that show data.
+    pub data_paths: Vec<DataPath>,
+    /// The compose files and the files of variables. Only [`source::record`] lists them.
+    pub own_files: Vec<String>,
     /// The `build:` sections of the services, in the same order.
     pub builds: Vec<Build>,
     /// The images whose `pull_policy` is not the default.

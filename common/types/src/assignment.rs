@@ -74,6 +74,8 @@ pub struct AssignedTask {
     pub next_image: Option<Box<NextImage>>,
     /// Access to the host. For a sidecar, it names the task of its leader.
     pub host: Arc<HostAccess>,
+    /// The version of the spec, if the task brings tracked files. Those of a later version win. Since level 8.
+    pub files_version: u64,
 }
 
 /// Version of a secret or config that a task on this node uses.

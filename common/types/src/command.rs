@@ -344,6 +344,12 @@ pub struct StackChange {
     pub replaced_networks: Vec<String>,
     /// Overrides the grace period of the tasks that this deploy replaces.
     pub stop_grace: Option<std::time::Duration>,
+    /// The paths that the files mount for writing, with their settings.
+    pub mount_backups: Vec<crate::volume::MountBackup>,
+    /// The compose files and files of variables, on the client's machine.
+    pub own_files: Vec<String>,
+    /// The writable paths of the project whose files this deploy brings.
+    pub tracked: Vec<Arc<crate::stack::TrackedFolder>>,
 }
 
 impl StackChange {

@@ -204,8 +204,6 @@ codes! {
     GitPaused = "git-paused":
         "somebody has rolled back the stack or a service, or removed its last service; or a deploy with new values \
          from `--set` has failed";
-    GitFilesUnused = "git-files-unused":
-        "a commit has changed a folder in which services keep data, so they do not see the change";
     GitServiceLeftOut = "git-service-left-out":
         "a service runs that the last commit does not have or enable, so no commit updates it";
     GitUnreachable = "git-unreachable":

@@ -420,8 +420,12 @@ impl StackChange {
             port_sites,
             replaced_networks,
             stop_grace,
+            mount_backups,
+            own_files,
+            tracked,
         } = self;
         let of_others = match payloads.is_empty() {
+            _ if !mount_backups.is_empty() || !own_files.is_empty() || !tracked.is_empty() => SAFE_DEFAULTS_LEVEL,
             _ if project.as_ref().is_some_and(|own| !own.following.is_empty() || !own.staying.is_empty()) => {
                 SAFE_DEFAULTS_LEVEL
             }
@@ -541,6 +545,7 @@ impl ServiceSpec {
         match is_new {
             _ if compose.as_ref().is_some_and(|own| own.is_single || own.runs_once) => SAFE_DEFAULTS_LEVEL,
             _ if ports.iter().any(|port| port.address != port.single_address()) => SAFE_DEFAULTS_LEVEL,
+            _ if files.iter().any(|file| file.updated_path().is_some()) => SAFE_DEFAULTS_LEVEL,
             _ if self.home_bridges().next().is_some() => HOME_LEVEL,
             _ if !self.exposed().is_empty() => PROJECT_LABELS_LEVEL,
             _ if !access.is_empty() => PORTS_LEVEL,

@@ -315,6 +315,12 @@ pub const TRANSFERS_MAX: usize = 2;
 pub const LARGE_ITEM_BYTES: u64 = 1 << 30;
 /// Number of files above which a backup reads an item where it is. The pause of a copy looks at each file.
 pub const LARGE_ITEM_FILES: u64 = 20_000;
+/// Size above which a host path needs a setting for its backups, if it has that size when a stack first writes it.
+pub const LARGE_HOST_PATH_BYTES: u64 = 10 << 30;
+/// Maximum number of host paths in a stack's backups. A path counts once for each node.
+pub const SAVED_PATHS_MAX: usize = 200;
+/// Maximum number of files in a project's writable folders that a deploy keeps up to date.
+pub const TRACKED_FILES_MAX: usize = 10_000;
 /// Share of each disk that copies, their spools and restores leave free, so that running tasks can still write.
 pub const COPY_RESERVE_PERCENT: u64 = 5;
 /// Default time for which a copy may freeze tasks, in milliseconds.

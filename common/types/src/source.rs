@@ -30,7 +30,7 @@ pub struct StackSource {
     pub is_at_home: bool,
     /// The settings that edits have changed since these files came from their folder. Since feature level 6.
     pub edited: Vec<String>,
-    /// The repository's paths in which services keep data. Only commits have them. Since feature level 6.
+    /// Only the commits of 0.6.0 and 0.7.0 have this, and nothing reads it.
     pub tracked: Vec<TrackedPath>,
 }
 

@@ -1,6 +1,8 @@
 //! The record of a stack. It outlives the stack's services for as long as their data exists.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::NodeId;
@@ -9,6 +11,7 @@ use crate::service_data::ServiceData;
 use crate::spec::{Mount, ServiceSpec, file_volume, folder_volume};
 use crate::units::TimestampMs;
 use crate::volume::{EntryId, Operation};
+use crate::volume::{MountBackup, SavedPath};
 
 /// The value of `--backup` and of `x-rswarm.backup` that turns backups off.
 pub const NO_BACKUP: &str = "none";
@@ -64,8 +67,26 @@ pub struct StackRecord {
     pub operation: Option<Operation>,
     /// A deployer has changed a container since an admin's last deploy, so no folder returns to its path.
     pub is_changed_by_deployer: bool,
-    /// The lists of clients that deployers cannot widen, sorted by their places. Since level 8.
+    /// The lists of clients that deployers cannot widen, sorted by their places. Since level 8, like the fields below.
     pub admin_lists: Vec<crate::spec::port_access::AdminList>,
+    /// The stack was deployed at level 8, so its backups have the paths of its hosts.
+    pub saves_host_paths: bool,
+    pub saved_paths: Vec<SavedPath>,
+    /// Sorted by path.
+    pub mount_backups: Vec<MountBackup>,
+    /// The stack's compose files and files of variables, which no restore replaces.
+    pub own_files: Vec<String>,
+    /// Sorted by path.
+    pub tracked: Vec<Arc<TrackedFolder>>,
+}
+
+/// The files that the last deploy from elsewhere had in a project's writable folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TrackedFolder {
+    /// The path in the project, such as `./conf`.
+    pub path: String,
+    /// A checksum for each path inside. A single file has the empty path.
+    pub files: BTreeMap<String, String>,
 }
 
 /// The file from which an admin's deploy on a project's home has read a secret or config.
@@ -342,6 +363,32 @@ impl StackRecord {
     #[must_use]
     pub fn lists(&self, service: &str) -> bool {
         self.services.iter().any(|listed| listed.name == service)
+    }
+
+    /// Returns the setting that the files give to a path of the host: that of the nearest mount around it, or else that
+    /// of the mount with this `source`. Empty = they give none.
+    #[must_use]
+    pub fn backup_setting(&self, path: &str, source: &str) -> &str {
+        let around = self.mount_backups.iter().map(|own| (self.host_path(&own.path), own));
+        let nearest =
+            around.filter(|(outer, _)| Path::new(path).starts_with(outer)).max_by_key(|(outer, _)| outer.len());
+        let of_source = || self.mount_backups.iter().find(|own| own.path == source);
+        // A template stands for paths that lie inside of what it begins with.
+        let own = if source.contains("{{") { of_source() } else { nearest.map(|(_, own)| own).or_else(of_source) };
+        own.map_or("", |own| &own.target)
+    }
+
+    /// Returns the target for a path of the host that the stack writes through the mount with this `source`.
+    #[must_use]
+    pub fn target_for(&self, path: &str, source: &str) -> Option<&str> {
+        let target = Some(self.backup_setting(path, source)).filter(|own| !own.is_empty()).unwrap_or(&self.backup);
+        Some(target).filter(|target| !target.is_empty() && *target != NO_BACKUP)
+    }
+
+    /// Returns the place of a path in the project. Other paths stay as they are.
+    #[must_use]
+    pub fn host_path<'a>(&'a self, path: &'a str) -> &'a str {
+        self.folders.iter().find(|folder| folder.path == path).map_or(path, |folder| &folder.source)
     }
 
     /// Returns the name of the volume that stands for one of the stack's folders.

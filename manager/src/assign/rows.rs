@@ -111,6 +111,11 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         }
     }
     Some(AssignedTask {
+        files_version: if spec.task.container.files.iter().any(|file| file.updated_path().is_some()) {
+            task.spec_version
+        } else {
+            0
+        },
         id: task.id,
         service: task.service,
         slot: task.slot,

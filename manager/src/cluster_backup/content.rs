@@ -24,12 +24,21 @@ pub struct LocalImage {
     pub digest: String,
 }
 
-/// Returns the images that no registry has, of all services, their rollbacks and the backup targets.
+/// Returns the images that no registry has, of all services, their rollbacks, the stacks that are down, and the backup
+/// targets.
 pub fn local_images(state: &State) -> BTreeSet<LocalImage> {
     let services = state.services().filter(|service| !service.removing);
     let specs = services.flat_map(|service| service.previous.iter().chain([&service.spec]));
     let restic = state.backup_targets().map(|target| &target.image).filter(|image| !image.is_empty());
-    let references: BTreeSet<&String> = specs.map(|spec| &spec.task.container.image).chain(restic).collect_tree();
+    // A stack that is down starts on its restored data with the images that have written it.
+    let last_deploys = state.stacks().filter_map(|stack| state.deploys_of(&stack.name).pop());
+    let specs = specs.chain(last_deploys.flat_map(|deploy| deploy.specs()));
+    let of_data = state.all_service_data().filter(|data| !data.stack.is_empty() && !data.image.is_empty());
+    let references: BTreeSet<&String> = specs
+        .map(|spec| &spec.task.container.image)
+        .chain(of_data.map(|data| &data.image))
+        .chain(restic)
+        .collect_tree();
     let holdings = Holdings::listed(state);
     let local = |reference: &String| {
         let ImageName { name, digest } = ImageName::of(reference);

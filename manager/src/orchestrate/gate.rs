@@ -61,7 +61,10 @@ pub(super) fn check_placements(
         });
         let writer = twins.iter().find(|twin| is_writing(p, twin, &start, &passed)).map(|twin| twin.obstacle.clone());
         let obstacle = writer.or_else(|| lost_data(state, &start));
-        match awaited_restore(state, spec).or_else(|| Some(held(spec, &obstacle?))) {
+        match awaited_restore(state, spec)
+            .or_else(|| awaited_path(state, spec, node))
+            .or_else(|| Some(held(spec, &obstacle?)))
+        {
             Some(why) => {
                 cluster.remove_task(decision.task);
                 decision.outcome = Outcome::Unplaced { explanation: why.text.into() };
@@ -122,6 +125,18 @@ fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<Reason> {
         stack.awaited_volumes().join(", "),
         stack.name
     )))
+}
+
+fn awaited_path(state: &State, spec: &ServiceSpec, node: NodeId) -> Option<Reason> {
+    let (group, host) = state.awaited_host_path(spec, node)?;
+    let (path, name) = (&host.path, &group.name);
+    Some(Reason::other(match group.target() {
+        Some(_) => format!("waits until {path} is restored"),
+        None => format!(
+            "waits until {path} is restored: rswarm volume restore {name}; \
+             or to start with what the node has there: rswarm volume rm --cluster {name}"
+        ),
+    }))
 }
 
 /// Returns the reason for stopping a task whose version must not see the data that its stack is about to restore.

@@ -7,7 +7,7 @@ use rswarm_scheduler::Cluster;
 use rswarm_store::{Changed, State};
 use rswarm_types::node::Node;
 use rswarm_types::spec::Availability;
-use rswarm_types::task::Slot;
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{EntryId, VolumeGroup};
 use rswarm_types::{GroupId, NetworkId, NodeId, ServiceId, TaskId, TimestampMs};
@@ -304,7 +304,10 @@ impl Memory {
         let groups = changed.groups.iter().filter_map(|id| state.volume_group(*id));
         let nodes: BTreeSet<NodeId> = groups.flat_map(|group| group.nodes()).collect();
         let tasks = nodes.into_iter().flat_map(|node| state.tasks_on_node(node));
-        for task in tasks.filter(|task| task.is_live() && usage::has_other_mounts(state, task)) {
+        // The same holds for the writers of a host path, in any stack.
+        let is_concerned =
+            |task: &Task| usage::has_other_mounts(state, task) || super::volumes::stops_for_path(state, task).is_some();
+        for task in tasks.filter(|task| task.is_live() && is_concerned(task)) {
             self.agenda.add(task.service, None);
         }
     }

@@ -165,7 +165,11 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
                 continue;
             }
             let tie = Tie::of(p.state, view.task);
-            let by_volume = || tie.as_ref().and_then(|tie| tie.reason(view.task));
+            let by_volume = || {
+                tie.as_ref()
+                    .and_then(|tie| tie.reason(view.task))
+                    .or_else(|| super::volumes::stops_for_path(state, view.task))
+            };
             if let Some(reason) = by_volume().or_else(|| super::gate::stops_for_rollback(state, view.task)) {
                 p.stop(view, DesiredState::Shutdown, &reason);
                 continue;

@@ -142,6 +142,13 @@ fn waits_for(state: &State, name: &str, group: &VolumeGroup) -> Option<String> {
     Some(format!("waits until its volume {name} {until}"))
 }
 
+/// Returns the reason for stopping a task that can write a host path whose content a restore is replacing.
+pub(super) fn stops_for_path(state: &State, task: &Task) -> Option<Reason> {
+    let node = task.node.filter(|_| task.status.state >= TaskState::Assigned)?;
+    let (group, _) = state.replaced_host_path(&task.spec, node)?;
+    Some(StopReason::Volume.with(format!("{FOR_VOLUME}{} is being restored", group.name)))
+}
+
 /// Returns whether a task has the data of its slot because its volumes are managed, or were when they came to its node.
 pub(super) fn has_its_data(state: &State, task: &Task) -> bool {
     let away = state.tasks_of_slot(task.service, task.slot).filter(|other| other.has_run() && other.node != task.node);

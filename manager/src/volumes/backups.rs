@@ -79,7 +79,7 @@ fn search(state: &State, clock: &Clock) -> Vec<Change> {
     // A round counts once on each node. Otherwise, its groups would wait for each other.
     let mut busy: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
     for group in state.volume_groups() {
-        if let Some(run) = &group.backup.running {
+        if let Some(run) = group.backup.running.as_ref().filter(|_| !group.is_large_path()) {
             busy.entry(run.node).or_default().insert(if run.round.is_empty() { &group.name } else { &run.round });
         }
     }
@@ -141,6 +141,16 @@ impl<'a> Search<'a> {
         if !is_scheduled && !is_wanted() && !is_outdated() {
             return None;
         }
+        // A node saves its large host paths one after the other, beside its other backups.
+        if group.is_large_path() {
+            let mut others = state.volume_groups().filter(|other| other.is_large_path() && other.owner == group.owner);
+            if others.any(|other| other.backup.running.is_some() || self.started.contains(&other.id)) {
+                return None;
+            }
+            self.started.push(group.id);
+            let maintains = clock.wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
+            return Some(step(group, Step::StartBackup { node, maintains }));
+        }
         let maintains = |group: &VolumeGroup| clock.wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
         let round = (state.level() >= ROUND_LEVEL).then(|| rounds::round_of(state, group, &self.asking)).flatten();
         let Some(mut round) = round else {
@@ -160,7 +170,10 @@ impl<'a> Search<'a> {
                 || is_marking && other.owner.is_some_and(|owner| is_ready(state, owner))
                 || !round.is_awaited && other.backup.last.is_none() && awaits_container(state, other, clock)
         };
-        if !is_scheduled && round.groups.iter().any(is_late) {
+        let is_surveyed = |item: rswarm_store::HostItem<'_>| {
+            !item.group.awaits_survey() || failure_since(state, item.group, u64::MAX).is_some()
+        };
+        if !is_scheduled && (round.groups.iter().any(is_late) || !state.host_items(round.stack).all(is_surveyed)) {
             return None;
         }
         let member = |other: &&Arc<VolumeGroup>| {
@@ -186,6 +199,7 @@ impl<'a> Search<'a> {
     /// Returns the node that runs restic, if a group can start a backup now.
     fn idle_runner(&self, group: &VolumeGroup) -> Option<NodeId> {
         let is_idle = group.phase == Phase::Ready && group.is_marked && is_ready(self.state, group.owner?);
+        let is_idle = is_idle && group.host_path.as_ref().is_none_or(|host| host.has_data());
         let is_free = group.backup.running.is_none() && !self.started.contains(&group.id);
         (is_idle && is_free && open_restore(self.state, group).is_none()).then(|| runner(self.state, group))?
     }
@@ -288,6 +302,7 @@ pub fn failure_since(state: &State, group: &VolumeGroup, index: u64) -> Option<S
     match group.backup.last.as_ref().filter(is_failure) {
         _ if group.backup.running.is_some() => None,
         _ if group.owner.is_none_or(|owner| !is_ready(state, owner)) => Some("its node is not ready".to_owned()),
+        _ if group.awaits_survey() => Some(group.problem.clone()).filter(|problem| !problem.is_empty()),
         _ if runner(state, group).is_none() => {
             Some("its target is paused, or the target's node is not ready".to_owned())
         }

@@ -276,7 +276,9 @@ fn has_common_user(state: &State, group: &VolumeGroup, others: &[&[String]]) -> 
 }
 
 fn owned_by(state: &State, node: NodeId) -> impl Iterator<Item = &Arc<VolumeGroup>> {
-    state.volume_groups().filter(move |group| group.owner == Some(node) && !group.volumes.is_empty())
+    state
+        .volume_groups()
+        .filter(move |group| group.owner == Some(node) && !group.volumes.is_empty() && group.host_path.is_none())
 }
 
 /// What a drain does with a group.

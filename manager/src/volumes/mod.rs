@@ -6,6 +6,7 @@ pub(crate) mod constrained;
 pub(crate) mod drain;
 pub(crate) mod events;
 pub(crate) mod folders;
+pub(crate) mod host_paths;
 mod needed;
 pub(crate) mod operations;
 pub(crate) mod relay;

@@ -27,16 +27,23 @@ pub(super) fn round_of<'a>(state: &'a State, group: &VolumeGroup, asking: &[&'a 
     let has_it = |groups: &[&Arc<VolumeGroup>]| groups.iter().any(|other| other.id == group.id);
     for stack in asking.iter().copied() {
         let is_save_point = has_it(&state.unsaved_groups(stack));
-        let groups = protected_groups(state, stack);
+        let groups = in_rounds(state, stack);
         if is_save_point || has_it(&groups) && is_asked(stack, group) {
             return Some(Round { stack, groups, is_save_point, is_awaited: true });
         }
     }
     let stack = group.volumes.iter().find_map(|volume| state.protector_of(volume))?;
-    let mut groups = protected_groups(state, stack);
+    let mut groups = in_rounds(state, stack);
     let usual = BackupSettings::new(String::new()).schedule;
     groups.retain(|group| state.volume_settings(group).backup.is_some_and(|own| own.schedule == usual));
     has_it(&groups).then_some(Round { stack, groups, is_save_point: false, is_awaited: false })
+}
+
+/// Returns the groups of a stack's rounds. A large host path would delay the others, so it is backed up alone.
+fn in_rounds<'a>(state: &'a State, stack: &StackRecord) -> Vec<&'a Arc<VolumeGroup>> {
+    let mut groups = protected_groups(state, stack);
+    groups.retain(|group| !group.is_large_path());
+    groups
 }
 
 /// Returns the groups with a stack's data that have a backup target.
@@ -132,6 +139,7 @@ pub(crate) fn progress(state: &State, stack: &StackRecord) -> Vec<pb::RoundProgr
             is_due,
             is_copied: !is_due || run.filter(has_copy).is_some(),
             failure: failure.unwrap_or_default(),
+            is_large: group.is_large_path(),
         }
     };
     protected_groups(state, stack).into_iter().map(of_group).collect()

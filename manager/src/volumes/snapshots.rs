@@ -4,9 +4,10 @@ use rswarm_api::pb::StoredBackup;
 use rswarm_api::pb::change_volume_request::Restore;
 use rswarm_store::State;
 use rswarm_types::sort::SortExt;
+use rswarm_types::volume::EntryId;
 use rswarm_types::volume::{Phase, VolumeGroup};
 
-/// Keeps the backups that contain a volume, marks those of other clusters, and puts the latest one last. The time only
+/// Keeps the complete backups that contain a volume, marks those of other clusters, and puts the latest one last. The time only
 /// orders backups from before level 5.
 pub(crate) fn arrange(state: &State, volume: &str, all: &mut Vec<StoredBackup>) {
     let (own, era) = state.cluster().map(|cluster| (cluster.id.to_string(), cluster.era)).unwrap_or_default();
@@ -20,6 +21,19 @@ pub(crate) fn arrange(state: &State, volume: &str, all: &mut Vec<StoredBackup>) 
         backup.is_foreign = !backup.cluster.is_empty() && backup.cluster != own && !ancestors.contains(&backup.cluster);
     }
     all.order_by_key(|backup| (backup.cluster == own, backup.era, backup.index, backup.at));
+    let run_of = |backup: &StoredBackup| (backup.cluster.clone(), backup.group.clone(), backup.era, backup.index);
+    let is_unfinished = |backup: &StoredBackup| {
+        let status = backup.group.parse().ok().and_then(|id| state.volume_group(id)).map(|group| &group.backup);
+        let entry = EntryId { era: backup.era, index: backup.index };
+        status.is_some_and(|own| {
+            own.unfinished.contains(&entry) || own.running.as_ref().is_some_and(|run| run.entry == entry)
+        })
+    };
+    all.retain(|backup| backup.is_foreign || !is_unfinished(backup));
+    // A restarted daemon repeats its run, and cannot tell whether the first snapshot is complete.
+    all.reverse();
+    all.dedup_by(|earlier, later| earlier.index > 0 && run_of(earlier) == run_of(later));
+    all.reverse();
 }
 
 /// Returns whether a restore would replace data that tasks can use. The state refuses to restore an unconfirmed volume

@@ -148,6 +148,10 @@ pub(crate) fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wal
         }
     }
     let again = format!("remove the cause, and try again: rswarm volume backup {name}");
+    if let Some(host) = group.host_path.as_ref().filter(|_| state.lacks_backup_setting(group)) {
+        let (why, advice) = super::host_paths::needed_setting();
+        add(Code::BackupFailed, true, format!("{} has no backup, because {why}", host.path), advice.to_owned());
+    }
     let is_failure = |last: &&BackupResult| !last.error.is_empty() && !had_nothing_to_save(state, group, last);
     if let Some(last) = group.backup.last.as_ref().filter(|_| settings.backup.is_some()).filter(is_failure) {
         let what = if last.snapshot.is_empty() { "failed" } else { "was stored, but had an error" };

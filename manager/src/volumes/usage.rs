@@ -2,6 +2,7 @@
 //! Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use rswarm_store::State;
@@ -25,6 +26,18 @@ pub(crate) fn users<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Task>> {
 
 /// Returns the services whose current spec mounts one of these volumes.
 pub(crate) fn services<'a>(state: &'a State, volumes: &[String]) -> Vec<&'a Arc<Service>> {
+    if let Some(group) =
+        volumes.first().and_then(|name| state.group_of_volume(name)).filter(|own| own.host_path.is_some())
+    {
+        let items = state.items_of(group).into_iter();
+        let writers = items.flat_map(|item| state.users_of_data(&item.stack.name).map(move |service| (service, item)));
+        let mounts = |(service, item): &(&Arc<Service>, rswarm_store::HostItem<'_>)| {
+            let is_own =
+                item.saved.source.contains("{{") || Path::new(&item.saved.source) == Path::new(&item.host.path);
+            is_own && service.spec.written_host_paths().any(|(_, source)| *source == item.saved.source)
+        };
+        return writers.filter(mounts).map(|(service, _)| service).collect();
+    }
     let is_user = |service: &Service| {
         let spec = &service.spec;
         let has = |slot: Slot| spec.volume_names(service.id, slot).iter().any(|name| volumes.contains(name));

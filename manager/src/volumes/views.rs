@@ -26,6 +26,8 @@ pub(crate) struct Seen {
     pub backup: Option<pb::StoredBackup>,
     /// A newer backup than that, which another cluster has made.
     pub newer_backup: Option<pb::StoredBackup>,
+    /// The user wants the content of the host path replaced.
+    pub replaces: bool,
 }
 
 impl Seen {
@@ -180,12 +182,14 @@ fn starting(state: &State, group: &VolumeGroup) -> Option<(String, String)> {
         // The slot of a global service on another node has nothing to wait for.
         let is_elsewhere = matches!(task.slot, Slot::Node(node) if Some(node) != group.owner);
         let is_over = task.desired >= DesiredState::Remove || task.spec.runs_to_an_end() && !task.is_live();
-        if !is_over && !is_elsewhere && usage::mounts(task, &group.volumes) {
+
+        if !is_over && !is_elsewhere && (group.host_path.is_some() || usage::mounts(task, &group.volumes)) {
             slots.entry((task.spec.name.clone(), task.slot)).or_default().push(task);
         }
     }
     slots.values().find_map(|tasks| {
-        let here = || tasks.iter().filter(|task| task.node == group.owner);
+        // The tasks of a host path need not return to its node.
+        let here = || tasks.iter().filter(|task| task.node == group.owner || group.host_path.is_some());
         if here().any(|task| task.is_live() && task.status.state == TaskState::Running) {
             return None;
         }

@@ -40,7 +40,7 @@ impl State {
         names.filter_map(|name| Some(&*self.service_data.get(name)?.record)).collect()
     }
 
-    /// Returns the stacks whose folders, save points or open restores may have one of these volumes, ordered by name.
+    /// Returns the stacks whose folders, host paths, save points or open restores may have one of these volumes, ordered by name.
     pub fn stacks_near(&self, volumes: &[String]) -> Vec<&StackRecord> {
         self.indexes.data.stacks.candidates(volumes).into_iter().filter_map(|name| self.stack(name)).collect()
     }
@@ -69,7 +69,8 @@ impl DataIndex {
         let names = |stack: &StackRecord| {
             let saved = stack.save_points.iter().flat_map(|point| &point.backups).flat_map(|saved| &saved.volumes);
             let folders = stack.folders.iter().map(|folder| stack.volume_of(folder));
-            saved.chain(&stack.restoring).cloned().chain(folders).collect()
+            let paths = stack.saved_paths.iter().map(|saved| &saved.volume);
+            saved.chain(&stack.restoring).chain(paths).cloned().chain(folders).collect()
         };
         if let Some(stack) = new.or(old) {
             self.stacks.replace(&stack.name, old.map(names), new.map(names));

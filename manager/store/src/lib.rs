@@ -20,6 +20,8 @@ pub use images::ImageWait;
 mod heartbeat;
 
 mod home;
+mod host_paths;
+pub use host_paths::HostItem;
 mod locations;
 mod tether;
 pub use home::HomeReason;

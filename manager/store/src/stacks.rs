@@ -93,6 +93,16 @@ impl State {
         self.service_data.get(&ServiceData::name_for_jobs(stack)).map(|row| &*row.record)
     }
 
+    /// Returns the single files that a stack's services write on its home although they travel, as before level 8.
+    pub fn writable_originals(&self, stack: &str) -> Vec<String> {
+        let files = self.members(stack).into_iter().flat_map(|own| &own.spec.task.container.files);
+        files
+            .filter_map(|file| file.original.as_ref())
+            .filter(|own| own.is_writable)
+            .map(|own| own.path.clone())
+            .collect()
+    }
+
     /// Returns the names of the volumes behind a path that the cluster knows, for all slots.
     pub fn volumes_behind(&self, path: &DataPath) -> Vec<String> {
         let source = path.mount.volume_source();
@@ -130,6 +140,9 @@ impl State {
 
     /// Returns the stack whose backup target protects a volume.
     pub fn protector_of(&self, volume: &str) -> Option<&StackRecord> {
+        if let Some(group) = self.group_of_volume(volume).filter(|group| group.host_path.is_some()) {
+            return self.saver_of(group).map(|item| item.stack);
+        }
         let is_behind =
             |path: &DataPath| path.kind != DataKind::Foreign && is_instance_of(path.mount.volume_source(), volume);
         // As in `data_of_stack`, a service with only the stack's label does not count.
@@ -168,6 +181,9 @@ impl State {
 
     /// Returns the settings for backups that these volumes get from a stack.
     pub fn stack_backup(&self, volumes: &[String]) -> Option<BackupSettings> {
+        if let Some(group) = self.group_of_volume(volumes.first()?).filter(|group| group.host_path.is_some()) {
+            return Some(BackupSettings::new(self.saver_of(group)?.target()?.to_owned()));
+        }
         let stack = volumes.iter().find_map(|volume| self.protector_of(volume))?;
         Some(BackupSettings::new(stack.backup.clone()))
     }
@@ -176,17 +192,20 @@ impl State {
     pub fn groups_of_stack(&self, stack: &str) -> Vec<&Arc<VolumeGroup>> {
         let paths = self.data_of_stack(stack).into_iter().flat_map(|data| &data.paths);
         let groups = paths.flat_map(|path| self.volumes_behind(path)).filter_map(|name| self.group_of_volume(&name));
-        groups.map(|group| (group.id, group)).collect_tree::<BTreeMap<_, _>>().into_values().collect()
+        let of_hosts = self.stack(stack).into_iter().flat_map(|stack| self.host_items(stack)).map(|item| item.group);
+        groups.chain(of_hosts).map(|group| (group.id, group)).collect_tree::<BTreeMap<_, _>>().into_values().collect()
     }
 
-    /// Returns the members of a group that are still folders of a project.
+    /// Returns the members of a group that are still folders of a project, or its host path.
     pub fn folders_in_place(&self, group: &VolumeGroup) -> Vec<FolderInPlace> {
         let own = self.folders_of(group).into_iter().filter(|(_, folder)| folder.state == FolderState::InPlace);
         own.map(|(stack, folder)| FolderInPlace {
             volume: stack.volume_of(folder),
             path: folder.source.clone(),
             is_file: folder.is_file,
+            is_of_host: false,
         })
+        .chain(crate::host_paths::in_place(group))
         .collect()
     }
 
@@ -324,7 +343,11 @@ impl State {
         volumes.extend(self.users_of_data(stack).flat_map(|own| own.spec.volume_names(own.id, Slot::Number(1))));
         let mut groups = self.groups_of_stack(stack);
         groups.retain(|group| {
-            self.volume_settings(group).backup.is_some() && group.volumes.iter().any(|name| volumes.contains(name))
+            let is_used = match group.host_path {
+                Some(_) => !group.is_large_path() && group.owner.is_some(),
+                None => group.volumes.iter().any(|name| volumes.contains(name)),
+            };
+            is_used && (self.volume_settings(group).backup.is_some() || group.awaits_survey())
         });
         groups
     }

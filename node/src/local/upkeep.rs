@@ -6,9 +6,12 @@ use std::path::Path;
 
 use rswarm_api::pb;
 use rswarm_api::pb::upkeep_order::Verb;
+use rswarm_api::wire::Wire as _;
 use rswarm_client::Daemon;
 use rswarm_image::RegistryAuth;
 use rswarm_types::errors::chain;
+use rswarm_types::spec::Mount;
+use rswarm_worker::tracked_files::{Places, Step, deliver};
 use tonic::Status;
 
 /// `own` is a client of this node's socket.
@@ -60,6 +63,15 @@ pub async fn perform(api: &super::LocalApi, own: &Daemon, order: pb::UpkeepOrder
 
 /// Carries out the order for a path, and returns its facts afterwards. Blocks the thread.
 fn prepare_path(api: &super::LocalApi, order: &pb::PathOrder) -> io::Result<pb::PathFacts> {
+    if let Some(pb::Delivery { mount, packed, version, writes, overwrites }) = &order.delivery {
+        let mount = Mount::from_pb(mount.clone().unwrap_or_default()).map_err(io::Error::other)?;
+        let places = Places { volumes: api.daemon.volumes.path(), host: &api.daemon.runtime.host_paths() };
+        let step = if *writes { Step::Deploy { overwrites: *overwrites } } else { Step::Check };
+        return Ok(pb::PathFacts {
+            conflicts: deliver(&places, &mount, packed, *version, step)?,
+            ..Default::default()
+        });
+    }
     let source = match api.daemon.volumes.stored(&order.volume) {
         Ok(mut volume) => volume.wish.options.remove("device").unwrap_or_default(),
         Err(_) => order.path.clone(),
@@ -75,5 +87,7 @@ fn prepare_path(api: &super::LocalApi, order: &pb::PathOrder) -> io::Result<pb::
     if order.creates && missing_disk.is_none() {
         runtime.host_paths().create(path, runtime.user_map().filter(|_| !order.shares_users))?;
     }
-    Ok(pb::PathFacts { missing_disk: missing_disk.unwrap_or_default(), is_missing: !path.try_exists()? })
+    let is_missing = !path.try_exists()?;
+    let has_content = order.asks_content && !is_missing && !rswarm_worker::is_empty_path(path)?;
+    Ok(pb::PathFacts { missing_disk: missing_disk.unwrap_or_default(), is_missing, has_content, conflicts: Vec::new() })
 }

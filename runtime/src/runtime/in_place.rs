@@ -20,6 +20,8 @@ use crate::plan::{ContainerPlan, MountSource};
 #[derive(Clone, Default)]
 pub(super) struct Binds {
     mounts: Vec<Bind>,
+    /// The folders of its writable volumes. One with the option `bind` shows a path of the host.
+    of_volumes: Vec<PathBuf>,
     /// Volume names of the folders in place that these mounts reach.
     pub volumes: Vec<String>,
 }
@@ -82,7 +84,9 @@ impl Runtime {
             for bind in binds.mounts.iter().filter(|bind| folders.iter().any(|own| bind.source.starts_with(&own.path)))
             {
                 // A container that ends meanwhile shows nothing at all.
-                if !bind.shows(&bind.source, Some(&root)) && examine(&root, &bind.target)?.is_some() {
+                if !bind.shows(&bind.source, Some(&root))
+                    && examine(&root, &bind.target)?.is_some_and(|seen| bind.may_lack(&seen))
+                {
                     return Err(io::Error::other(format!(
                         "{} was replaced, and container {id} still writes the earlier one; move that back",
                         bind.source.display()
@@ -134,7 +138,7 @@ impl Inner {
     /// Notes which folders in place a container will be able to write.
     pub(super) fn note_binds(&self, plan: &ContainerPlan) {
         let mut binds = Binds::of(plan);
-        if binds.mounts.is_empty() {
+        if binds.mounts.is_empty() && binds.of_volumes.is_empty() {
             return;
         }
         let folders = self.gates.folders.read().unwrap_or_else(PoisonError::into_inner);
@@ -202,8 +206,11 @@ impl Inner {
 
 impl Binds {
     fn of(plan: &ContainerPlan) -> Self {
-        let mut mounts = Vec::new();
+        let (mut mounts, mut of_volumes) = (Vec::new(), Vec::new());
         for mount in plan.mounts.iter().filter(|mount| !mount.read_only) {
+            if let MountSource::Volume { path, .. } = &mount.source {
+                of_volumes.push(path.clone());
+            }
             // Monitors and agents mount the whole host. They would otherwise block every move.
             if let MountSource::Bind { path, .. } = &mount.source
                 && path.parent().is_some()
@@ -211,16 +218,19 @@ impl Binds {
                 mounts.push(Bind { source: path.clone(), target: mount.target.clone() });
             }
         }
-        Self { mounts, volumes: Vec::new() }
+        Self { mounts, of_volumes, volumes: Vec::new() }
     }
 
     /// Returns the volumes that the mounts reach. Known ones stay, because a mount follows a folder that is renamed.
     fn reached(&self, folders: &[FolderInPlace], live_root: Option<&Path>) -> Vec<String> {
         let mut volumes = Vec::new();
-        for FolderInPlace { volume, path, .. } in folders {
+        for FolderInPlace { volume, path, is_of_host, .. } in folders {
             let path = Path::new(path);
+            let inode = |path: &Path| fs::metadata(path).ok().map(|about| (about.dev(), about.ino()));
+            let is_volume = |own: &PathBuf| *is_of_host && inode(own).is_some_and(|seen| Some(seen) == inode(path));
             let reaches = |bind: &Bind| overlap(&bind.source, path) || bind.shows(path, live_root);
-            if self.volumes.contains(volume) || self.mounts.iter().any(reaches) {
+            if self.volumes.contains(volume) || self.mounts.iter().any(reaches) || self.of_volumes.iter().any(is_volume)
+            {
                 volumes.push(volume.clone());
             }
         }
@@ -242,6 +252,12 @@ impl Binds {
 }
 
 impl Bind {
+    /// Returns whether what is at the source now may lack writes to what a container has. Editors replace single files.
+    fn may_lack(&self, seen: &fs::Metadata) -> bool {
+        let is_later = |own: fs::Metadata| (own.ctime(), own.ctime_nsec()) >= (seen.mtime(), seen.mtime_nsec());
+        !(seen.is_file() && fs::metadata(&self.source).is_ok_and(is_later))
+    }
+
     /// Returns whether a running container has this very folder or file at the mount point, whatever its path once was.
     fn shows(&self, path: &Path, live_root: Option<&Path>) -> bool {
         match (live_root.map(|root| examine(root, &self.target)), fs::metadata(path)) {
@@ -300,8 +316,12 @@ mod tests {
         let at = |name: &str| dir.path().join(name);
         fs::create_dir_all(at("shop/data")).unwrap();
         std::os::unix::fs::symlink(at("shop"), at("link")).unwrap();
-        let folders =
-            [FolderInPlace { volume: "v".into(), path: at("link/data").display().to_string(), is_file: false }];
+        let folders = [FolderInPlace {
+            volume: "v".into(),
+            path: at("link/data").display().to_string(),
+            is_file: false,
+            is_of_host: false,
+        }];
         let uses = |source: &str, read_only| {
             let mut plan = crate::plan::tests::plan();
             plan.mounts =

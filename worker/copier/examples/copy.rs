@@ -54,7 +54,8 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
         "still" => Kind::Still,
         _ => return Err(usage.into()),
     };
-    let volumes = vec![Volume { name: "volume".to_owned(), folder: volume.into(), metadata: Vec::new() }];
+    let volumes =
+        vec![Volume { name: "volume".to_owned(), folder: volume.into(), metadata: Vec::new(), except: Vec::new() }];
     let order = Order { volumes, state: state.into(), kind, limit_bytes_per_s: None, is_compressed: !rest.is_empty() };
     let this = std::env::current_exe()?;
     let program = || {

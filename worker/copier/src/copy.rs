@@ -88,7 +88,7 @@ impl Copy {
     pub fn volumes(&self) -> Result<Vec<Volume>> {
         let volume = |name: String| {
             let metadata = folder::read_if_exists(&self.metadata_file(&name))?.unwrap_or_default();
-            Ok(Volume { folder: self.volume_folder(&name), name, metadata })
+            Ok(Volume { folder: self.volume_folder(&name), name, metadata, except: Vec::new() })
         };
         folder::names(&self.volumes_folder())?.into_iter().map(volume).collect()
     }

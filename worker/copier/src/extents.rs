@@ -19,7 +19,8 @@ pub fn snapshot(volumes: &[Volume], into: &Path) -> Result<bool> {
     let mut sources = Vec::new();
     for volume in volumes {
         let source = File::open(&volume.folder).cannot("open", volume.folder.display())?;
-        if !folder::is_subvolume(&source).cannot("examine", volume.folder.display())? {
+        // The paths that a volume leaves out may be mount points.
+        if !volume.except.is_empty() || !folder::is_subvolume(&source).cannot("examine", volume.folder.display())? {
             return Ok(false);
         }
         refuse_mounts(&volume.folder)?;

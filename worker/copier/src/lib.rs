@@ -6,7 +6,8 @@
 //! next.
 //!
 //! A copy preserves owners, modes, times, extended attributes (which include ACLs and capabilities), hard and symbolic
-//! links, holes and special files. A mount point or a btrfs subvolume inside a volume is an error.
+//! links, holes and special files. A mount point or a btrfs subvolume inside a volume is an error, unless the
+//! order leaves it out.
 //!
 //! Only [`send`] and [`receive`] are async. All other functions block, some for as long as it takes to visit every
 //! file.
@@ -50,7 +51,7 @@ pub use copy::{Copy, ReadGuard};
 pub use error::Error;
 /// `create_folder(&Path) -> Result<()>`, `remove_folder(&Path) -> Result<()>` and `usage(&Path) -> Result<u64>`.
 pub use folder::{create_folder, remove_folder, usage};
-pub use refill::{check_refill, clear, keep, refill};
+pub use refill::{check_refill, clear, has_entries, keep, refill, spare};
 pub use space::room;
 pub use stamps::{Size, Stamps, has_reliable_stamps};
 
@@ -75,6 +76,8 @@ pub struct Volume {
     pub folder: PathBuf,
     /// Up to 1 MiB that travel with the volume, and that the copier does not interpret.
     pub metadata: Vec<u8>,
+    /// The paths inside the folder that the copy lacks, relative to it.
+    pub except: Vec<PathBuf>,
 }
 
 /// The description of one transfer.

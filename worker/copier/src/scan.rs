@@ -10,6 +10,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd as _;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -85,6 +86,8 @@ struct Current {
     is_btrfs: bool,
     has_reliable_stamps: bool,
     hard_links: HardLinks,
+    /// [`Volume::except`], each path as a list of names.
+    except: Vec<Vec<Vec<u8>>>,
 }
 
 struct Scan<'p, 'a> {
@@ -106,6 +109,11 @@ impl Scan<'_, '_> {
                 is_btrfs: folder::is_btrfs(&root)?,
                 has_reliable_stamps: folder::has_reliable_stamps(&root)?,
                 hard_links: HardLinks::default(),
+                except: volume
+                    .except
+                    .iter()
+                    .map(|path| path.iter().map(|name| name.as_bytes().to_vec()).collect())
+                    .collect(),
             };
             io::Result::Ok((root, current))
         };
@@ -177,6 +185,9 @@ impl Scan<'_, '_> {
                     "{} has over {DEPTH_MAX} nested folders",
                     show(&self.path[..2])
                 )));
+            }
+            if self.volume.except.iter().any(|path| path.split_last() == Some((&name, &self.path[1..]))) {
+                continue;
             }
             let old = self.catch_up(depth as u32, Some(&name))?;
             self.path.push(name.clone());

@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write as _};
 use std::ops::ControlFlow;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -33,13 +34,14 @@ pub struct Size {
 impl Size {
     pub const UNLIMITED: Self = Self { bytes: u64::MAX, files: u64::MAX };
 
-    /// Measures a folder, and stops as soon as it exceeds a limit. `scratch` is a folder for temporary files.
+    /// Measures a folder without the paths in `except`, and stops as soon as it exceeds a limit.
+    /// `scratch` is a folder for temporary files.
     ///
     /// # Errors
     /// Returns an error if the folder cannot be read, or contains a mount point.
-    pub fn of(folder: &Path, limit: Self, scratch: &Path) -> Result<Self> {
+    pub fn of(folder: &Path, except: &[PathBuf], limit: Self, scratch: &Path) -> Result<Self> {
         let mut size = Self::default();
-        walk(folder, scratch, &mut |_, stat| {
+        walk(folder, except, scratch, &mut |_, stat| {
             size.add(stat);
             Ok(if size.exceeds(limit) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
@@ -68,6 +70,7 @@ pub fn has_reliable_stamps(folder: &Path) -> Result<bool> {
 pub struct Stamps {
     pub size: Size,
     folder: PathBuf,
+    except: Vec<PathBuf>,
     scratch: PathBuf,
     list: File,
 }
@@ -84,10 +87,10 @@ impl Stamps {
     ///
     /// # Errors
     /// Returns an error if the folder cannot be read, or contains a mount point.
-    pub fn list(folder: &Path, scratch: &Path) -> Result<Self> {
+    pub fn list(folder: &Path, except: &[PathBuf], scratch: &Path) -> Result<Self> {
         let list = folder::scratch_file(scratch)?;
         let (mut out, mut size, mut youngest_ns) = (BufWriter::new(&list), Size::default(), 0);
-        walk(folder, scratch, &mut |path, stat| {
+        walk(folder, except, scratch, &mut |path, stat| {
             let stamp = Stamp::of(stat);
             youngest_ns = youngest_ns.max(stamp.changed_ns);
             size.add(stat);
@@ -100,7 +103,7 @@ impl Stamps {
         let lacking_ns = youngest_ns + age.as_nanos().cast_signed() - nanoseconds(SystemTime::now());
         std::thread::sleep(Duration::from_nanos(u64::try_from(lacking_ns).unwrap_or(0)).min(age));
         File::open(folder).and_then(|disk| Ok(rustix::fs::syncfs(disk)?)).cannot("sync", folder.display())?;
-        Ok(Self { size, folder: folder.to_owned(), scratch: scratch.to_owned(), list })
+        Ok(Self { size, folder: folder.to_owned(), except: except.to_vec(), scratch: scratch.to_owned(), list })
     }
 
     /// Returns up to `most` files that may differ from what they were at the pause. Files that are younger than the
@@ -113,7 +116,7 @@ impl Stamps {
         (&self.list).rewind().map_err(unreadable)?;
         let mut listed = BufReader::new(&self.list);
         let (mut next, mut changed) = (Stamp::read(&mut listed).map_err(unreadable)?, Vec::new());
-        walk(&self.folder, &self.scratch, &mut |path, stat| {
+        walk(&self.folder, &self.except, &self.scratch, &mut |path, stat| {
             let mut is_listed = false;
             while let Some((old, stamp)) = next.take_if(|(old, _)| **old <= *path && changed.len() < most) {
                 is_listed = old == path;
@@ -169,15 +172,18 @@ fn spans(stat: &Statx, paused_at: SystemTime) -> bool {
 type Visitor<'a> = dyn FnMut(&[u8], &Statx) -> Result<ControlFlow<()>> + 'a;
 
 /// Visits everything below a folder in the order of the paths. It follows no link, and skips what vanishes meanwhile.
-fn walk(root: &Path, scratch: &Path, visit: &mut Visitor<'_>) -> Result<()> {
+fn walk(root: &Path, except: &[PathBuf], scratch: &Path, visit: &mut Visitor<'_>) -> Result<()> {
     let folder = File::open(root).cannot("open", root.display())?;
     let stat = stat(&folder, b"").cannot("examine", root.display())?;
-    let walk = Walk { root, scratch, device: (stat.stx_dev_major, stat.stx_dev_minor) };
+    let except =
+        except.iter().map(|path| Vec::from_iter(path.iter().map(OsStrExt::as_bytes)).join(&SEPARATOR)).collect();
+    let walk = Walk { root, except, scratch, device: (stat.stx_dev_major, stat.stx_dev_minor) };
     walk.folder(&folder, &mut Vec::new(), 0, visit).map(drop)
 }
 
 struct Walk<'a> {
     root: &'a Path,
+    except: Vec<Vec<u8>>,
     scratch: &'a Path,
     device: (u32, u32),
 }
@@ -198,6 +204,9 @@ impl Walk<'_> {
         while let Some(name) = names.next().cannot("list", self.root.display())? {
             path.truncate(length);
             path.extend((depth > 0).then_some(SEPARATOR).iter().chain(&name));
+            if self.except.contains(path) {
+                continue;
+            }
             let stat = match stat(folder, &name) {
                 Err(Errno::NOENT) => continue,
                 stat => stat.cannot("examine", self.root.display())?,
@@ -255,7 +264,7 @@ mod tests {
         for name in ["a/one", "a.b", "z"] {
             fs::write(dir.path().join(name), "old").unwrap();
         }
-        let stamps = Stamps::list(dir.path(), scratch.path()).unwrap();
+        let stamps = Stamps::list(dir.path(), &[], scratch.path()).unwrap();
         assert_eq!(stamps.size.files, 4);
         before(dir.path());
         std::thread::sleep(3 * TICK);
@@ -297,7 +306,7 @@ mod tests {
     fn measuring_stops_at_the_limit() {
         let dir = tempfile::tempdir().unwrap();
         (0..10).for_each(|number| fs::write(dir.path().join(number.to_string()), "").unwrap());
-        let measured = |files| Size::of(dir.path(), Size { files, ..Size::UNLIMITED }, dir.path()).unwrap().files;
+        let measured = |files| Size::of(dir.path(), &[], Size { files, ..Size::UNLIMITED }, dir.path()).unwrap().files;
         assert_eq!((measured(3), measured(100)), (4, 10));
     }
 }

@@ -61,10 +61,10 @@ impl Agent {
         let Some(orders) = self.orders.clone() else { return };
         let open = self.shared.volumes.open.borrow().clone();
         let groups = orders.volumes.iter().map(|volume| &volume.group);
-        let closed: BTreeSet<&String> = groups
-            .filter(|group| open.get(&group.id) != Some(&group.entry))
-            .flat_map(|group| &group.volumes)
-            .collect_tree();
+        let groups: Vec<_> = groups.filter(|group| open.get(&group.id) != Some(&group.entry)).collect();
+        let closed: BTreeSet<&String> = groups.iter().flat_map(|group| &group.volumes).collect_tree();
+        let own = groups.iter().filter(|group| group.owner == Some(orders.node.id));
+        let paths: Vec<_> = own.filter_map(|group| group.host_path.as_ref()).filter(|host| host.has_data()).collect();
         if !std::mem::replace(&mut self.holds_tasks, !closed.is_empty()) && closed.is_empty() {
             return;
         }
@@ -72,7 +72,8 @@ impl Agent {
         let is_decided = |task: &&AssignedTask| self.trust == Orders::Fresh || task.starts_alone;
         let tasks: Vec<_> = orders.tasks.iter().filter(|task| !task.is_standalone()).filter(is_decided).collect();
         for task in tasks {
-            let is_held = task.spec.volume_names(task.service, task.slot).iter().any(|name| closed.contains(name));
+            let is_held = task.spec.volume_names(task.service, task.slot).iter().any(|name| closed.contains(name))
+                || paths.iter().any(|host| task.spec.reaches(&host.path));
             if self.tasks.get(task.id).is_some_and(|local| local.is_held) != is_held {
                 self.tasks.entry(task.id).is_held = is_held;
             }

@@ -16,6 +16,8 @@ const NAME_CHARS_MAX: usize = 200;
 pub struct LiveItem {
     pub volume: String,
     pub folder: PathBuf,
+    /// The paths inside that the backup leaves out.
+    pub except: Vec<PathBuf>,
     /// Space on the disk.
     pub bytes: u64,
     pub check: Check,
@@ -54,6 +56,14 @@ impl Live {
     /// Returns the mounts that put the items into the copy at `root`.
     pub fn binds(&self, root: &Path) -> Vec<(PathBuf, PathBuf)> {
         self.items.iter().map(|item| (item.folder.clone(), root.join("volumes").join(&item.volume))).collect()
+    }
+
+    /// Returns the paths in the copy that restic must leave out.
+    pub fn excluded(&self) -> Vec<String> {
+        let of_item = |item: &LiveItem| {
+            Vec::from_iter(item.except.iter().map(|path| format!("volumes/{}/{}", item.volume, path.display())))
+        };
+        self.items.iter().flat_map(of_item).collect()
     }
 
     pub fn needs_check(&self) -> bool {

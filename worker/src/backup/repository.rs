@@ -39,6 +39,8 @@ pub struct Repository {
     scope: Vec<String>,
     /// restic reads folders that are in use, so a file that has vanished is no error.
     reads_live: bool,
+    /// The paths that a snapshot leaves out.
+    excluded: Vec<String>,
 }
 
 /// A complete snapshot.
@@ -50,7 +52,7 @@ pub struct Stored {
 
 impl Repository {
     pub(super) fn new(runner: Runner, env: Vec<String>, dir: PathBuf) -> Self {
-        Self { runner, env, dir, tags: Vec::new(), scope: Vec::new(), reads_live: false }
+        Self { runner, env, dir, tags: Vec::new(), scope: Vec::new(), reads_live: false, excluded: Vec::new() }
     }
 
     /// Names the origin of the next snapshot. The retention then removes only snapshots of this cluster and group, and
@@ -68,8 +70,8 @@ impl Repository {
         self.scope = vec![format!("--tag={VOLUME_TAG}{name}")];
     }
 
-    pub(crate) fn set_reads_live(&mut self, reads_live: bool) {
-        self.reads_live = reads_live;
+    pub(crate) fn read_live(&mut self, excluded: Vec<String>) {
+        (self.reads_live, self.excluded) = (true, excluded);
     }
 
     /// Records in the next snapshot how much space its files occupy. Call this after [`Self::set_origin`].
@@ -161,6 +163,7 @@ impl Repository {
         let mut arguments = words(&["backup", "--json", "--cleanup-cache", HOST, GROUP_BY, RETRY_LOCK]);
         arguments.push(format!("--time={}", at.strftime("%Y-%m-%d %H:%M:%S")));
         arguments.extend(flags);
+        arguments.extend(self.excluded.iter().map(|path| format!("--exclude={}", literal(path))));
         arguments.push("--".to_owned());
         arguments.extend_from_slice(paths);
         let mut output = Output::default();
@@ -365,11 +368,13 @@ fn words(words: &[&str]) -> Vec<String> {
 
 fn restore_arguments(id: &str, paths: &[String]) -> Vec<String> {
     let mut arguments = words(&["restore", "--json", "--no-lock", "--sparse", "--target=.", id]);
-    // restic takes patterns.
-    let literal =
-        |path: &String| ['\\', '*', '?', '['].iter().fold(path.clone(), |path, c| path.replace(*c, &format!("\\{c}")));
     arguments.extend(paths.iter().map(|path| format!("--include=/{}", literal(path))));
     arguments
+}
+
+/// Returns the pattern that matches only this path.
+fn literal(path: &str) -> String {
+    ['\\', '*', '?', '['].iter().fold(path.to_owned(), |path, c| path.replace(*c, &format!("\\{c}")))
 }
 
 fn forget_arguments(keep: Retention) -> Option<Vec<String>> {

@@ -11,6 +11,7 @@ use super::live::{Live, Verdict};
 use rswarm_api::pb;
 use rswarm_runtime::blocking;
 use rswarm_types::TimestampMs;
+use rswarm_types::volume::EntryId;
 use rswarm_types::volume::{
     BackupResult, BackupRun, BackupSettings, CHECK_REPOSITORY, FolderInPlace, Reading, RestoreSource, VolumeGroup,
 };
@@ -69,11 +70,16 @@ pub async fn back_up(
     if let Some(live) = checked {
         check(repository, live, (&stored.id, &volumes), result).await?;
     }
-    if checked.is_some() || !job.group.backup.restless.is_empty() {
+    let status = &job.group.backup;
+    let has_unfinished = status.unfinished.last() > status.last_success.as_ref().map(|last| &last.entry);
+    if checked.is_some() || !status.restless.is_empty() || has_unfinished {
         let mut own = repository.list_readable().await.map_err(|error| error.to_string())?.backups;
         own.retain(|backup| backup.cluster == job.access.cluster);
         rejected.extend(own.extract_if(.., |backup| backup.volumes.is_empty()).map(|backup| backup.id));
         own.retain(|backup| backup.group == job.group.id.to_string());
+        let is_unfinished =
+            |own: &mut pb::StoredBackup| status.unfinished.contains(&EntryId { era: own.era, index: own.index });
+        rejected.extend(own.extract_if(.., is_unfinished).map(|backup| backup.id));
         let this = own.iter().rfind(|backup| (backup.era, backup.index) == (job.run.entry.era, job.run.entry.index));
         stored.id = this.ok_or("restic does not list the snapshot that it has stored")?.id.clone();
         // An inexact snapshot never expires the last exact one.
@@ -81,8 +87,11 @@ pub async fn back_up(
     }
     (result.snapshot, result.size, result.missing) = (stored.id, stored.size, missing);
     let forgotten = async {
-        repository.forget(job.settings.keep, job.settings.keep.recent_hours(), &pinned).await?;
-        if rejected.is_empty() { Ok(()) } else { repository.remove(rejected).await }
+        // The retention must not count these.
+        if !rejected.is_empty() {
+            repository.remove(rejected).await?;
+        }
+        repository.forget(job.settings.keep, job.settings.keep.recent_hours(), &pinned).await
     };
     forgotten.await.map_err(|error| format!("the backup is stored, but old ones were not removed: {error}"))?;
     if job.run.maintains {

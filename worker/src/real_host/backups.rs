@@ -50,7 +50,9 @@ impl RealHost {
             let usage = if self.keeps_files { Some(volumes::usage(folder).await?) } else { None };
             let binds = live.map(|live| live.binds(folder)).unwrap_or_default();
             let mut repository = self.open_repository(&access, Files::ReadLive(folder, &binds)).await?;
-            repository.set_reads_live(live.is_some());
+            if let Some(live) = live {
+                repository.read_live(live.excluded());
+            }
             if !access.cluster.is_empty() {
                 repository.set_origin(&access.cluster, group.id, run.entry);
             }

@@ -73,8 +73,8 @@ mod start;
 mod volumes;
 mod writers;
 
-pub use managed::Managed;
 pub(crate) use managed::copies_in;
+pub use managed::{Managed, is_empty_path};
 use sandbox::no_sandbox;
 
 const NS_PER_MS: u64 = 1_000_000;

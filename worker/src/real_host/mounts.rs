@@ -19,6 +19,7 @@ use rswarm_types::spec::{
 
 use super::RealHost;
 use crate::project_files;
+use crate::tracked_files::{Places, Step, deliver};
 
 /// Returns `/srv/shop` for a mount of `/srv/shop/data`, which its project calls `./data`.
 fn project_folder(mount: &Mount) -> Option<&Path> {
@@ -181,7 +182,9 @@ impl RealHost {
         orders: &Assignments,
     ) -> Result<(), String> {
         self.check_unnamed_volumes(task, image)?;
-        for file in task.spec.task.container.files.iter().filter(|file| !file.fills.is_empty()) {
+        for file in
+            task.spec.task.container.files.iter().filter(|file| !file.fills.is_empty() && file.updated_path().is_none())
+        {
             let (name, mut mounts) = (&file.fills, task.spec.named_volumes());
             let Some(mount) = mounts.find(|mount| mount.source == *name && self.volumes.stored(name).is_err()) else {
                 continue;
@@ -194,6 +197,26 @@ impl RealHost {
             let created = self.volumes.create_filled(name, mount.volume.labels.clone(), fill).await;
             created.map_err(|error| format!("volume {name}: {}", chain(&error)))?;
             self.make_volumes(task, image).await.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Gives a task's folders the tracked files of its version. Its deploy has done so, but no rollback has.
+    pub(super) async fn update_tracked_files(&self, task: &AssignedTask, orders: &Assignments) -> Result<(), String> {
+        for file in task.spec.task.container.files.iter().filter(|_| !task.spec.is_one_off()) {
+            let mount = file.updated_path().and_then(|path| task.spec.mount_at(path));
+            let Some(mount) = mount.filter(|mount| task.spec.may_change(mount)).cloned() else { continue };
+            // A task that starts without managers has run with these files before.
+            let Some(payload) = orders.payloads.get((file.id, file.version)) else { continue };
+            let (packed, version) = (Arc::clone(&payload.content.bytes), task.files_version);
+            let (volumes, host) = (self.volumes.path().to_owned(), self.runtime.host_paths());
+            let delivering =
+                move || deliver(&Places { volumes: &volumes, host: &host }, &mount, &packed, version, Step::Start);
+            let kept = rswarm_runtime::blocking(delivering).await.map_err(io::Error::other).flatten();
+            let kept = kept.map_err(|error| format!("cannot update the files at {}: {error}", file.fills))?;
+            if !kept.is_empty() {
+                tracing::warn!(task.id = %task.id, path = file.fills, ?kept, "these tracked files keep their present content");
+            }
         }
         Ok(())
     }

@@ -147,6 +147,12 @@ impl Group {
                     _ if run.progress.pass > 0 => report.backup = Some((entry, BackupWork::Running(run.progress))),
                     _ => {}
                 },
+                (Job::Survey, Work::Failed(why)) => report.problem = why,
+                (Job::Survey, _) => {
+                    if let Some(Ok(Achieved::Surveyed(found))) = run.ending {
+                        report.found = Some(found);
+                    }
+                }
                 (_, Work::Failed(why)) if job.is_removal() => report.problem = format!("cannot delete a copy: {why}"),
                 _ => {}
             }

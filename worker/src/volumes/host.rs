@@ -12,6 +12,7 @@ use rswarm_types::volume::{
     BackupItem, BackupResult, BackupSettings, CopyId, CopyLabel, EntryId, FolderIdentity, Hook, KeptCopy, Mark, Place,
     Progress, Restore, VolumeOrders,
 };
+use rswarm_types::volume::{FoundPath, PathKind};
 use rswarm_types::{Bytes, NodeId, TaskId};
 use tokio::sync::watch;
 
@@ -89,6 +90,16 @@ pub struct ForBackup {
     pub folders: Vec<FolderIdentity>,
     /// The copy goes on without the folders that are missing, as long as it has anything else.
     pub skips_missing: bool,
+    /// `None` = the copy has its folders whole, or fails.
+    pub left_out: Option<LeftOut>,
+}
+
+/// What the copy for a backup leaves out of its folders in place, besides the node's own state.
+#[derive(Clone, Debug, Default)]
+pub struct LeftOut {
+    pub paths: Vec<String>,
+    /// Also the disks that are mounted inside.
+    pub has_disks: bool,
 }
 
 /// The result of a transfer.
@@ -98,6 +109,8 @@ pub struct Copied {
     pub hook_error: Option<String>,
     /// The folders in place, if the copy is for a backup.
     pub folders: Vec<FolderIdentity>,
+    /// The mount points of the disks that the copy has left out.
+    pub disks: Vec<String>,
 }
 
 /// How a transfer deals with running containers.
@@ -158,6 +171,11 @@ pub trait VolumeHost: Send + Sync + 'static {
 
     /// Measures the disk space of volumes.
     fn size<'a>(&'a self, volumes: &'a [String]) -> BoxFuture<'a, Result<Bytes, String>>;
+
+    /// Takes the first look at a group's host path. This future may be dropped.
+    fn survey(&self, _group: GroupId, _path: String) -> BoxFuture<'_, Result<FoundPath, String>> {
+        Box::pin(async move { Ok(FoundPath { kind: PathKind::WithoutData, ..FoundPath::default() }) })
+    }
 
     /// Writes a mark without moving any folder. With an owner's mark, the volumes of these names become managed as they
     /// are, also if they had the mark of another group. Fails if one of them is not a plain folder.

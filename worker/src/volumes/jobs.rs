@@ -8,9 +8,11 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::level::ROUND_LEVEL;
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::limits::{MAX_PAUSE_MS, STANDBY_EVERY_MS};
 use rswarm_types::message::Cause;
 use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::volume::FoundPath;
 use rswarm_types::volume::{
     BackupResult, Consistency, CopyLabel, EntryId, Hook, Phase, Progress, Purpose, Reading, VolumeGroup, VolumeOrders,
 };
@@ -19,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::host::LeftOut;
 use super::plan::Job;
 use super::{Copied, ForBackup, Seat};
 use super::{Holding, Transfer, TransferError, TransferKind, VolumeHost};
@@ -42,6 +45,7 @@ pub(super) enum Achieved {
     Done,
     Copied(Copied),
     Measured(Bytes),
+    Surveyed(FoundPath),
     BackedUp(BackupResult),
 }
 
@@ -131,7 +135,7 @@ impl Run {
             (Job::Standby { .. }, Err(TransferError::Failed(_))) => Some(now + every),
             // Tasks get some time between two pauses, also if a copy takes longer than the interval.
             (Job::Standby { .. }, Ok(_)) => Some((began + every).max(now + every / 4)),
-            (_, Err(_)) if job.is_removal() => Some(now + VOLUME_RETRY),
+            (_, Err(_)) if job.is_removal() || job == Job::Survey => Some(now + VOLUME_RETRY),
             (Job::BackupCopy { .. }, Err(TransferError::Interrupted(_))) => {
                 Some(now + delay(SNAPSHOT_TIME_STEP, TRANSFER_RETRY_MAX))
             }
@@ -234,6 +238,10 @@ impl Start<'_> {
                     }
                     host.size(&orders.group.volumes).await.map(Achieved::Measured).map_err(TransferError::Failed)
                 }
+                (Job::Survey, ..) => {
+                    let path = orders.group.host_path.clone().unwrap_or_default().path;
+                    host.survey(id, path).await.map(Achieved::Surveyed).map_err(TransferError::Failed)
+                }
                 (Job::RemoveKept(kept), ..) => done(host.remove_kept(id, kept).await),
                 (Job::RemoveCopy, ..) => done(host.remove_copy(id).await),
                 (Job::RemoveRestore, ..) => done(host.remove_restore(id).await),
@@ -278,6 +286,8 @@ impl Start<'_> {
                 transfer.label.is_unpaused |= transfer.volumes != group.volumes;
                 transfer.backup = (self.level >= ROUND_LEVEL).then(|| ForBackup {
                     skips_missing: running.is_save_point && is_only_for_backup,
+                    left_out: (self.level >= SAFE_DEFAULTS_LEVEL && is_only_for_backup)
+                        .then_some(LeftOut { paths: running.except, has_disks: running.skips_disks }),
                     items: running.items,
                     folders: group.backup.folders.clone(),
                 });

@@ -19,6 +19,7 @@ use crate::client::{Client, reference};
 use crate::commands::volume::cluster_volume;
 use crate::commands::{access, check_nodes};
 use crate::errors::{Error, Result};
+use crate::human::size;
 use crate::listing::ListArgs;
 use crate::output::{is_for_person, note, out};
 use crate::progress::volume::Goal;
@@ -71,6 +72,11 @@ impl StackData {
             }
         }
         rows
+    }
+
+    /// Returns the groups of [`Self::protected`] that have no backup yet, apart from the large host paths.
+    fn unsaved(&self) -> Vec<&pb::StackDataRow> {
+        self.protected().into_iter().filter(|row| row.backed_up == 0 && !row.is_large).collect()
     }
 
     /// Returns whether a latest backup is from before the last change of an image.
@@ -128,18 +134,42 @@ async fn managed(client: &Client, stack: &str) -> Result<StackData> {
     let look = async || {
         let data = StackData::read(client, stack).await?;
         let Some(row) = data.protected().into_iter().find(|row| row.group.is_empty()) else {
-            return Ok(Look::Done(data));
+            return Ok(Look::Done(()));
         };
         Ok(Look::Pending(format!("the cluster begins to manage {}; rswarm status names any obstacle", row.name)))
     };
-    watch::finish(Some(MANAGED_WITHIN), look).await
+    watch::finish(Some(MANAGED_WITHIN), look).await?;
+    // A node that fails or falls silent gives its row a reason.
+    let measure = async || {
+        let data = StackData::read(client, stack).await?;
+        let Some(row) = data.protected().into_iter().find(|row| row.is_host_path && row.size.is_none()) else {
+            return Ok(Look::Done(data));
+        };
+        Ok(Look::Pending(format!("node {} measures {}", row.node, row.name)))
+    };
+    watch::finish(None, measure).await
+}
+
+/// Names the host paths that have no backup yet, with their sizes.
+fn name_new_paths(data: &StackData) {
+    for row in data.rows.iter().filter(|row| row.is_host_path && row.backed_up == 0) {
+        let (path, node) = (&row.name, &row.node);
+        match row.size {
+            _ if row.is_lacking => note(&format!("warning: {path} on {node} has no backup: {}\n", row.no_backup)),
+            _ if !row.no_backup.is_empty() => {}
+            Some(_) if row.is_large => {
+                note(&format!("{path} on {node} gets backups of its own, which nothing waits for\n"))
+            }
+            bytes => note(&format!("The stack's backups include {path} on {node} ({})\n", size(bytes.unwrap_or(0)))),
+        }
+    }
 }
 
 /// Waits until all data of a stack has a backup, and prints the list.
 async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Result<()> {
     let (wait, mut failed) = (Waiting { detach: false, quiet: true, timeout: flags.timeout }, Vec::new());
     let (data, is_admin) = (managed(client, stack).await?, access::rights(client).await?.is_admin());
-    let unsaved = Vec::from_iter(data.protected().into_iter().filter(|row| row.backed_up == 0));
+    let unsaved = data.unsaved();
     for row in &unsaved {
         if !flags.quiet {
             note(&format!("Backing up {}\n", row.name));
@@ -154,7 +184,7 @@ async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Resul
     }
     if is_admin && data.has_operations && failed.is_empty() && !unsaved.is_empty() {
         let now = StackData::read(client, stack).await?;
-        if now.protected().iter().any(|row| row.backed_up == 0) {
+        if !now.unsaved().is_empty() {
             let round = operation::back_up(client, &now, u64::MAX, (&wait, Until::Stored));
             failed.extend(patiently(round, wait.timeout, ROUND_CONTINUES).await.err());
         }
@@ -175,7 +205,11 @@ pub async fn after_deploy(
     flags: &WaitFlags,
 ) -> Result<()> {
     let wait = Waiting { detach: false, quiet: true, timeout: flags.timeout };
-    let Some(data) = readable_data(client, stack, specs).await? else { return Ok(()) };
+    let Some(mut data) = readable_data(client, stack, specs).await? else { return Ok(()) };
+    if data.rows.iter().any(|row| row.is_host_path && row.size.is_none()) {
+        data = patiently(managed(client, stack), flags.timeout, ROUND_CONTINUES).await?;
+    }
+    name_new_paths(&data);
     operation::await_folders(client, &data, &wait).await?;
     if data.record.backup.is_empty() || data.protected().is_empty() {
         return Ok(());
@@ -201,7 +235,7 @@ pub async fn after_deploy(
         }
         return back_up_all(client, stack, after, &wait).await;
     }
-    let has_new_data = data.protected().iter().any(|row| row.backed_up == 0);
+    let has_new_data = !data.unsaved().is_empty();
     let has_database = specs.iter().flat_map(|spec| &spec.task.container.mounts).any(Mount::is_at_database_folder);
     if has_new_data && has_database && access::rights(client).await?.is_admin() {
         let continues = "the cluster makes the first backups; watch them: rswarm volume ls --cluster";
@@ -214,7 +248,7 @@ pub async fn after_deploy(
 async fn await_initialised(client: &Client, stack: &str) -> Result<()> {
     let data = managed(client, stack).await?;
     let look = async || {
-        for row in data.protected().into_iter().filter(|row| row.backed_up == 0) {
+        for row in data.unsaved() {
             let group = cluster_volume::record(client, &row.volume).await?;
             if group.backup.running.is_none() && group.backup.last.is_none_or(|last| last.entry < group.extended) {
                 return Ok(Look::Pending(format!("{} becomes ready for its first backup", row.name)));
@@ -278,7 +312,18 @@ pub async fn backup(client: &Client, args: &Backup) -> Result<()> {
     if args.skip {
         return edit(client, &args.stack, StackVerb::SkipSavePoint, Vec::new()).await;
     }
-    back_up_all(client, &args.stack, u64::MAX, &args.wait).await
+    let (stack, wait) = (&args.stack, &args.wait);
+    let saved = back_up_until(client, stack, u64::MAX, (wait, Until::AllStored)).await;
+    let lacking = |row: &pb::StackDataRow| {
+        let advice = if row.is_host_path { "" } else { "\n       to leave it out, give it x-rswarm: {backup: none}" };
+        Error::Failed(format!("the backup of stack {stack} lacks {}: {}{advice}", row.name, row.no_backup))
+    };
+    let rows = StackData::read(client, stack).await?.rows;
+    let mut errors: Vec<Error> = rows.iter().filter(|row| row.is_lacking).map(lacking).collect();
+    // Without other data, the reasons above explain why nothing has a target.
+    let has_other_data = errors.is_empty() || rows.iter().any(|row| row.no_backup.is_empty());
+    errors.extend(saved.err().filter(|_| has_other_data));
+    Error::gather(errors)
 }
 
 /// After a total loss, only the backup of the cluster tells which data and which images belong to a stack.
@@ -297,11 +342,25 @@ async fn save_cluster(client: &Client, target: &str, is_quiet: bool) {
 
 /// Backs up a stack and the cluster. A round for which somebody has asked after the log index `after` is enough.
 pub async fn back_up_all(client: &Client, stack: &str, after: u64, wait: &Waiting) -> Result<()> {
+    back_up_until(client, stack, after, (wait, Until::Stored)).await
+}
+
+async fn back_up_until(client: &Client, stack: &str, after: u64, (wait, until): (&Waiting, Until)) -> Result<()> {
     let (data, mut failed) = (managed(client, stack).await?, Vec::new());
     data.check_protected()?;
     let saving = async {
         if data.has_operations {
-            failed.extend(operation::back_up(client, &data, after, (wait, Until::Stored)).await.err());
+            failed.extend(operation::back_up(client, &data, after, (wait, until)).await.err());
+        }
+        // A backup finds the disks inside its folders, and each of these gets a group.
+        let mut known = data.rows.iter().map(|row| row.volume.clone()).collect::<Vec<_>>();
+        while data.has_operations && !wait.detach && failed.is_empty() {
+            let now = managed(client, stack).await?;
+            if now.protected().iter().all(|row| !row.is_host_path || known.contains(&row.volume)) {
+                break;
+            }
+            failed.extend(operation::back_up(client, &now, u64::MAX, (wait, until)).await.err());
+            known.extend(now.rows.into_iter().map(|row| row.volume));
         }
         for row in data.protected().into_iter().filter(|_| !data.has_operations) {
             failed.extend(cluster_volume::back_up(client, &row.volume, wait).await.err());

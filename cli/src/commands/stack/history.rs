@@ -1,6 +1,7 @@
 //! The commands `stack history` and `stack rollback`, and the wait of `stack deploy --rollback-on-failure`.
 
 use rswarm_api::Wire;
+use rswarm_client::restore::Answers;
 use rswarm_types::history::{Deploy, DeployState, StackRollback};
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::spec::ServiceSpec;
@@ -52,6 +53,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         skipped_volumes,
     };
     if let Some(restores) = &mut restores {
+        restores.answers = Answers { accept_data: request.accept_data.clone(), keep_data: args.keep_data.clone() };
         // A refusal must come before any task is held.
         client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
         restores.check(client, args.dry_run).await?;

@@ -31,10 +31,10 @@ pub async fn request(client: &Client, stack: &str, action: Action) -> Result<pb:
     Ok(answer)
 }
 
-/// Checks a request, and returns the managers' notes about it.
-pub async fn try_out(client: &Client, stack: &str, action: Action) -> Result<Vec<String>> {
+/// Checks a request, and returns the managers' plan.
+pub async fn try_out(client: &Client, stack: &str, action: Action) -> Result<pb::StackAnswer> {
     let request = pb::StackDataRequest { stack: stack.to_owned(), is_dry_run: true, action: Some(action) };
-    Ok(client.read(request, async |mut c, r| c.change_stack_data(r).await).await?.notes)
+    client.read(request, async |mut c, r| c.change_stack_data(r).await).await
 }
 
 /// Waits for the restore or move that began at this log index, and for its tasks. Index 0 means the latest one.
@@ -126,6 +126,8 @@ pub enum Until {
     /// The services have paused for the last time.
     Paused,
     Stored,
+    /// The large host paths are stored too.
+    AllStored,
 }
 
 /// Asks for a round, unless somebody has done so after this log index, and waits for it.
@@ -136,9 +138,10 @@ pub async fn back_up(client: &Client, data: &StackData, after: u64, (wait, until
     }
     let mut meter = Meter::new(wait.quiet);
     let look = async || {
-        let round = StackData::read(client, stack).await?.round;
+        let mut round = StackData::read(client, stack).await?.round;
+        round.retain(|own| !own.is_large || until == Until::AllStored);
         let is_awaited =
-            |own: &&RoundProgress| !wait.detach && own.is_due && (until == Until::Stored || !own.is_copied);
+            |own: &&RoundProgress| !wait.detach && own.is_due && (until != Until::Paused || !own.is_copied);
         let mut stages = Vec::new();
         for RoundProgress { volume: name, .. } in round.iter().filter(is_awaited) {
             let volume = volume_named(client, name).await?;

@@ -97,6 +97,10 @@ impl Caller for CommandLine<'_> {
         project_files::pack(path, folders)
     }
 
+    fn tracked(&self, folder: &Path, is_commit: bool) -> io::Result<Option<Vec<PathBuf>>> {
+        project_files::tracked(folder, is_commit)
+    }
+
     fn has_content(&self, path: &Path) -> bool {
         match path.read_dir() {
             Ok(mut entries) => entries.next().is_some(),

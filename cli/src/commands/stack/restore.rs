@@ -9,6 +9,7 @@ use futures::future::try_join_all;
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
+use rswarm_client::restore::Answers;
 use rswarm_types::history::{Deploy, StackRollback};
 use rswarm_types::limits::{COPY_RESERVE_PERCENT, NEW_VOLUME_MS};
 use rswarm_types::parse::ImageName;
@@ -24,6 +25,8 @@ use crate::args::stack_data::Restore;
 use crate::client::Client;
 use crate::commands::volume::cluster_volume;
 use crate::commands::volume::cluster_volume::NS_PER_MS;
+use crate::commands::volume::data_checks::can_ask;
+use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::human::size;
 use crate::logs;
@@ -40,6 +43,7 @@ pub struct Restores {
     wanted: Vec<(String, request::Restore)>,
     /// The node that replaces a lost home.
     home: Option<NodeId>,
+    pub answers: Answers,
 }
 
 pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
@@ -51,6 +55,7 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
         Some(_) => Restores::of_deploy(client, &args.stack, args.deploy, &mut []).await?,
         None => Restores::at(client, args, at.map(|at| at / NS_PER_MS)).await?,
     };
+    restores.answers = Answers { accept_data: args.accept_data.clone(), keep_data: args.keep_data.clone() };
     restores.check(client, args.dry_run).await.inspect_err(|_| name_removed(&restores.data))?;
     if args.dry_run {
         return Ok(());
@@ -161,7 +166,7 @@ impl Restores {
         if wanted.is_empty() {
             return Err(Error::Conflict(format!("stack {stack} has no backup from that time or before")));
         }
-        Ok(Self { data, point: SavePoint::default(), wanted, home: None })
+        Ok(Self { data, point: SavePoint::default(), wanted, home: None, answers: Answers::default() })
     }
 
     /// Chooses the save point of a deploy; `None` = the latest one. The `skipped` items get the names of their volumes.
@@ -238,7 +243,7 @@ impl Restores {
             true => rswarm_client::restore::of_save_point(&point, skipped),
             false => restores_of(client, &point).await?,
         };
-        Ok(Self { data, point, wanted, home: None })
+        Ok(Self { data, point, wanted, home: None, answers: Answers::default() })
     }
 
     /// Fails unless all restores can begin, and names the data that they leave out. Only a dry run prints the plan.
@@ -258,18 +263,30 @@ impl Restores {
                     notes => notes?.iter().filter(|_| prints_plan).try_for_each(|text| line(text))?,
                 }
             }
-            if is_backed_up_elsewhere(client, volume, &wanted.target).await?
+            // The user may keep a host path, and its node checks the room anyway.
+            if !self.data.rows.iter().any(|row| row.is_host_path && row.volume == *volume)
+                && is_backed_up_elsewhere(client, volume, &wanted.target).await?
                 && let Some(owner) = cluster_volume::record(client, volume).await?.owner
             {
                 *arriving.entry(owner).or_insert(0) += size_of_backup(client, volume, wanted).await?;
             }
         }
         Error::gather(refusals)?;
-        if self.data.has_operations && prints_plan {
-            operation::try_out(client, &self.data.record.name, self.action(None))
-                .await?
-                .iter()
-                .try_for_each(|text| line(text))?;
+        let has_host_path = self.data.rows.iter().any(|row| row.is_host_path && row.no_backup.is_empty());
+        if self.data.has_operations && (prints_plan || has_host_path && can_ask()) {
+            let plan = operation::try_out(client, &self.data.record.name, self.action(None)).await?;
+            plan.notes.iter().filter(|_| prints_plan).try_for_each(|text| line(text))?;
+            for path in plan.occupied {
+                if prints_plan {
+                    line(&format!("{path} has content, so the restore needs --accept-data or --keep-data for it"))?;
+                    continue;
+                }
+                let question = format!(
+                    "{path} has content that other programs may use.\nReplace it with the backup? No leaves it as it is."
+                );
+                let replaces = is_confirmed(&question, "--accept-data PATH or --keep-data PATH")?;
+                if replaces { &mut self.answers.accept_data } else { &mut self.answers.keep_data }.push(path);
+            }
         }
         for (owner, bytes) in arriving {
             check_room(client, owner, bytes).await?;
@@ -294,7 +311,7 @@ impl Restores {
     }
 
     fn action(&self, rollback: Option<&StackRollback>) -> pb::stack_data_request::Action {
-        rswarm_client::restore::action(&self.wanted, rollback, self.home)
+        rswarm_client::restore::action(&self.wanted, rollback, self.home, &self.answers)
     }
 
     /// Returns the node that replaces a home that was removed. Fails if the home is down, and the restored data is of no
@@ -433,7 +450,8 @@ async fn check_not_returning(client: &Client, data: &StackData, has_time: bool) 
 /// lack the wanted data. The managers check the removals that they have on record.
 async fn check_not_replaced(client: &Client, data: &StackData) -> Result<()> {
     let mut errors = Vec::new();
-    for pb::StackDataRow { name, volume, .. } in data.protected() {
+    // A host path outlives its group, so its first backup does not lack the earlier data.
+    for pb::StackDataRow { name, volume, .. } in data.protected().into_iter().filter(|row| !row.is_host_path) {
         if data.record.last_backups.iter().any(|last| last.volumes.contains(volume)) {
             continue;
         }

@@ -170,7 +170,10 @@ fn changed_settings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     // The files of a project travel in secrets whose names the user has never seen.
     let (had, has) = (&old.task.container.files, &new.task.container.files);
     let files = had.iter().filter(|file| !has.contains(file)).chain(has.iter().filter(|file| !had.contains(file)));
-    all.extend(files.filter(|file| file.fills.is_empty()).map(|file| file.target.clone()));
+    let path = |file: &rswarm_types::spec::FileRef| {
+        if file.fills.is_empty() { Some(file.target.clone()) } else { file.updated_path().map(str::to_owned) }
+    };
+    all.extend(files.filter_map(path));
     let mut seen = BTreeSet::new();
     all.retain(|name| seen.insert(name.clone()));
     all

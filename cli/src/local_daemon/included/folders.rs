@@ -17,7 +17,10 @@ use crate::patience::waits_for;
 /// Makes a copy of named folders in `work`, which later calls bring up to date. With a barrier, programs may still write,
 /// and the copy is only a draft.
 pub async fn mirror(folders: Vec<(String, PathBuf)>, work: &Path, barrier: Option<Barrier<'_>>) -> io::Result<()> {
-    let volumes = folders.into_iter().map(|(name, folder)| Volume { name, folder, metadata: Vec::new() }).collect();
+    let volumes = folders
+        .into_iter()
+        .map(|(name, folder)| Volume { name, folder, metadata: Vec::new(), except: Vec::new() })
+        .collect();
     let kind = if barrier.is_some() { Kind::Draft } else { Kind::Still };
     let order = Order { volumes, state: work.join("state"), kind, limit_bytes_per_s: None, is_compressed: false };
     std::fs::create_dir_all(work)?;
@@ -54,8 +57,8 @@ pub fn move_content(source: &Path, target: &Path, work: &Path) -> io::Result<()>
     let scratch = work.join("scratch");
     remove_folder(&scratch)?;
     std::fs::create_dir_all(target)?;
-    rswarm_copier::refill(source, target, &scratch)
-        .and_then(|()| rswarm_copier::clear(source))
+    rswarm_copier::refill(source, target, &[], &scratch)
+        .and_then(|()| rswarm_copier::clear(source, &[]))
         .map_err(io::Error::other)
 }
 

@@ -21,7 +21,8 @@ wire_struct!(NetworkSpecWithId => pb::NetworkSpecWithId { id; spec });
 wire_struct!(StackService => pb::StackService { id, auth; spec });
 wire_struct!(StackChange => pb::StackChange {
     name, networks, payloads, services, prune, volumes, basis, rolls_back_on_failure, source, project, accept_data,
-    backup, without_backup, looked_up, starting, others, takeover, port_sites, replaced_networks, stop_grace
+    backup, without_backup, looked_up, starting, others, takeover, port_sites, replaced_networks, stop_grace,
+    mount_backups, own_files, tracked
 });
 wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of, cause, cause_kind; slot

@@ -21,15 +21,15 @@ wire_struct!(FailoverSettings => pb::FailoverSettings { max_loss });
 wire_struct!(EntryId => pb::EntryId { era, index });
 wire_struct!(VolumeGroup => pb::VolumeGroup {
     id, name, volumes, owner, is_marked, has_lease, since, progressed, replicas, kept, size, outcome, problem,
-    needs_lease, holders, hook_error, protected, former, pause;
+    needs_lease, holders, hook_error, protected, former, pause, host_path;
     sent, extended, owned_since, origin, phase, entry, progress, backup
 });
 wire_struct!(FormerGroups => pb::FormerGroups { names });
 wire_struct!(MarkAnswer => pb::MarkAnswer { node, mark });
 wire_struct!(Move => pb::Move { to, limit, is_drain, is_drafted, has_images; began });
 wire_struct!(Restore => pb::Restore { to, is_delivered, is_filled, is_sealed, problem, stack, is_full, places; began, source });
-wire_struct!(Place => pb::FolderPlace { project, is_arriving, refusal; folder });
-wire_struct!(SnapshotSource => pb::SnapshotSource { target, repository, id, volumes, volume, paths, reader, older });
+wire_struct!(Place => pb::FolderPlace { project, is_arriving, refusal, spared, replaces; folder });
+wire_struct!(SnapshotSource => pb::SnapshotSource { target, repository, id, volumes, volume, paths, reader, older, replaces });
 wire_struct!(SnapshotPart => pb::SnapshotPart { id, volumes });
 wire_struct!(Replica => pb::Replica { node, copy, problem; purpose });
 wire_struct!(CopyId => pb::CopyId { number; owned_since });
@@ -41,17 +41,17 @@ wire_struct!(Outcome => pb::Outcome { at, is_success, message; began });
 wire_struct!(BackupTarget => pb::BackupTarget { name, url, node, credentials, image, is_paused, is_default, is_claimed, holds_alerts; recovery_key, cluster });
 wire_struct!(BackupStatus => pb::BackupStatus {
     running, last, last_success, scheduled_from, maintained, repositories, damage, shared_on, repeats, restless, folders,
-    pinned, keeps_failing
+    pinned, keeps_failing, unfinished
 });
 wire_struct!(Damage => pb::Damage { target, message });
-wire_struct!(BackupRun => pb::BackupRun { since, target, node, maintains, round, is_save_point, is_whole, items; entry, progress });
+wire_struct!(BackupRun => pb::BackupRun { since, target, node, maintains, round, is_save_point, is_whole, items, except, skips_disks; entry, progress });
 wire_struct!(BackupResult => pb::BackupResult { wall, snapshot, size, error, has_repository, damage, changed, missing, is_gone; entry });
 wire_struct!(Round => pb::BackupRound { stack, is_save_point, members });
 wire_struct!(RoundMember => pb::RoundMember { group, node, maintains, is_whole });
 wire_struct!(BackupItem => pb::BackupItem { volume, reading });
 wire_enum!(Reading { Copied = 0, Checked = 1, Rechecked = 2, CopiedIfItFits = 3, Tolerated = 4, Unchecked = 5, LeftOut = 6 });
 wire_struct!(FolderIdentity => pb::FolderIdentity { volume, identity, has_files });
-wire_struct!(SeenFolders => pb::SeenFolders { folders; run });
+wire_struct!(SeenFolders => pb::SeenFolders { folders, disks; run });
 wire_struct!(Operation => pb::StackOperation {
     phase, wall, is_move, volumes, created, home, rollback, replaced, author, failure; began
 });
@@ -62,11 +62,16 @@ wire_struct!(GroupRestore => pb::GroupRestore { group, from, to; source });
 
 wire_enum!(MarkRole { Standby = 0, Owner = 1, Sealed = 2 });
 wire_struct!(VolumeOrders => pb::VolumeOrders { images, exclusive, in_place, pinned; group, settings });
-wire_struct!(FolderInPlace => pb::FolderInPlace { volume, path, is_file });
+wire_struct!(FolderInPlace => pb::FolderInPlace { volume, path, is_file, is_of_host });
+wire_struct!(HostData => pb::HostData { path, found });
+wire_struct!(FoundPath => pb::FoundPath { kind, size });
+wire_enum!(PathKind { Folder = 0, File = 1, WithoutData = 2 });
+wire_struct!(SavedPath => pb::SavedPath { volume, source });
+wire_struct!(MountBackup => pb::MountBackup { path, target });
 wire_struct!(Mark => pb::Mark { group, name, volumes, role, needs_lease, in_place, cluster; entry, sent });
 wire_struct!(VolumeReport => pb::VolumeReport {
     group, mark, copy, kept, size, has_lease, work, failed_sends, backup, problem, hook_error, doubt, pause,
-    folders, refused; seen
+    folders, refused, found; seen
 });
 
 impl Wire for Origin {

@@ -1,16 +1,13 @@
-//! The parts of a deploy that only a commit needs: variables from outside Git, files whose content Git lacks, and
-//! folders that later commits do not reach.
+//! The parts of a deploy that only a commit needs: variables from outside Git, and files whose content Git lacks.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use ring::digest::{SHA256, digest};
 use rswarm_stack::{Home, Stack, source};
-use rswarm_types::service_data::accepted_paths;
-use rswarm_types::source::{StackSource, TrackedPath};
-use rswarm_types::spec::{Mount, ServiceSpec, file_volume, folder_volume};
+use rswarm_types::source::StackSource;
+use rswarm_types::spec::ServiceSpec;
 use tonic::Status;
 
 use super::{Caller, Folder, Options};
@@ -151,36 +148,6 @@ pub(super) fn check_variables(
 fn environment(spec: &ServiceSpec) -> BTreeMap<String, String> {
     let pairs = spec.task.container.env.iter().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-}
-
-/// Records the content of the repository's paths in which services keep data.
-pub(super) fn track(
-    stack: &Stack,
-    source: &mut StackSource,
-    kept: Option<&Opened>,
-    options: &Options,
-    caller: &impl Caller,
-) {
-    for name in source.mounted.keys() {
-        let path: PathBuf = Path::new(".").join(name).components().collect();
-        let is_it = |mount: &&Mount| {
-            Path::new(&mount.bind.project_path) == path
-                || [folder_volume(&stack.name, &path), file_volume(&stack.name, &path)].contains(&mount.source)
-        };
-        let mut users =
-            stack.services.iter().filter_map(|spec| Some((spec, spec.task.container.mounts.iter().find(is_it)?)));
-        let Some((spec, mount)) = users.next() else { continue };
-        // A folder that has outgrown the limit of archives has changed too.
-        let content = caller.pack(&Path::new(&source.folder).join(name), &[]).unwrap_or_default();
-        let latest: String =
-            digest(&SHA256, &content).as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-        let (path, target) = (path.display().to_string(), mount.target.clone());
-        let is_accepted =
-            accepted_paths(&options.accept_data, spec).iter().any(|one| Path::new(one) == Path::new(&target));
-        let old = kept.iter().flat_map(|kept| &kept.source.tracked).find(|old| old.path == path && !is_accepted);
-        let accepted = old.map_or(&latest, |old| &old.accepted).clone();
-        source.tracked.push(TrackedPath { path, target, accepted, latest });
-    }
 }
 
 #[cfg(test)]

@@ -11,11 +11,13 @@ mod origin;
 mod places;
 mod project;
 mod selection;
+mod tracked;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rswarm_api::{Wire, pb};
 use rswarm_stack::source::{self, Loaded, Uploads};
@@ -23,6 +25,7 @@ use rswarm_stack::{Compose, Home, Pull, Stack, StackError, StackNetwork};
 use rswarm_types::level::{COMMANDS_LEVEL, COMPOSE_LEVEL, HOME_LEVEL, PREFLIGHT_LEVEL, SAFE_DEFAULTS_LEVEL};
 use rswarm_types::source::StackSource;
 use rswarm_types::spec::{IMAGE_LABEL, ServiceSpec};
+use rswarm_types::stack::TrackedFolder;
 use rswarm_types::stack::{ProjectFacts, Starting};
 use rswarm_types::{NetworkId, ServiceId};
 use tonic::Status;
@@ -194,7 +197,18 @@ pub fn request(
         takeover: options.takeover.to_pb(),
         replaced_networks: Vec::new(),
         stop_grace: options.stop_grace.to_pb(),
+        mount_backups: stack.mount_backups.to_pb(),
+        own_files: Vec::new(),
+        tracked: Vec::new(),
     })
+}
+
+/// Returns the files of a source that count as uploads, because they do not come from `kept`.
+fn uploads<'a>(source: &'a StackSource, kept: Option<&'a Opened>) -> impl Iterator<Item = (&'a String, &'a Vec<u8>)> {
+    let is_new = move |name: &String| {
+        kept.is_none_or(|kept| !kept.source.files.contains_key(name) && !source.compose.contains(name))
+    };
+    source.files.iter().filter(move |(name, _)| is_new(name))
 }
 
 struct Preparation<'a, C> {
@@ -240,16 +254,13 @@ impl<C: Caller> Preparation<'_, C> {
         let new_folder =
             self.origin().filter(|own| home.as_ref().is_some_and(|home| origin::is_replaced(own, &stack.name, home)));
 
-        if let Project::Folder(folder @ Folder { is_checkout: true, .. }) = self.project {
-            if let Some(kept) = &kept {
-                checkout::check_variables((&stack, source.as_ref()), kept, home.clone(), &folder.env, options)?;
-            }
-            source.iter_mut().for_each(|source| checkout::track(&stack, source, kept.as_ref(), options, self.caller));
+        if let (Project::Folder(folder @ Folder { is_checkout: true, .. }), Some(kept)) = (self.project, &kept) {
+            checkout::check_variables((&stack, source.as_ref()), kept, home.clone(), &folder.env, options)?;
         }
 
         let unedited = hidden::placeholders(&options.stack, kept.as_ref().map(|kept| &kept.source), home.clone());
         hidden::keep(&mut stack, &unedited, &present, &outside_git, options.set_with)?;
-        let hidden = Hidden::of([unedited, hidden::placeholders(&options.stack, source.as_ref(), home)]);
+        let hidden = Hidden::of([unedited, hidden::placeholders(&options.stack, source.as_ref(), home.clone())]);
 
         // A commit changes only what it names, so `pull_policy: always` counts only for a new image.
         if options.is_unattended {
@@ -262,6 +273,7 @@ impl<C: Caller> Preparation<'_, C> {
         }
         let others = options.selection.as_ref().map_or(Ok(Vec::new()), |own| own.apply(&mut stack, &present))?;
         choices.recreate(&mut stack, &present, options)?;
+        let tracked = self.track_files(&mut stack, home.as_ref(), &present, kept.as_ref()).await?;
         if options.has_unused_networks {
             stack.networks.append(&mut stack.unused_networks);
         }
@@ -298,7 +310,14 @@ impl<C: Caller> Preparation<'_, C> {
             let has_old_nodes = daemon.check_levels(&[PREFLIGHT_LEVEL]).await.is_err();
             origin::accept_new_folder(&mut stack, own, options, has_old_nodes);
         }
-        let mut change = pb::StackChange { looked_up, others: others.to_pb(), ..request(&stack, options, C::login)? };
+        let own_files = if self.origin().is_some() { stack.own_files.clone() } else { Vec::new() };
+        let mut change = pb::StackChange {
+            looked_up,
+            own_files,
+            tracked: tracked.to_pb(),
+            others: others.to_pb(),
+            ..request(&stack, options, C::login)?
+        };
         change.project =
             facts.map(|facts| ProjectFacts { following: choices.following, staying: choices.staying, ..facts }).to_pb();
         if let Project::Stored { basis, .. } = self.project {
@@ -391,6 +410,27 @@ impl<C: Caller> Preparation<'_, C> {
         Ok(choices)
     }
 
+    /// Adds the tracked files of the paths with data, and returns their lists.
+    async fn track_files(
+        &mut self,
+        stack: &mut Stack,
+        home: Option<&Home>,
+        present: &[ServiceView],
+        kept: Option<&Opened>,
+    ) -> Result<Vec<Arc<TrackedFolder>>, Status> {
+        let Some(home) = home.filter(|_| !stack.data_paths.is_empty()) else { return Ok(Vec::new()) };
+        let is_older = stack.data_paths.iter().any(|data| !data.is_own)
+            && self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await.is_err();
+        let origin = match self.project {
+            _ if is_older || self.options.is_run => tracked::Origin::Nothing,
+            Project::Folder(folder) => tracked::Origin::Folder { is_commit: folder.is_checkout },
+            Project::Upload(source) => tracked::Origin::Uploads(uploads(source, None).collect()),
+            Project::Stored { source, .. } => tracked::Origin::Uploads(uploads(source, kept).collect()),
+        };
+        let present: Vec<&ServiceSpec> = members(&self.options.stack, present).collect();
+        tracked::add(stack, (home, &present), (&origin, &*self.caller), self.options, &mut self.notes)
+    }
+
     /// Returns the files of the stack's last deploy.
     async fn kept(&self, present: &[ServiceView]) -> Result<Option<Opened>, Status> {
         if members(&self.options.stack, present).next().is_none() {
@@ -429,10 +469,7 @@ impl<C: Caller> Preparation<'_, C> {
         kept: Option<&Opened>,
         home: Option<Home>,
     ) -> Result<Loaded, Status> {
-        let mut names: Vec<String> = files.files.keys().cloned().collect();
-        if let Some(kept) = kept {
-            names.retain(|name| !kept.source.files.contains_key(name) && !files.compose.contains(name));
-        }
+        let names = uploads(files, kept).map(|(name, _)| name.clone()).collect();
         let (name, files) = (self.options.stack.clone(), files.clone());
         let load = move || source::load_with(&name, &files, home, &Uploads { names, pack: pack_uploads });
         if !C::IS_SERVER {
@@ -451,6 +488,9 @@ impl<C: Caller> Preparation<'_, C> {
     ) -> Result<(), Reason<C::Error>> {
         if self.is_checkout() && stack.services.is_empty() {
             return Err(Status::invalid_argument("the files have no service").into());
+        }
+        if stack.mount_backups.iter().any(|own| !own.target.is_empty()) {
+            self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await?;
         }
         if self.options.backup.is_some() || !stack.backup.is_empty() {
             self.daemon.check_levels(&[rswarm_types::level::RECORD_LEVEL]).await?;

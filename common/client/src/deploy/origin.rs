@@ -48,9 +48,7 @@ pub(super) fn facts(
         home.origins.iter().filter(|(_, old)| has_vanished(old)).map(|(name, _)| name.clone()).collect();
     let mounts = stack.services.iter().flat_map(|spec| &spec.task.container.mounts);
     let files = mounts.filter(|mount| {
-        home.is_here
-            && !mount.bind.project_path.is_empty()
-            && matches!(look(&mount.source), Some(Found::File | Found::DataFile))
+        home.is_here && !mount.bind.project_path.is_empty() && matches!(look(&mount.source), Some(Found::File))
     });
     ProjectFacts {
         is_named: !options.has_folder_name,

@@ -152,6 +152,15 @@ pub trait Caller {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// Returns the files that Git tracks in a folder, relative to it. A commit has no others. `None`: the folder is in no
+    /// checkout.
+    ///
+    /// # Errors
+    /// If the folder is unreadable, or Git fails.
+    fn tracked(&self, _folder: &Path, _is_commit: bool) -> io::Result<Option<Vec<PathBuf>>> {
+        Ok(None)
+    }
+
     /// Returns the encoded login for the registry of an image, or an empty text.
     ///
     /// # Errors

@@ -22,6 +22,7 @@ mod deploy;
 mod devices;
 mod domains;
 pub mod environment;
+mod mount_backups;
 mod networks;
 mod payloads;
 pub mod ports;
@@ -117,6 +118,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     let volumes = volumes::declared(context, tree.get("volumes"), report);
     let (mut payloads, mut names) = payloads::declared(context, tree, report);
     let (mut services, mut builds, mut pulls) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut data_paths = Vec::new();
     if let Some(node) = tree.get("services") {
         let surroundings = build::Surroundings { services: node, payloads: &payloads, names: &names };
         for entry in report.any_map("services", node) {
@@ -132,16 +134,20 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
         depend::connect(context, node, &mut services, report);
         if let Some(compose) = context.compose {
             pulls = compose::pulls(context, node, &mut builds, report);
-            payloads.extend(compose::finish(context, compose, node, &mut services, report));
+            let archives;
+            (archives, data_paths) = compose::finish(context, compose, node, &mut services, report);
+            payloads.extend(archives);
         }
     } else {
         report.error(tree.place, "no services; expected a mapping of services at the top level");
     }
     payloads::leave_out_build_secrets(context, &mut payloads, &mut names);
     let backup = volume_settings::stack_backup(tree, report);
-    let without_backup = volume_settings::without_backup(tree, &volumes, &services);
+    let mut without_backup = volume_settings::without_backup(tree, &volumes, &services);
     let unused_volumes = volumes::unused(&volumes, &services);
-    let volumes = volume_settings::policies(context, tree, &volumes, &services, report);
+    let mut volumes = volume_settings::policies(context, tree, &volumes, &services, report);
+    let settings = mount_backups::Settings { without_backup: &mut without_backup, policies: &mut volumes };
+    let mount_backups = mount_backups::read(context, tree, (&services, &data_paths), settings, report);
     let (name, unused_networks, networks) = (context.name.into(), networks.unused(), networks.used());
     Stack {
         name,
@@ -154,6 +160,9 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
         volumes,
         backup,
         without_backup,
+        mount_backups,
+        data_paths,
+        own_files: Vec::new(),
         builds,
         pulls,
         warnings: Vec::new(),

@@ -34,6 +34,15 @@ fn is_variable(text: &str) -> bool {
     name.is_some_and(|name| names_in(text) == [name])
 }
 
+/// Returns the files that secrets and configs come from.
+pub fn payload_files(source: &StackSource, project: &Project, input: &Input<'_>) -> Vec<String> {
+    let entries = ["secrets", "configs"].into_iter().flat_map(|name| section(&project.tree, name));
+    entries
+        .filter_map(|entry| text(entry, "file"))
+        .map(|path| super::key(source, project.context(input).absolute(path)))
+        .collect()
+}
+
 pub fn secrets(source: &mut StackSource, project: &Project, input: &Input<'_>, stack: &Stack) {
     let (mut files, mut variables) = (Supplies::new(), Supplies::new());
     let mut used: BTreeSet<String> =

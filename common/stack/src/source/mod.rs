@@ -31,7 +31,8 @@ const KINDS: [(Found, &str); 5] = [
     (Found::Folder, "folder"),
     (Found::Nothing, "folder"),
     (Found::File, "file"),
-    (Found::DataFile, "data"),
+    // Releases up to 0.7.0 have recorded some files with this word.
+    (Found::File, "data"),
     (Found::Foreign, "foreign"),
 ];
 
@@ -83,6 +84,10 @@ pub fn record(input: &Input<'_>) -> Loaded {
         source.compose.push(name);
     }
     source.env_files = input.env_files.iter().map(|path| key(&start, path)).collect();
+    let of_payloads = hide::payload_files(&source, &project, input);
+    let others = source.files.keys().filter(|name| !source.compose.contains(name) && !of_payloads.contains(name));
+    let full = |name: &String| self::folder(&source).join(name).full.display().to_string();
+    stack.own_files = source.compose.iter().chain(others).map(full).collect();
     hide::secrets(&mut source, &project, input, &stack);
     let size = source.files.values().map(Vec::len).chain(source.variables.values().map(String::len)).sum::<usize>();
     let load_again = |kept: &Input<'_>| crate::load(&Input { selected: input.selected, ..*kept });

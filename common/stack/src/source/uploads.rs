@@ -24,7 +24,7 @@ impl Uploads {
     pub(super) fn look(&self, source: &StackSource, path: &Path) -> io::Result<Found> {
         match &self.below(source, path)[..] {
             [] => {}
-            [(rest, content)] if rest.as_os_str().is_empty() => return Ok(Found::of_file(path, content)),
+            [(rest, _)] if rest.as_os_str().is_empty() => return Ok(Found::File),
             _ => return Ok(Found::Folder),
         }
         let name = key(source, path);

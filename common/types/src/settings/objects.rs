@@ -10,14 +10,17 @@ use crate::volume::BackupTarget;
 pub fn of_stack(stack: &StackRecord, selects: Selection) -> Settings {
     #[rustfmt::skip]
     let StackRecord {
-        backup, without_backup, port_sites,
+        backup, without_backup, port_sites, mount_backups, saves_host_paths: _,
         name: _, meaning: _, origin: _, services: _, home: _, uses_home: _, folders: _, save_points: _, restoring: _,
         stays_together: _, left_ports: _, last_backups: _, copied_volumes: _, removed: _, source_files: _,
         compose_files: _, left_out: _, round_asked: _, operation: _, is_changed_by_deployer: _, admin_lists: _,
+        saved_paths: _, own_files: _, tracked: _,
     } = stack;
     let mut all = Settings::new(selects);
     all.one("Backup target", backup);
     all.list("Volumes without backup", without_backup);
+    let chosen = mount_backups.iter().filter(|own| !own.target.is_empty());
+    all.list("Backups of mounts", Vec::from_iter(chosen.map(|own| format!("{}: {}", own.path, own.target))));
     all.list("Sites of ports", port_sites);
     all
 }

@@ -50,6 +50,11 @@ pub fn system_tree(path: &str) -> Option<&'static str> {
     SYSTEM_TREES.into_iter().find(|tree| Path::new(path).starts_with(tree))
 }
 
+/// Returns the paths and folders that belong to the system.
+pub fn system_paths() -> impl Iterator<Item = &'static str> {
+    SYSTEM_PATHS.into_iter().chain(SYSTEM_TREES)
+}
+
 /// Returns whether a path of the host has no user's data, as far as its name shows that.
 #[must_use]
 pub fn is_system_path(path: &str) -> bool {
@@ -148,6 +153,30 @@ impl ServiceSpec {
         let paths = self.task.container.mounts.iter().filter(|mount| !mount.read_only).filter_map(Mount::host_path);
         let is_of_system = |path: &str| WITHOUT_DATA.iter().any(|system| Path::new(path).starts_with(system));
         paths.map(String::as_str).filter(move |path| *path != "/" && !path.ends_with(".sock") && !is_of_system(path))
+    }
+
+    /// Returns the writable mounts of host paths that belong to no project, with these paths.
+    pub fn written_host_paths(&self) -> impl Iterator<Item = (&Mount, &String)> {
+        let is_of_host = |mount: &&Mount| mount.bind.project_path.is_empty() && mount.bind.volume.is_empty();
+        let mounts = self.task.container.mounts.iter().filter(is_of_host);
+        mounts
+            .filter(|mount| !mount.read_only && !mount.is_time_zone())
+            .filter_map(|mount| Some((mount, mount.host_path()?)))
+    }
+
+    /// Returns whether tasks can write this path of their host, or a part of it. A mount of `/` does not count.
+    pub fn reaches(&self, path: &str) -> bool {
+        let sources = self.task.container.mounts.iter().filter(|mount| !mount.read_only).filter_map(Mount::host_path);
+        sources.filter(|source| *source != "/").any(|source| match source.split_once("{{") {
+            Some((start, _)) => path.starts_with(start) || Path::new(start).starts_with(path),
+            None => Path::new(source).starts_with(path) || Path::new(path).starts_with(source),
+        })
+    }
+
+    /// Returns whether the service's deployers can change the files behind a mount, through this mount or another one.
+    pub fn may_change(&self, mount: &Mount) -> bool {
+        let is_of_project = |stack: &str| mount.is_named_volume() && super::is_project_volume(stack, &mount.source);
+        !mount.read_only || self.stack().is_some_and(is_of_project)
     }
 
     /// Returns whether each slot is the only one with the data of a mount. Interchangeable replicas can do without

@@ -30,7 +30,8 @@ pub struct FileRef {
     pub on_update: OnUpdate,
     /// The content is a file or folder of a compose project, as a tar archive with gzip. It has its own modes and owners.
     pub is_archive: bool,
-    /// The volume that starts with the archive's content. The archive is then not mounted.
+    /// The volume that starts with the archive's content, or an [updated path](Self::updated_path). The archive is then
+    /// not mounted.
     pub fills: String,
     /// The file or folder from which the archive was made. Tasks on its node mount it in place of the archive.
     pub original: Option<Original>,
@@ -61,6 +62,12 @@ impl FileRef {
     #[must_use]
     pub fn travels(&self) -> bool {
         self.is_archive && self.fills.is_empty()
+    }
+
+    /// Returns the path in the container whose mount gets the changed files in this secret. Since level 8.
+    #[must_use]
+    pub fn updated_path(&self) -> Option<&str> {
+        self.fills.starts_with('/').then_some(&self.fills)
     }
 
     /// Returns whether this file [travels](Self::travels) in this secret or config.

@@ -26,7 +26,9 @@ pub use container::{
     ANONYMOUS_LABEL, BindOptions, ContainerSpec, Healthcheck, HostAddress, HostEntry, Mount, MountKind, Privileges,
     TmpfsOptions, Ulimit, VolumeOptions, no_entrypoint,
 };
-pub use data::{FOREVER, format_wait, is_instance_of, is_shared_file_system, is_system_path, parse_wait, system_tree};
+pub use data::{
+    FOREVER, format_wait, is_instance_of, is_shared_file_system, is_system_path, parse_wait, system_paths, system_tree,
+};
 pub use file::{FileRef, OnUpdate, Original};
 pub use network::{
     ENCRYPTED_OPTION, ICC_OPTION, Ipam, MASQUERADE_OPTION, MODE_OPTION, MTU_OPTION, MacvlanMode, MacvlanParent,

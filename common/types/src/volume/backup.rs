@@ -71,6 +71,8 @@ pub struct BackupStatus {
     pub pinned: Vec<String>,
     /// The group's last two backups have failed.
     pub keeps_failing: bool,
+    /// The latest runs that have failed after restic had begun. A snapshot of theirs may be incomplete. Since level 8.
+    pub unfinished: Vec<EntryId>,
 }
 
 impl BackupStatus {
@@ -116,6 +118,10 @@ pub struct BackupRun {
     pub is_whole: bool,
     /// The items that need not be copied.
     pub items: Vec<BackupItem>,
+    /// The paths that the backup leaves out of its folders in place. Since level 8, like the next field.
+    pub except: Vec<String>,
+    /// The disks that are mounted inside these folders get groups of their own.
+    pub skips_disks: bool,
 }
 
 impl BackupRun {

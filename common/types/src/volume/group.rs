@@ -68,6 +68,8 @@ pub struct VolumeGroup {
     pub former: Option<FormerGroups>,
     /// Time for which the last copy froze the tasks. Since level 5.
     pub pause: Option<Duration>,
+    /// The group is a path of its owner, and never moves. Since level 8.
+    pub host_path: Option<super::HostData>,
 }
 
 /// Groups from which a group has got volumes that have backups.
@@ -172,6 +174,10 @@ pub struct Place {
     pub is_arriving: bool,
     /// Why that node leaves the path untouched, and keeps the data in a volume; empty = it takes the path.
     pub refusal: String,
+    /// The paths that keep their present content if they are inside the folder. Since level 8, like the next field.
+    pub spared: Vec<String>,
+    /// The user has agreed that the data replaces other content of a host path.
+    pub replaces: bool,
 }
 
 impl Restore {
@@ -247,6 +253,8 @@ pub struct SnapshotSource {
     pub reader: Option<NodeId>,
     /// Those of `volumes` that come from other snapshots in the same repository. Since level 7.
     pub older: Vec<SnapshotPart>,
+    /// See [`Place::replaces`]. Since level 8.
+    pub replaces: bool,
 }
 
 /// Some volumes of a snapshot.
@@ -369,6 +377,16 @@ impl VolumeGroup {
                 Phase::Releasing { removes_data } => !removes_data,
                 Phase::Stopping(_) | Phase::Fencing { .. } | Phase::Unconfirmed { .. } => false,
             }
+    }
+
+    /// Returns whether the group is a host path for which no deploy and no other backup waits.
+    pub fn is_large_path(&self) -> bool {
+        self.host_path.as_ref().is_some_and(super::HostData::is_large)
+    }
+
+    /// Returns whether the group is a host path that its owner has yet to look at.
+    pub fn awaits_survey(&self) -> bool {
+        self.host_path.as_ref().is_some_and(|host| host.found.is_none())
     }
 
     /// Returns the copy on a node.

@@ -27,6 +27,8 @@ pub use orders::*;
 
 mod location;
 pub use location::*;
+mod host_path;
+pub use host_path::*;
 
 mod invariant;
 pub use invariant::Invariant;

@@ -37,6 +37,8 @@ pub struct FolderInPlace {
     pub path: String,
     /// Copies have a single file as the entry [`crate::spec::ARCHIVE_ROOT`] of its volume.
     pub is_file: bool,
+    /// The path belongs to no project, so other programs may use it. Since level 8.
+    pub is_of_host: bool,
 }
 
 /// A node's role for a group. It is synced to the disk that has the data.
@@ -120,6 +122,8 @@ pub struct VolumeReport {
     pub doubt: String,
     /// Why the node cannot take on its role; empty = no problem.
     pub problem: String,
+    /// What the owner has found at the group's host path. Since level 8.
+    pub found: Option<super::FoundPath>,
 }
 
 /// State of a node's part in a move or restore.

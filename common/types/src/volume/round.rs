@@ -76,6 +76,8 @@ pub struct FolderIdentity {
 pub struct SeenFolders {
     pub run: EntryId,
     pub folders: Vec<FolderIdentity>,
+    /// The disks that are mounted inside them, and that the backup lacks. Since level 8.
+    pub disks: Vec<String>,
 }
 
 /// Returns the item to which a path such as `VOLUME/FILE` belongs.

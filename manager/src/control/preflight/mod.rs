@@ -3,6 +3,7 @@
 //! A node never creates a lost folder or gives up a disk by itself. Only a typed command does that, through this step.
 
 mod paths;
+mod tracked;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -93,7 +94,10 @@ impl ControlService {
             for warning in images {
                 warnings.extend(warning?);
             }
+            let deliveries = tracked::deliveries(&trial, body)?;
+            self.deliver(&trial, &deliveries, false).await?;
             warnings.extend(self.prepare_paths(&trial, &services).await?);
+            self.deliver(&trial, &deliveries, true).await?;
             Ok(warnings.into_iter().collect())
         })
     }
@@ -150,7 +154,11 @@ impl ControlService {
         Ok(plan)
     }
 
-    async fn order_paths(&self, node: NodeId, paths: Vec<pb::PathOrder>) -> Result<Vec<pb::PathFacts>, String> {
+    pub(super) async fn order_paths(
+        &self,
+        node: NodeId,
+        paths: Vec<pb::PathOrder>,
+    ) -> Result<Vec<pb::PathFacts>, String> {
         let order = pb::UpkeepOrder { verb: Verb::PreparePaths.into(), paths, ..Default::default() };
         self.order_upkeep(node, order, NODE_TIMEOUT).await.map(|answer| answer.paths)
     }

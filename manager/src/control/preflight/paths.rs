@@ -176,7 +176,11 @@ mod tests {
             is_admin: !has("deployer"),
             is_unattended: has("commit"),
         };
-        let facts = pb::PathFacts { missing_disk: if has("unmounted") { "/mnt" } else { "" }.into(), is_missing: true };
+        let facts = pb::PathFacts {
+            missing_disk: if has("unmounted") { "/mnt" } else { "" }.into(),
+            is_missing: true,
+            ..Default::default()
+        };
         match start.decide(&trial, "n1", &facts, &mut Vec::new()) {
             Err(_) => "refused",
             Ok(None) => "untouched",

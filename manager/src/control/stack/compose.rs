@@ -1,6 +1,7 @@
 //! The managers' part of `stack deploy --compose`: what earlier deploys have decided, and the steps that only Compose has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use rswarm_api::{Wire, pb};
@@ -86,6 +87,11 @@ fn home(state: &State, name: &str, first: NodeId) -> pb::StackHome {
     written.retain(|path| stack.folders.iter().all(|folder| folder.source != *path));
     let mut folders: BTreeMap<String, String> = written.iter().map(|path| (path.clone(), path.clone())).collect();
     folders.extend(stack.folders.iter().map(|folder| (folder.path.clone(), folder.source.clone())));
+    // Services may have written these files, so a deploy from another machine must go on with them.
+    for original in state.writable_originals(name) {
+        let inner = stack.origin.as_ref().and_then(|own| Path::new(&original).strip_prefix(&own.folder).ok());
+        folders.extend(inner.map(|inner| (Path::new(".").join(inner).display().to_string(), original.clone())));
+    }
     written.extend(stack.folders.iter().filter(|folder| folder.is_written).map(|folder| folder.source.clone()));
     let secrets = state
         .payloads()
@@ -101,7 +107,6 @@ fn home(state: &State, name: &str, first: NodeId) -> pb::StackHome {
         secrets: secrets.map(|one| one.spec.name.clone()).collect(),
         record: state.stack(name).map(Wire::to_pb),
         others: Vec::new(),
-        is_only_node: state.nodes().nth(1).is_none(),
 
         stays_together: state.stack(name).is_none_or(|stack| stack.stays_together),
     }

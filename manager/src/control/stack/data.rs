@@ -4,6 +4,7 @@ use rswarm_api::{Wire, pb, status};
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::Body;
 use rswarm_types::stack::StackEdit;
+use rswarm_types::stack::StackRecord;
 use rswarm_types::{Refusal, validate};
 use tonic::{Request, Status};
 
@@ -20,7 +21,8 @@ impl ControlService {
         let home = stack.home.and_then(|id| state.host_of(id)).map(|id| state.node_name(id)).unwrap_or_default();
         let removed = removed::of_stack(&state, stack).into_iter().map(Wire::to_pb).collect();
         Ok(pb::StackDataView {
-            record: Some(stack.to_pb()),
+            // Clients poll this view, and the lists of files can be long.
+            record: Some(StackRecord { tracked: Vec::new(), ..stack.clone() }.to_pb()),
             rows: stack_list::rows(&state, stack),
             home,
             removed,

@@ -242,6 +242,10 @@ fn resolve(
     check_ports(state, change).map_err(refuse)?;
     change.stop_grace.take_if(|_| state.level() < rswarm_types::level::REPLACE_LEVEL);
     change.source.take_if(|_| state.level() < rswarm_types::level::SOURCES_LEVEL);
+    if state.level() < rswarm_types::level::SAFE_DEFAULTS_LEVEL {
+        change.own_files.clear();
+        change.mount_backups.retain(|own| !own.target.is_empty());
+    }
     let is_replaced = |service: &rswarm_types::service::Service| {
         service.spec.labels.get(STACK_LABEL) == Some(&change.name)
             && (change.prune || change.services.iter().any(|listed| listed.spec.name == service.spec.name))

@@ -4,6 +4,7 @@ use rswarm_api::pb::change_volume_request::{self as asked, Action};
 use rswarm_api::pb::stack_data_request as wanted;
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::State;
+use rswarm_types::NodeId;
 use rswarm_types::command::Body;
 use rswarm_types::history::StackRollback;
 use rswarm_types::level::{self, OPERATION_LEVEL};
@@ -16,12 +17,22 @@ use super::stack_answer;
 use crate::control::access::authorize::Permit;
 use crate::control::review::{Review, Subject};
 use crate::control::{Ask, ControlService, node_named, refuse};
+use crate::volumes::host_paths;
 use crate::volumes::requests::stacks::{self, StackPlan};
 use crate::volumes::requests::{Wish, try_out};
 use crate::volumes::views::Seen;
 
 /// The request for one volume, with what its nodes and its repository have answered, and the id for a new group.
 type Surveyed = (pb::ChangeVolumeRequest, Seen, GroupId);
+
+/// The user's answers about the host paths of a restore.
+#[derive(Default)]
+struct Answers {
+    /// The volumes of the paths whose content the restore replaces.
+    replaced: Vec<String>,
+    /// The paths that have content, but no answer.
+    occupied: Vec<String>,
+}
 
 impl ControlService {
     pub(in crate::control) async fn change_data(
@@ -32,13 +43,16 @@ impl ControlService {
             true => self.permit(&request, "ChangeStackData")?,
             false => self.permit_change(&request, "ChangeStackData")?,
         };
-        let request = request.into_inner();
-        let (stack, ask) = (request.stack.as_str(), Ask::new(permit.clone(), "ChangeStackData", &request));
+        let mut request = request.into_inner();
+        let ask = Ask::new(permit.clone(), "ChangeStackData", &request);
         let state = self.read().await?.state;
         if let Some(refusal) = level::lacking(OPERATION_LEVEL, state.nodes().map(AsRef::as_ref)) {
             return Err(refuse(refusal));
         }
-        let surveyed = self.survey_all(&state, &request, &permit).await?;
+        let Answers { replaced, occupied } = self.settle_host_paths(&state, &mut request, permit.node).await?;
+        let mut surveyed = self.survey_all(&state, &request, &permit).await?;
+        surveyed.iter_mut().for_each(|(one, seen, _)| seen.replaces = replaced.contains(&one.name));
+        let stack = request.stack.as_str();
         drop(state);
         let volume = |change| Ok(Body::Volume(Box::new(change)));
         let decide = |state: &State| match &request.action {
@@ -57,11 +71,68 @@ impl ControlService {
             answer = self.describe_operation(&state, &request, &surveyed, &permit).await;
         }
         match answer {
-            answer if request.is_dry_run => answer,
+            answer if request.is_dry_run => answer.map(|answer| pb::StackAnswer { occupied, ..answer }),
             Ok(answer) => self.change_at(ask, decide).await.map(|(version, _)| pb::StackAnswer { version, ..answer }),
             // If an earlier attempt of this request has made the change, the client gets that result instead.
             Err(error) => self.change(ask, |_| Err(error)).await.map(|_| pb::StackAnswer::default()),
         }
+    }
+
+    /// Takes the host paths that the user keeps out of a restore. Fails if one with content lacks an answer, unless the
+    /// request is a dry run.
+    async fn settle_host_paths(
+        &self,
+        state: &State,
+        request: &mut pb::StackDataRequest,
+        caller: NodeId,
+    ) -> Result<Answers, Status> {
+        let mut answers = Answers::default();
+        let (Some(wanted::Action::Restore(restore)), Some(stack)) = (&mut request.action, state.stack(&request.stack))
+        else {
+            return Ok(answers);
+        };
+        let names_path = |value: &&String| {
+            state
+                .host_items(stack)
+                .any(|item| host_paths::answer(state, &item, &[], std::slice::from_ref(*value)).is_some())
+        };
+        if let Some(value) = restore.keep_data.iter().find(|value| !names_path(value)) {
+            let why =
+                format!("the backups of stack {0} have no such host path; see: rswarm stack data {0}", stack.name);
+            return Err(refuse(Refusal::invalid(format!("--keep-data \"{value}\""), why)));
+        }
+        let home = Some(&restore.home).filter(|name| !name.is_empty());
+        let home = home.map(|name| node_named(state, name, caller).map(|node| node.id)).transpose()?;
+        for item in state.host_items(stack) {
+            let (volume, path) = (&item.saved.volume, &item.host.path);
+            match host_paths::answer(state, &item, &restore.accept_data, &restore.keep_data) {
+                _ if restore.items.iter().all(|own| own.volume != *volume) => {}
+                Some(true) => answers.replaced.push(volume.clone()),
+                Some(false) => restore.items.retain(|own| own.volume != *volume),
+                None => {
+                    // The plan explains a node that is missing.
+                    let node = host_paths::destination(state, item.group, home).and_then(|node| state.node(node));
+                    let Some(node) = node.filter(|node| !node.is_lost()) else { continue };
+                    let order = pb::PathOrder { path: path.clone(), asks_content: true, ..Default::default() };
+                    let facts = self.order_paths(node.id, vec![order]).await.map_err(|why| {
+                        Status::failed_precondition(format!(
+                            "cannot look at {path} on node {}: {why}",
+                            node.display_name()
+                        ))
+                    })?;
+                    if facts.iter().any(|facts| facts.has_content) && !answers.occupied.contains(path) {
+                        answers.occupied.push(path.clone());
+                    }
+                }
+            }
+        }
+        if !answers.occupied.is_empty() && !request.is_dry_run {
+            return Err(refuse(Refusal::Conflict(host_paths::unanswered(&answers.occupied))));
+        }
+        if restore.items.is_empty() && restore.rollback.is_none() {
+            return Err(refuse(Refusal::Conflict(format!("stack {} has no other data to restore", stack.name))));
+        }
+        Ok(answers)
     }
 
     /// Asks the nodes and the repositories what the plan for each volume must know.

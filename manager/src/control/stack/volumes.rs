@@ -26,7 +26,9 @@ pub(in crate::control) fn check(state: &State, change: &StackChange) -> Result<(
         let why = "it names no target, and the stack has none; add target: NAME, or deploy with --backup NAME";
         return Err(Refusal::invalid(format!("backup of volume {}", policy.name), why));
     }
-    let says_none = change.backup == NO_BACKUP || !change.without_backup.is_empty();
+    let says_none = change.backup == NO_BACKUP
+        || !change.without_backup.is_empty()
+        || change.mount_backups.iter().any(|own| own.target == NO_BACKUP);
     if says_none && state.backup_target(NO_BACKUP).is_some() {
         return Err(Refusal::invalid(
             "backup \"none\"",
@@ -103,11 +105,18 @@ pub(in crate::control) fn unprotected(state: &State, change: &StackChange) -> Ve
     let folders = state.stack(&change.name).map_or(&[][..], |stack| &stack.folders);
     for service in services {
         let written = service.spec.task.container.mounts.iter().filter(|mount| !mount.read_only);
-        let paths = written.map(|mount| &mount.bind.project_path).filter(|path| !path.is_empty());
+        // Most single files are only configuration.
+        let files = change.project.as_ref().map_or(&[][..], |project| &project.files);
+        let paths =
+            written.map(|mount| &mount.bind.project_path).filter(|path| !path.is_empty() && !files.contains(path));
         names.extend(paths.filter(|path| folders.iter().all(|known| known.path != **path)).cloned());
         for mount in service.spec.named_volumes().filter(|mount| mount.is_plain_volume() && !mount.read_only) {
             let name = &mount.source;
-            if is_known(name) || has_backup(name) || change.without_backup.contains(name) {
+            if name.starts_with(&format!("{}_file.", change.name))
+                || is_known(name)
+                || has_backup(name)
+                || change.without_backup.contains(name)
+            {
                 continue;
             }
             let [first, last] = [1, service.spec.tasks_at_most().max(1)].map(|slot| {

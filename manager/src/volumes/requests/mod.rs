@@ -131,6 +131,11 @@ pub(crate) fn violations(state: &State, policy: &VolumePolicy) -> Vec<Violation>
     let mut add =
         |field: String, message| found.push(Violation { field: format!("{field} of volume {}", policy.name), message });
     let settings = &policy.settings;
+    if let Some(host) = state.group_of_volume(&policy.name).and_then(|group| group.host_path.as_ref())
+        && (settings.standby.is_some() || settings.failover.is_some())
+    {
+        add("standby".into(), format!("{} is a path of its host, so it stays where it is", host.path));
+    }
     if let Some(backup) = &settings.backup {
         // `control::stack::volumes` checks the target that a stack's file leaves to its stack.
         let has_stack = !policy.stack.is_empty() || state.protector_of(&policy.name).is_some();

@@ -76,7 +76,12 @@ impl Planner<'_> {
     /// Returns the volume's group. An unmanaged volume is adopted on the node that has its data.
     fn group_with_data(&mut self, verb: &str) -> Result<Arc<VolumeGroup>, Refusal> {
         if let Some(group) = self.state.group_of_volume(self.name) {
-            return Ok(Arc::clone(group));
+            return match &group.host_path {
+                Some(host) => {
+                    Err(self.cannot(verb, &format!("{} is a path of its host, so it stays where it is", host.path)))
+                }
+                None => Ok(Arc::clone(group)),
+            };
         }
         match self.locate_latest(verb)? {
             (_, None) if usage::named(&self.state).contains(self.name) => {

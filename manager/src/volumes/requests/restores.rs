@@ -8,6 +8,7 @@ use rswarm_types::volume::{Phase, RestoreSource, SnapshotSource, Step, VolumeCha
 use rswarm_types::{NodeId, Refusal, TimestampMs};
 
 use super::{Planner, find_kept, no_target, step, time};
+use crate::volumes::host_paths;
 use crate::volumes::{backups, removed, repositories, snapshots, target, usage};
 
 /// Length of a snapshot's id in messages, as in restic.
@@ -95,6 +96,8 @@ impl Planner<'_> {
         }
         let given =
             Some(wanted.node.as_str()).filter(|text| !text.is_empty()).map(|text| self.node(text)).transpose()?;
+        let given =
+            given.or_else(|| host_paths::destination(&self.state, group.host_path.as_ref().and(Some(&group))?, None));
         let can_deliver = matches!(source, RestoreSource::Snapshot(_)) && self.state.level() >= DELIVERY_LEVEL;
         if !can_deliver && let Some(node) = source_node.filter(|node| given.is_some_and(|given| given != *node)) {
             let why = format!(
@@ -143,6 +146,9 @@ impl Planner<'_> {
         let replaced = format!("volume{} {}", if volumes.len() > 1 { "s" } else { "" }, volumes.join(", "));
         if let RestoreSource::Snapshot(source) = &mut source {
             source.volumes = volumes;
+            // Whoever names the volume of a host path has asked for its replacement.
+            let is_named = self.stack.is_none() && !wanted.only_if_missing;
+            source.replaces = group.host_path.is_some() && (is_named || self.wish.seen.replaces);
             source.reader = source_node.filter(|node| *node != to);
         }
         if owner != Some(to) {
@@ -153,7 +159,7 @@ impl Planner<'_> {
                 let node = self.state.node_name(owner);
                 self.note(format!("warning: volume {name} leaves {node}; a restore with --node {node} keeps it there"));
             }
-            for folder in self.state.folders_in_place(&group) {
+            for folder in self.state.folders_in_place(&group).into_iter().filter(|own| !own.is_of_host) {
                 let (path, volume, node) = (&folder.path, &folder.volume, self.state.node_name(owner));
                 self.note(format!(
                     "warning: {path} becomes volume {volume}; the original stays on {node} as it is now, and is no longer used"

@@ -68,7 +68,8 @@ pub(crate) fn restore(
     if !refusals.is_empty() {
         return Err(Refusal::Conflict(refusals.join("\nerror: ")));
     }
-    plan.notes.extend(mixed_rounds(wishes));
+    let is_large = |wish: &&Wish<'_>| state.group_of_volume(&wish.request.name).is_some_and(|own| own.is_large_path());
+    plan.notes.extend(mixed_rounds(&Vec::from_iter(wishes.iter().filter(|wish| !is_large(wish)).copied())));
     apply(&mut state.clone().without_logs(), plan.clone().body())?;
     Ok(plan)
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use rswarm_types::NodeId;
 use rswarm_types::command::StackChange;
 use rswarm_types::level::OPERATION_LEVEL;
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{BindOptions, Mount, MountKind, ServiceSpec};
 use rswarm_types::stack::{FolderBind, FolderState, ProjectFolder, StackRecord};
@@ -45,8 +46,10 @@ impl Draft {
     /// Records that a folder's writers have its data on this node. Otherwise, a new home would seem to lack it.
     fn locate_folder(&mut self, volume: &String, path: &str, node: NodeId) {
         let stacks = self.state.stacks_near(std::slice::from_ref(volume));
+        let is_of_host = self.state.group_of_volume(volume).is_some_and(|group| group.host_path.is_some());
         let is_own = |one: &&VolumeLocation| {
-            Path::new(&one.volume).starts_with(path) && stacks.iter().any(|stack| stack.name == one.stack)
+            let is_lost = is_of_host && self.state.node(one.node).is_none();
+            Path::new(&one.volume).starts_with(path) && (is_lost || stacks.iter().any(|stack| stack.name == one.stack))
         };
         let own: Vec<_> = self.state.locations_with_prefix(path.to_owned()).filter(is_own).cloned().collect();
         own.into_iter().for_each(|one| self.state.locations.put(VolumeLocation { node, left: None, ..one }));
@@ -164,9 +167,18 @@ impl Draft {
             let volume = stack.volume_of(folder);
             if (stays || is_arriving) && volumes.contains(&volume) {
                 let (path, project) = (folder.source.clone(), project_of(folder));
-                let folder = FolderInPlace { volume, path, is_file: folder.is_file };
-                places.push(Place { folder, project, is_arriving, refusal: String::new() });
+                let folder = FolderInPlace { volume, path, is_file: folder.is_file, is_of_host: false };
+                places.push(Place { folder, project, is_arriving, ..Place::default() });
             }
+        }
+        if let Some(folder) = crate::host_paths::in_place(group).filter(|folder| volumes.contains(&folder.volume)) {
+            let replaces = !matches!(source, RestoreSource::Snapshot(source) if !source.replaces);
+            places.push(Place { folder, is_arriving: group.owner != Some(to), replaces, ..Place::default() });
+        }
+        for place in places.iter_mut().filter(|_| self.state.level() >= SAFE_DEFAULTS_LEVEL) {
+            place.spared = self.state.paths_apart(group, &place.folder, to);
+            let stacks = self.state.stacks_near(std::slice::from_ref(&place.folder.volume));
+            place.spared.extend(stacks.into_iter().flat_map(own_files));
         }
         places
     }
@@ -191,4 +203,12 @@ pub(super) fn with_binds_of<'a>(
 fn project_of(folder: &ProjectFolder) -> String {
     let depth = Path::new(&folder.path).components().filter(|part| matches!(part, std::path::Component::Normal(_)));
     Path::new(&folder.source).ancestors().nth(depth.count()).unwrap_or(Path::new("/")).display().to_string()
+}
+
+/// Returns the compose files and the files of variables of a stack. A deploy before level 8 has recorded fewer.
+fn own_files(stack: &StackRecord) -> Vec<String> {
+    let names = stack.compose_files.iter().map(String::as_str).chain([".env"]);
+    let known =
+        names.filter_map(|name| Some(Path::new(&stack.origin.as_ref()?.folder).join(name).display().to_string()));
+    known.chain(stack.own_files.iter().cloned()).collect()
 }

@@ -25,6 +25,7 @@ impl Draft {
         if !has_data || !has_started(task) || self.state.level() < RECORD_LEVEL {
             return;
         }
+        self.follow_task_paths(task);
         if task.spec.is_one_off() {
             self.note_written_folders(&task.spec);
             if self.state.task(task.id).is_none_or(|old| !has_started(old)) {
@@ -47,7 +48,13 @@ impl Draft {
         for new in paths_of(task, &data) {
             // External volumes and those of `run --volume` lack the stack's label.
             let label = task.spec.mount_at(&new.mount.target).and_then(|mount| mount.volume.labels.get(STACK_LABEL));
-            let is_own = new.kind == DataKind::Project || new.kind == DataKind::Named && label == Some(&stack);
+            let is_in_files = self.own_stack(&stack).mount_backups.iter().any(|own| own.path == new.mount.source);
+            let is_own = match new.kind {
+                DataKind::Project => true,
+                DataKind::Named => label == Some(&stack),
+                DataKind::Host => is_in_files,
+                _ => false,
+            };
             let is_same = |old: &DataPath| {
                 old.mount.source == new.mount.source
                     || crate::volumes::is_instance_of(&old.mount.source, &new.mount.source)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, StackChange};
 use rswarm_types::history::Deploy;
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::level::{HOME_LEVEL, OPERATION_LEVEL, PROJECT_LABELS_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::ServiceData;
@@ -40,9 +41,13 @@ impl Draft {
             }
         }
         let files = change.project.as_ref().map_or(&[][..], |project| &project.files);
+        let has_level = self.state.level() >= SAFE_DEFAULTS_LEVEL;
+        let originals = if has_level { self.state.writable_originals(&stack.name) } else { Vec::new() };
         for mount in specs.iter().flat_map(|spec| &spec.task.container.mounts) {
-            note_folder(&mut stack, mount, files.contains(&mount.bind.project_path), relocates);
+            let is_file = files.contains(&mount.bind.project_path) || originals.contains(&mount.source);
+            note_folder(&mut stack, mount, is_file, relocates);
         }
+        self.record_mounts(&mut stack, change)?;
         for folder in stack.folders.iter_mut().filter(|folder| folder.state == FolderState::Away) {
             folder.binds = super::folders::with_binds_of(folder, specs.iter().copied());
         }
@@ -201,8 +206,11 @@ impl Draft {
         if !self.state.members(name).is_empty() {
             return Err(Refusal::Conflict(format!("stack {name} still has services; first: rswarm stack rm {name}")));
         }
+        stack.saved_paths.iter().for_each(|saved| self.drop_saved_path(name, saved));
         let groups = self.state.groups_of_stack(name);
-        if let Some(group) = groups.iter().find(|group| !self.state.folders_in_place(group).is_empty()) {
+        if let Some(group) =
+            groups.iter().find(|group| group.host_path.is_some() || !self.state.folders_in_place(group).is_empty())
+        {
             return Err(Refusal::Conflict(format!(
                 "the cluster still manages folders of stack {name}; first: rswarm volume update --unmanage {}",
                 group.name
@@ -245,6 +253,13 @@ impl Draft {
     /// Updates the stacks with data in a group that is about to be stored.
     pub(super) fn follow_group(&mut self, group: &VolumeGroup) {
         let old = self.state.volume_group(group.id).cloned().unwrap_or_default();
+        if group.host_path.is_some()
+            && (&old.host_path, old.entry, old.is_marked) != (&group.host_path, group.entry, group.is_marked)
+        {
+            let names: Vec<String> =
+                self.state.stacks_near(&group.volumes).iter().map(|own| own.name.clone()).collect();
+            names.iter().for_each(|name| self.touch_stack(name));
+        }
         if (&old.volumes, old.owned_since, &old.backup.last) == (&group.volumes, group.owned_since, &group.backup.last)
         {
             return;
@@ -259,10 +274,11 @@ impl Draft {
         }
         let is_restored = matches!(group.origin, Origin::Restored { .. }) && old.origin != group.origin;
         let state = self.state.clone();
-        for stack in state
-            .stacks()
-            .filter(|stack| !stack.folders.is_empty() || !stack.backup.is_empty() || !stack.restoring.is_empty())
-        {
+        for stack in state.stacks().filter(|stack| {
+            let has_data =
+                !stack.folders.is_empty() || !stack.mount_backups.is_empty() || !stack.saved_paths.is_empty();
+            has_data || !stack.backup.is_empty() || !stack.restoring.is_empty()
+        }) {
             let mut stack = stack.clone();
             stack.restoring.retain(|volume| !(is_restored && group.volumes.contains(volume)));
             if is_restored {
@@ -335,7 +351,11 @@ impl Draft {
         let concerns_volumes = (&old.backup, &old.without_backup, &old.folders, &old.save_points, &old.restoring)
             != (&stack.backup, &stack.without_backup, &stack.folders, &stack.save_points, &stack.restoring)
             || (&old.last_backups, &old.left_out) != (&stack.last_backups, &stack.left_out)
-            || (old.round_asked, &old.operation) != (stack.round_asked, &stack.operation);
+            || (old.round_asked, &old.operation) != (stack.round_asked, &stack.operation)
+            || (&old.saved_paths, &old.mount_backups) != (&stack.saved_paths, &stack.mount_backups);
+        // A path that leaves this stack may get the target of another one.
+        let left = old.saved_paths.iter().filter(|saved| !stack.saved_paths.contains(saved));
+        self.changed.groups.extend(left.filter_map(|saved| Some(self.state.group_of_volume(&saved.volume)?.id)));
         // Waiting services may go on now. A plan lists the changed services, so a new wait marks none.
         let is_saved = old.open_save_point().is_some() && stack.open_save_point().is_none();
         let holds = |record: &StackRecord| record.operation.as_ref().is_some_and(|own| own.holds_tasks());
@@ -368,6 +388,7 @@ impl Draft {
                 self.forget_history(&name);
             }
             self.record_stopped_services(&name);
+            self.follow_host_paths(&name);
             let mut stack = self.own_stack(&name);
             self.derive_folders(&mut stack);
             let members = self.state.members(&name);
@@ -406,6 +427,7 @@ impl Draft {
             || !stack.port_sites.is_empty()
             || !stack.left_ports.is_empty()
             || !stack.admin_lists.is_empty()
+            || !stack.saved_paths.is_empty()
             || stack.removed.iter().any(|group| self.state.backup_target(&group.target).is_some())
             || !stack.copied_volumes.is_empty()
             || self.state.keeps_history(&stack.name)
@@ -431,6 +453,13 @@ impl Draft {
         if !stack.backup.is_empty() {
             // Without paths, nothing is refused.
             self.manage_folders(stack, &[]).unwrap_or_default();
+        }
+        for own in stack.mount_backups.clone().into_iter().filter(|own| !["", NO_BACKUP].contains(&own.target.as_str()))
+        {
+            if stack.folders.iter().any(|folder| folder.path == own.path && folder.state == FolderState::Plain) {
+                // `stack data` names the reason for a refusal.
+                self.manage_folders(stack, &[own.path]).unwrap_or_default();
+            }
         }
     }
 

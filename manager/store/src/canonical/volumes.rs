@@ -9,6 +9,7 @@ use rswarm_types::volume::{
     Replica, Restore, RestoreSource, Retention, SnapshotPart, SnapshotSource, StandbySettings, VolumeGroup,
     VolumePolicy, VolumeSettings,
 };
+use rswarm_types::volume::{FoundPath, HostData, MountBackup, PathKind, SavedPath};
 use rswarm_types::{GroupId, KeptId};
 
 use super::Canonical;
@@ -30,6 +31,7 @@ macro_rules! variants {
 wrappers!(GroupId, KeptId);
 
 unit_enums! {
+    PathKind { Folder = 0, File = 1, WithoutData = 2 }
     MarkRole { Owner = 0, Sealed = 1, Standby = 2 }
     Writers { One = 0, Many = 1 }
     DrainPolicy { Move = 0, Wait = 1, Leave = 2 }
@@ -76,16 +78,20 @@ records! {
     VolumeGroup {
         id, name, volumes, owner, owned_since, origin, is_marked, sent, extended, needs_lease, has_lease, phase, entry,
         since, progressed, replicas, holders, kept, size, progress, outcome, problem, backup, hook_error;
-        protected, former, pause
+        protected, former, pause, host_path
     }
+    HostData { path, found }
+    FoundPath { kind, size }
+    SavedPath { volume, source }
+    MountBackup { path, target }
     FormerGroups { names }
     MarkAnswer { node, mark }
     Mark { group, name, volumes, role, entry, sent, needs_lease; cluster;; in_place }
-    FolderInPlace { volume, path, is_file }
+    FolderInPlace { volume, path, is_file;; is_of_host }
     Move { to, began, limit, is_drain, is_drafted, has_images }
     Restore { to, began, source, is_filled, is_sealed, problem;; is_delivered, is_full; stack, places }
-    Place { folder, project, is_arriving, refusal }
-    SnapshotSource { target, repository, id, volumes, volume, paths; reader;; older }
+    Place { folder, project, is_arriving, refusal;; replaces; spared }
+    SnapshotSource { target, repository, id, volumes, volume, paths; reader; replaces; older }
     SnapshotPart { id, volumes }
     Replica { node, purpose, copy, problem }
     CopyId { owned_since, number }
@@ -103,9 +109,9 @@ records! {
     FailoverSettings { max_loss }
 
     BackupTarget { name, url, node, credentials, image, recovery_key, is_paused, cluster;; is_default, is_claimed, holds_alerts }
-    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage; shared_on; repeats, keeps_failing; restless, folders, pinned }
+    BackupStatus { running, last, last_success, scheduled_from, maintained, repositories, damage; shared_on; repeats, keeps_failing; restless, folders, pinned, unfinished }
     Damage { target, message }
-    BackupRun { entry, since, target, node, maintains, progress;; is_save_point, is_whole; round, items }
+    BackupRun { entry, since, target, node, maintains, progress;; is_save_point, is_whole, skips_disks; round, items, except }
     BackupResult { entry, wall, snapshot, size, error, has_repository, damage;; is_gone; changed, missing }
     BackupItem { volume, reading }
     FolderIdentity { volume, identity, has_files }

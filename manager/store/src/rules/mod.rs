@@ -299,7 +299,15 @@ impl Deployer<'_> {
         let object = format!("stack {}", change.name);
         let gets_default = before.stack(&change.name).is_none()
             && before.backup_target(&new.backup).is_some_and(|target| target.is_default);
-        if old.backup != new.backup && !gets_default
+        // A new stack has no backups that its deployer could end.
+        let chosen = |stack: &rswarm_types::stack::StackRecord| {
+            let counts = |target: &str| {
+                !target.is_empty() && (target != rswarm_types::stack::NO_BACKUP || !old.backup.is_empty())
+            };
+            Vec::from_iter(stack.mount_backups.iter().filter(|own| counts(&own.target)).cloned())
+        };
+        if chosen(&old) != chosen(&new)
+            || old.backup != new.backup && !gets_default
             || !old.backup.is_empty() && old.without_backup != new.without_backup
         {
             findings.refuse(&object, "the deploy changes its backups", "let an admin deploy that change");

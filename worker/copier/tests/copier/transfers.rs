@@ -61,7 +61,7 @@ fn a_single_file_is_the_only_entry_of_its_volume_and_returns_into_the_same_inode
 
     let before = (fs::read(&file).unwrap(), file.metadata().unwrap().ino());
     fs::write(&file, noise(2, 2 * MIB)).unwrap();
-    rswarm_copier::refill(&copied, &file, &folder.path().join("scratch")).unwrap();
+    rswarm_copier::refill(&copied, &file, &[], &folder.path().join("scratch")).unwrap();
     assert!((fs::read(&file).unwrap(), file.metadata().unwrap().ino()) == before);
 }
 
@@ -169,7 +169,8 @@ fn a_former_owner_becomes_a_standby_and_gets_only_the_differences() {
 fn volumes_join_and_leave_a_group() {
     let (folder, mut pair) = pair();
     pair.transfer(Kind::Still, "1");
-    let added = Volume { name: "added".to_owned(), folder: folder.path().join("added"), metadata: vec![1] };
+    let added =
+        Volume { name: "added".to_owned(), folder: folder.path().join("added"), metadata: vec![1], except: Vec::new() };
     create_folder(&added.folder).unwrap();
     fs::write(added.folder.join("file"), "text").unwrap();
     pair.order.volumes.push(added.clone());

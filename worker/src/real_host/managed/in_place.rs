@@ -1,9 +1,11 @@
 //! Reads a project's folders and data files for copies, restores and conversions.
 
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use rswarm_copier::{FILE_ENTRY, Volume};
+use rswarm_runtime::disks::resolve;
 use rswarm_runtime::volume::VolumeFolder;
 use rswarm_runtime::{HostPath, Shelf};
 use rswarm_types::GroupId;
@@ -12,6 +14,7 @@ use tokio::sync::watch;
 
 use super::folders::{Chosen, Content, Folders};
 use super::{Managed, RealHost};
+use crate::volumes::LeftOut;
 use crate::volumes::TransferError;
 
 /// Volumes as the copier needs them. The paths work while this value exists.
@@ -19,6 +22,8 @@ use crate::volumes::TransferError;
 pub struct Sources {
     pub volumes: Vec<Volume>,
     opened: Vec<HostPath>,
+    /// The mount points of the disks that the volumes leave out.
+    pub disks: Vec<String>,
 }
 
 impl Sources {
@@ -48,13 +53,36 @@ impl Sources {
             self.volumes.extend(super::transfer::volumes(std::iter::once(real))?);
             return Ok(None);
         };
-        self.add(folders, name, opened)?;
+        let except = folders.apart(&opened.path, &[])?.all();
+        self.add(folders, name, opened, except)?;
         Ok(folder.is_file.then(|| PathBuf::from(folder.path)))
     }
 
-    fn add(&mut self, folders: &Folders, name: &str, opened: HostPath) -> io::Result<()> {
+    /// Adds a folder in place. Only the copy for a backup leaves parts of it out.
+    fn add_in_place(&mut self, folders: &Folders, folder: &FolderInPlace, backup: Option<&LeftOut>) -> io::Result<()> {
+        let (opened, path) = (folders.open_source(folder)?, &folder.path);
+        let real = fs::canonicalize(&opened.path)?;
+        let Some(LeftOut { paths, has_disks }) = backup else {
+            if fs::canonicalize(&folders.0)?.starts_with(real) {
+                return Err(io::Error::other(format!(
+                    "{path} contains the node's volumes; mount the folders inside it"
+                )));
+            }
+            return self.add(folders, &folder.volume, opened, Vec::new());
+        };
+        if folder.is_of_host && paths.iter().any(|other| resolve(Path::new(other)) == real) {
+            let advice = "give its mount x-rswarm: {backup: none}";
+            return Err(io::Error::other(format!("{path} is the folder of a backup target; {advice}")));
+        }
+        let mut apart = folders.apart(&opened.path, paths)?;
+        apart.disks.retain(|_| *has_disks);
+        self.disks.extend(apart.disks.iter().map(|disk| Path::new(path).join(disk).display().to_string()));
+        self.add(folders, &folder.volume, opened, apart.all())
+    }
+
+    fn add(&mut self, folders: &Folders, name: &str, opened: HostPath, except: Vec<PathBuf>) -> io::Result<()> {
         let metadata = folders.volume(name).settings()?;
-        self.volumes.push(Volume { name: name.to_owned(), folder: opened.path.clone(), metadata });
+        self.volumes.push(Volume { name: name.to_owned(), folder: opened.path.clone(), metadata, except });
         self.opened.push(opened);
         Ok(())
     }
@@ -68,6 +96,11 @@ impl Managed {
 
     /// Opens the data of these volumes.
     pub(super) async fn sources(&self, names: &[String]) -> Result<Sources, String> {
+        self.sources_without(names, None).await
+    }
+
+    /// Like [`Self::sources`], without some parts of the folders in place.
+    pub(super) async fn sources_without(&self, names: &[String], left_out: Option<LeftOut>) -> Result<Sources, String> {
         let (mut real, mut in_place) = (Vec::new(), Vec::new());
         for name in names {
             if let Some(folder) = self.folder_of(name) {
@@ -78,11 +111,10 @@ impl Managed {
             }
         }
         let opening = self.work(move |folders| {
-            let mut sources = Sources { volumes: super::transfer::volumes(real.into_iter())?, opened: Vec::new() };
+            let mut sources = Sources { volumes: super::transfer::volumes(real.into_iter())?, ..Sources::default() };
             sources.narrow_to_single_files()?;
             for folder in in_place {
-                let opened = folders.open_source(&folder)?;
-                sources.add(folders, &folder.volume, opened)?;
+                sources.add_in_place(folders, &folder, left_out.as_ref())?;
             }
             Ok(sources)
         });
@@ -156,10 +188,12 @@ impl RealHost {
                 // What appears at a path that was empty is the user's, and stays.
                 let was_empty = |own: Chosen| own.place.is_arriving && own.present_bytes.is_none();
                 // A restore brings a deleted folder back.
-                if !folders.place(id, &folder.volume)?.is_some_and(was_empty)
+                let chosen = folders.place(id, &folder.volume)?;
+                if !chosen.clone().is_some_and(was_empty)
                     && let Some(opened) = folders.find(&folder)?
                 {
-                    sources.add(folders, &folder.volume, opened)?;
+                    let except = folders.apart(&opened.path, &chosen.unwrap_or_default().place.spared)?.all();
+                    sources.add(folders, &folder.volume, opened, except)?;
                 }
             }
             Ok(sources)

@@ -26,6 +26,7 @@ use rswarm_runtime::volume::Volumes;
 use rswarm_types::image_fetch::NextImage;
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::sort::CollectExt;
+use rswarm_types::volume::FoundPath;
 use rswarm_types::volume::{
     BackupResult, BackupSettings, CopyId, CopyLabel, KeptCopy, Mark, MarkRole, Progress, Restore, VolumeOrders,
 };
@@ -35,6 +36,7 @@ use tokio::sync::{mpsc, watch};
 use super::{RealHost, lock};
 use crate::backup::live::Live;
 use crate::host::Host;
+use crate::volumes::LeftOut;
 use crate::volumes::{Copied, Holding, Leftover, Offer, Source, Transfer, TransferError, VolumeHost};
 use folders::{Folders, Marked, label_of};
 use hooks::Hooks;
@@ -42,6 +44,7 @@ use room::Spare;
 use transfer::Incoming;
 
 pub(crate) use folders::copies_in;
+pub use folders::is_empty as is_empty_path;
 
 /// Maximum number of transfers that wait for an answer.
 const OFFERS_QUEUE: usize = 64;
@@ -57,6 +60,7 @@ pub struct Managed {
     /// The items that restic reads where they are, for each group's last copy with placeholders.
     live: Mutex<BTreeMap<GroupId, (CopyId, Live)>>,
     offers: (mpsc::Sender<Incoming>, tokio::sync::Mutex<mpsc::Receiver<Incoming>>),
+    freezing: tokio::sync::Mutex<()>,
 }
 
 /// The marks on the disk, and the groups whose containers may start.
@@ -157,7 +161,14 @@ impl Managed {
         let (sender, receiver) = mpsc::channel(OFFERS_QUEUE);
         let hooks = Hooks::new(runtime.clone(), folders.clone());
         let (exe, live, offers) = (runtime.program(), Mutex::default(), (sender, receiver.into()));
-        Ok(Self { folders, spare, exe, hooks, marks, live, offers })
+        Ok(Self { folders, spare, exe, hooks, marks, live, offers, freezing: tokio::sync::Mutex::default() })
+    }
+
+    /// Waits until no other group is freezing its writers, if the node has a host path. Such a path shares its writers
+    /// with other groups.
+    async fn turn_to_freeze(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        let has_path = lock(&self.marks.known).0.values().flat_map(|own| &own.mark.in_place).any(|own| own.is_of_host);
+        if has_path { Some(self.freezing.lock().await) } else { None }
     }
 
     fn set_live(&self, group: GroupId, copy: CopyId, live: Live) {
@@ -287,10 +298,20 @@ impl VolumeHost for RealHost {
 
     fn size<'a>(&'a self, volumes: &'a [String]) -> BoxFuture<'a, Result<Bytes, String>> {
         Box::pin(async move {
-            let sources = self.managed.sources(volumes).await?;
+            let sources = self.managed.sources_without(volumes, Some(LeftOut::default())).await?;
             let all: Vec<PathBuf> = sources.volumes.iter().map(|volume| volume.folder.clone()).collect();
             let sizes = move || all.iter().map(|data| rswarm_copier::usage(data)).sum();
             blocking(move || rswarm_copier::Result::map_err(sizes(), io::Error::other)).await.map(Bytes)
+        })
+    }
+
+    fn survey(&self, group: GroupId, path: String) -> BoxFuture<'_, Result<FoundPath, String>> {
+        Box::pin(async move {
+            let cannot = format!("cannot look at {path}");
+            self.managed
+                .work(move |all| all.survey(group, Path::new(&path)))
+                .await
+                .map_err(|why| format!("{cannot}: {why}"))
         })
     }
 

@@ -91,7 +91,7 @@ pub(super) fn choose_live(
             continue;
         }
         if let Some(item) = read_live(volume, item.reading, &mut room, &scratch).map_err(io::Error::other)? {
-            volume.folder = folders.placeholder(group);
+            (volume.folder, volume.except) = (folders.placeholder(group), Vec::new());
             // On btrfs, the group gets its snapshots only if this is a subvolume too.
             if !volume.folder.try_exists()? {
                 rswarm_copier::create_folder(&volume.folder).map_err(io::Error::other)?;
@@ -132,7 +132,7 @@ fn read_live(
         Reading::Checked | Reading::Rechecked | Reading::Tolerated if is_reliable => LARGE,
         _ => Size::UNLIMITED,
     };
-    let size = Size::of(&volume.folder, limit, scratch)?;
+    let size = Size::of(&volume.folder, &volume.except, limit, scratch)?;
     let check = match reading {
         Reading::Unchecked => Check::None,
         // Its copy has failed.
@@ -146,6 +146,7 @@ fn read_live(
     Ok(Some(LiveItem {
         volume: volume.name.clone(),
         folder: volume.folder.clone(),
+        except: volume.except.clone(),
         bytes: size.bytes,
         check,
         must_be_exact,
@@ -155,7 +156,7 @@ fn read_live(
 /// Lists the stamps of the items that need them. Blocks the thread.
 pub(super) fn list_stamps(mut items: Vec<LiveItem>, scratch: &Path) -> io::Result<Vec<LiveItem>> {
     for item in items.iter_mut().filter(|item| matches!(item.check, Check::Pending)) {
-        let stamps = Stamps::list(&item.folder, scratch).map_err(io::Error::other)?;
+        let stamps = Stamps::list(&item.folder, &item.except, scratch).map_err(io::Error::other)?;
         (item.bytes, item.check) = (stamps.size.bytes, Check::Stamps(Arc::new(stamps)));
     }
     Ok(items)

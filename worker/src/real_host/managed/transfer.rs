@@ -36,7 +36,11 @@ fn copier(exe: &Path) -> Command {
 /// Returns the volumes that exist, as the copier needs them.
 pub(super) fn volumes(folders: impl Iterator<Item = (String, VolumeFolder)>) -> io::Result<Vec<Volume>> {
     let existing = folders.filter(|(_, folder)| folder.data().is_dir());
-    existing.map(|(name, folder)| Ok(Volume { name, folder: folder.data(), metadata: folder.settings()? })).collect()
+    existing
+        .map(|(name, folder)| {
+            Ok(Volume { name, folder: folder.data(), metadata: folder.settings()?, except: Vec::new() })
+        })
+        .collect()
 }
 
 fn show(shown: &watch::Sender<Progress>, progress: &rswarm_copier::Progress) {
@@ -94,7 +98,9 @@ impl RealHost {
             None => Vec::new(),
         };
         transfer.label.is_unpaused |= transfer.volumes != names;
-        let sources = managed.sources(&transfer.volumes).await.map_err(TransferError::Failed)?;
+        let left_out = transfer.backup.as_ref().and_then(|backup| backup.left_out.clone());
+        let sources = managed.sources_without(&transfer.volumes, left_out).await.map_err(TransferError::Failed)?;
+        transfer.label.is_unpaused |= sources.volumes.iter().any(|volume| !volume.except.is_empty());
         blocking(move || runtime.check_mounted_folders(&names)).await.map_err(TransferError::Failed)?;
         let (group, mut volumes, backup) = (transfer.group, sources.volumes.clone(), transfer.backup.clone());
         let choosing = managed.work(move |all| {
@@ -138,7 +144,7 @@ impl RealHost {
         let is_move = matches!(transfer.kind, TransferKind::Draft | TransferKind::Still);
         let last_pass = Some(if is_move { sent.last_pass } else { pause });
         progress.send_modify(|shown| *shown = Progress { done: total, total, last_pass, ..*shown });
-        Ok(Copied { hook_error: writers.after_error, folders })
+        Ok(Copied { hook_error: writers.after_error, folders, disks: sources.disks })
     }
 
     /// Sends the complete folder of a restore to the restoring node.

@@ -33,6 +33,8 @@ pub(super) struct Writers<'a> {
     pub live: Vec<LiveItem>,
     /// The frozen containers, and the time at which they thaw by themselves.
     frozen: Option<(Frozen, Instant)>,
+    /// Keeps other groups from freezing a container that this draft is about to thaw.
+    barrier: Option<tokio::sync::MutexGuard<'a, ()>>,
     after: Option<Due>,
     has_drafted: bool,
     is_in_last_pass: bool,
@@ -57,6 +59,7 @@ impl<'a> Writers<'a> {
             began,
             live: Vec::new(),
             frozen: None,
+            barrier: None,
             after: None,
             has_drafted: false,
             is_in_last_pass: false,
@@ -85,10 +88,12 @@ impl Pause for Writers<'_> {
         let (runtime, volumes): (Runtime, _) = (self.host.runtime.clone(), self.transfer.volumes.clone());
         let (seat, deadline) = (self.transfer.seat.as_ref(), Instant::now() + at_most);
         let turn = if let Some(seat) = seat { seat.turn_to_freeze().await } else { None };
+        let alone = self.host.managed.turn_to_freeze().await;
         let frozen =
             self.host.managed.work(move |all| all.retry_with_room(|| runtime.freeze_writers(&volumes, at_most))).await;
         drop(turn);
         let frozen = frozen.map_err(|why| format!("cannot pause the containers: {why}"))?;
+        self.barrier = alone.filter(|_| !self.is_in_last_pass);
         if self.is_in_last_pass {
             let all_frozen = timeout_at(deadline, self.reach(RoundStep::Frozen)).await;
             all_frozen.map_err(|_| "the other volumes of the stack did not pause in time")?;
@@ -101,6 +106,7 @@ impl Pause for Writers<'_> {
 
     async fn thaw(&mut self) -> Result<(), String> {
         let Some((frozen, deadline)) = self.frozen.take() else { return Ok(()) };
+        let barrier = self.barrier.take();
         let is_whole = match self.transfer.seat.as_ref().filter(|seat| self.is_in_last_pass && seat.shares_writers()) {
             None => blocking(move || frozen.thaw()).await?,
             Some(seat) => {
@@ -110,7 +116,12 @@ impl Pause for Writers<'_> {
                 blocking(move || frozen.thaw()).await.map(|_| is_whole)?
             }
         };
-        if is_whole { Ok(()) } else { Err("a container continued or ended during the pause of the copy".to_owned()) }
+        // A draft only needs an instant at which no write was in progress.
+        if is_whole || barrier.is_some() {
+            Ok(())
+        } else {
+            Err("a container continued or ended during the pause of the copy".to_owned())
+        }
     }
 
     async fn after_drafts(&mut self) -> Result<bool, String> {

@@ -238,7 +238,10 @@ impl Keeper {
         let Some(orders) = self.remembered.as_ref().filter(|_| self.readings.1 > 0) else { return };
         let marked = orders.tasks.iter().filter(|task| task.starts_alone);
         let used: BTreeSet<String> = marked.flat_map(|task| task.spec.volume_names(task.service, task.slot)).collect();
-        for volume in orders.volumes.iter().filter(|own| own.group.volumes.iter().any(|name| used.contains(name))) {
+        // A host path never leaves its node, and standalone containers may write it too.
+        let is_due =
+            |group: &VolumeGroup| group.host_path.is_some() || group.volumes.iter().any(|name| used.contains(name));
+        for volume in orders.volumes.iter().filter(|own| is_due(&own.group)) {
             let (id, holding) = (volume.group.id, self.holdings.get(&volume.group.id));
             let is_open = self.unreadable.is_none()
                 && holding.is_some_and(|holding| plan::opens_alone(self.node, orders.cluster, volume, holding));
@@ -397,7 +400,8 @@ impl Keeper {
                 return Some((began, Work::Failed(why)));
             };
             let names = task.spec.volume_names(task.service, task.slot);
-            if has_folders && !names.iter().any(|name| record.volumes.contains(name)) {
+            let is_stopped = record.host_path.as_ref().is_some_and(|host| task.spec.reaches(&host.path));
+            if has_folders && !is_stopped && !names.iter().any(|name| record.volumes.contains(name)) {
                 let why =
                     format!("service {} can write the folder as a path of the host; stop it first", task.spec.name);
                 return Some((began, Work::Failed(why)));
@@ -686,7 +690,8 @@ impl Keeper {
                     (Job::BackupCopy { run, .. }, Some(Ok(Achieved::Copied(copied)))) => {
                         state.hook_error = copied.hook_error.clone().map(|why| (run, why));
                         let folders = Some(copied.folders.clone()).filter(|folders| !folders.is_empty());
-                        state.folders = folders.map(|folders| SeenFolders { run, folders });
+                        state.folders =
+                            folders.map(|folders| SeenFolders { run, folders, disks: copied.disks.clone() });
                     }
                     (_, Some(Err(error))) => tracing::debug!(group = %id, ?job, %error, "work on volumes failed"),
                     _ => {}

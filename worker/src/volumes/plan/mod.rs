@@ -88,6 +88,8 @@ pub(super) enum Job {
         run: EntryId,
     },
     Measure,
+    /// Takes the first look at a host path.
+    Survey,
     RemoveKept(KeptId),
     RemoveCopy,
     RemoveRestore,
@@ -299,7 +301,11 @@ fn lost(group: &VolumeGroup, doubt: &str) -> Plan {
 
 /// Returns the jobs of an owner whose tasks may run.
 fn sends(group: &VolumeGroup) -> Vec<Job> {
-    let mut jobs = vec![Job::Measure];
+    // A host path may be huge, and each backup measures it anyway.
+    let mut jobs = match group.host_path {
+        Some(_) => Vec::from_iter(group.awaits_survey().then_some(Job::Survey)),
+        None => vec![Job::Measure],
+    };
     if let Phase::Copying(moving) = &group.phase
         && !moving.is_drafted
     {

@@ -175,7 +175,7 @@ fn a_protected_copy_is_neither_overwritten_nor_deleted() {
 }
 
 fn folder(path: &str) -> Vec<FolderInPlace> {
-    vec![FolderInPlace { volume: "db".into(), path: path.into(), is_file: false }]
+    vec![FolderInPlace { volume: "db".into(), path: path.into(), is_file: false, is_of_host: false }]
 }
 
 fn with_folder(path: &str, holding: Holding) -> Holding {

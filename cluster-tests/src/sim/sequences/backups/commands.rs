@@ -146,7 +146,7 @@ impl Player {
             removed.into_iter().flat_map(|own| own.volumes).filter(|name| !volumes.contains(name)),
         ));
         let wanted = Vec::from_iter(volumes.into_iter().map(|name| (name, Restore::default())));
-        self.ask(restore::action(&wanted, None, None)).await
+        self.ask(restore::action(&wanted, None, None, &Default::default())).await
     }
 
     async fn roll_back(&self) -> Result<Option<u64>, Status> {
@@ -155,7 +155,7 @@ impl Player {
         let point = point.filter(|point| !point.backups.is_empty() && point.deploy > 0);
         let point = point.ok_or_else(|| Status::failed_precondition("the stack has no saved deploy"))?;
         let rollback = StackRollback { name: STACK.into(), to: point.deploy, with_data: true, ..Default::default() };
-        self.ask(restore::action(&restore::of_save_point(point, &[]), Some(&rollback), None)).await
+        self.ask(restore::action(&restore::of_save_point(point, &[]), Some(&rollback), None, &Default::default())).await
     }
 
     async fn ask(&self, action: Action) -> Result<Option<u64>, Status> {

@@ -45,21 +45,21 @@ pub fn pulls(
     all
 }
 
-/// Completes the specs, and returns the secrets that carry the project's files.
+/// Completes the specs. Returns the secrets that carry the project's files, and its paths with data.
 pub fn finish(
     context: &Context<'_>,
     compose: &Compose<'_>,
     services: &Node,
     specs: &mut [ServiceSpec],
     report: &mut Report<'_>,
-) -> Vec<NewPayload> {
+) -> (Vec<NewPayload>, Vec<crate::DataPath>) {
     let entry_of =
         |spec: &ServiceSpec| services.entries().iter().rfind(|entry| context.service_name(&entry.key) == spec.name);
     let entries: Vec<&Entry> = specs.iter().filter_map(entry_of).collect();
     check(context, &entries, specs, report);
     // Without errors, the services that others name exist, and form no cycle.
     if report.has_errors() {
-        return Vec::new();
+        return Default::default();
     }
     let mut done = BTreeSet::new();
     (0..specs.len()).for_each(|at| inherit(specs, at, &mut done));

@@ -11,6 +11,7 @@ use rswarm_types::spec::{
     ARCHIVE_ROOT, FileRef, Mount, MountKind, Original, ServiceSpec, VolumeOptions, folder_volume, path_name, short_hash,
 };
 
+use crate::DataPath;
 use crate::convert::{Context, volumes};
 use crate::report::Report;
 use crate::tree::{Entry, Node, Position};
@@ -21,8 +22,7 @@ use crate::{Compose, Found};
 struct Use {
     place: Position,
     found: Found,
-    is_writable: bool,
-    /// A service keeps data there.
+    /// A service can write the path, so it has data.
     is_data: bool,
     /// The command needs one of the services.
     is_needed: bool,
@@ -47,14 +47,14 @@ struct Paths<'a> {
     archives: BTreeMap<String, Vec<u8>>,
 }
 
-/// Replaces the mounts of the project's paths, and returns the secrets with their archives.
+/// Replaces the mounts of the project's paths, and returns the secrets with their archives, and the paths with data.
 pub fn resolve(
     context: &Context<'_>,
     compose: &Compose<'_>,
     entries: &[&Entry],
     specs: &mut [ServiceSpec],
     report: &mut Report<'_>,
-) -> Vec<NewPayload> {
+) -> (Vec<NewPayload>, Vec<DataPath>) {
     let mut paths =
         Paths { context, compose, root: context.file(".").full, uses: BTreeMap::new(), archives: BTreeMap::new() };
     for entry in entries {
@@ -76,11 +76,17 @@ pub fn resolve(
         });
     }
     let labels = context.labelled(BTreeMap::new());
-    for container in specs.iter_mut().map(|spec| &mut spec.task.container) {
+    let shown = sources.iter().filter_map(|(path, source)| Some((path.clone(), paths.data_path(path, source)?)));
+    let mut data_paths: BTreeMap<PathBuf, DataPath> = shown.collect();
+    for (service, container) in specs.iter_mut().map(|spec| (&spec.name, &mut spec.task.container)) {
         container.mounts.retain_mut(|mount| {
             let Some((path, source)) = paths.within(mount).and_then(|path| sources.get_key_value(&path)) else {
                 return true;
             };
+            data_paths
+                .get_mut(path)
+                .into_iter()
+                .for_each(|own| own.mounts.push((service.clone(), mount.target.clone())));
             let archive = |secret: &String| FileRef { is_archive: true, ..FileRef::new(PayloadKind::Secret, secret) };
             match source {
                 Source::Travels(secret) => container.files.push(FileRef {
@@ -88,7 +94,7 @@ pub fn resolve(
                     original: compose.home.mounts_originals.then(|| Original {
                         node: compose.home.node,
                         path: text(&paths.full(path)),
-                        is_writable: !mount.read_only,
+                        is_writable: false,
                     }),
                     ..archive(secret)
                 }),
@@ -113,7 +119,7 @@ pub fn resolve(
         spec: PayloadSpec { kind: PayloadKind::Secret, name, labels: labels.clone() },
         content: Content { bytes: bytes.into(), is_template: false },
     };
-    paths.archives.into_iter().map(secret).collect()
+    (paths.archives.into_iter().map(secret).collect(), data_paths.into_values().collect())
 }
 
 /// Returns a path without a slash at its end.
@@ -180,19 +186,34 @@ impl Paths<'_> {
             report
                 .error(item.place, format!("{key}: {source} does not exist; create it, or set bind.create_host_path"));
         }
-        let options = item.scalar().and_then(|text| text.splitn(3, ':').nth(2));
-        let says_rw =
-            options.map_or(item.get("read_only").is_some(), |options| options.split(',').any(|one| one == "rw"));
-        let used = self.uses.entry(path).or_insert(Use {
-            place: item.place,
-            found,
-            is_writable: false,
-            is_data: false,
-            is_needed,
-        });
+        let used = self.uses.entry(path).or_insert(Use { place: item.place, found, is_data: false, is_needed });
         used.is_needed |= is_needed;
-        used.is_writable |= !mount.read_only;
-        used.is_data |= !mount.read_only && (found != Found::File || says_rw);
+        used.is_data |= !mount.read_only;
+    }
+
+    /// Returns whether a service keeps data in a path, around it or inside it.
+    fn shows_data(&self, path: &Path) -> bool {
+        self.uses.iter().any(|(other, used)| used.is_data && (path.starts_with(other) || other.starts_with(path)))
+    }
+
+    fn data_path(&self, path: &Path, source: &Source) -> Option<DataPath> {
+        let home = &self.compose.home;
+        let is_own = match source {
+            Source::Travels(_) => return None,
+            Source::Folder(_) => home.is_here,
+            // A deploy on the home returns the data to its path, and warns later if it cannot.
+            Source::Volume { name, .. } => home.is_here && home.away.contains(name),
+        };
+        let (found, is_known) = (self.uses[path].found, self.known(path).is_some());
+        let (full, secret) = (self.full(path), self.secret("tracked", path));
+        Some(DataPath { path: text(path), full, found, secret, mounts: Vec::new(), is_own, is_known })
+    }
+
+    /// Returns the secret with the first content of a path's volume. A path that has travelled keeps its secret, because
+    /// the files that the cluster keeps lack that content.
+    fn seed(&self, path: &Path) -> String {
+        let (own, travelled, has) = (self.secret("seed", path), self.secret("path", path), &self.compose.home.secrets);
+        if !has.contains(&own) && has.contains(&travelled) { travelled } else { own }
     }
 
     fn file_volume(&self, path: &Path) -> String {
@@ -215,7 +236,7 @@ impl Paths<'_> {
         let of_folders = around().map(|(outer, rest)| (folder_volume(self.context.name, outer), outer, rest));
         let mut volumes = of_folders.chain([(self.file_volume(path), path, Path::new(ARCHIVE_ROOT))]);
         if let Some((name, outer, rest)) = volumes.find(|(name, ..)| home.volumes.contains(name)) {
-            let seed = Some(self.secret("seed", outer)).filter(|secret| home.secrets.contains(secret));
+            let seed = Some(self.seed(outer)).filter(|secret| home.secrets.contains(secret));
             return Some(Source::Volume { name, subpath: rest.to_owned(), seed });
         }
         around().find_map(|(outer, rest)| {
@@ -228,39 +249,21 @@ impl Paths<'_> {
         let (home, full, secret) = (&self.compose.home, self.full(path), self.secret("path", path));
         let node = &home.node_name;
         // The outermost mounted folder around this path in which a service keeps data that the path shows.
-        let shows_data =
-            self.uses.iter().any(|(other, used)| used.is_data && (path.starts_with(other) || other.starts_with(path)));
+        let shows_data = self.shows_data(path);
         let outer = self.uses.keys().find(|outer| shows_data && path.starts_with(outer)).cloned();
         let has_data = |old: &Path| {
             home.written
                 .iter()
                 .any(|written| Path::new(written).starts_with(old) || old.starts_with(written) && written != "/")
         };
-        let is_plain = |old: &Path| !shows_data && !used.is_writable && !has_data(old);
+        let is_plain = |old: &Path| !shows_data && !has_data(old);
         match self.known(path) {
             Some(Source::Folder(old)) if home.is_here && old == full && is_plain(&old) => {}
             Some(Source::Folder(old)) if is_plain(&old) && home.secrets.contains(&secret) => {}
-            Some(source) => {
-                match &source {
-                    // A deployer cannot tell whether it runs on the home.
-                    Source::Folder(old) if !home.is_here && *old == full => {
-                        warn(format!("stays {} on {node}", old.display()))
-                    }
-                    Source::Folder(old) if !home.is_here => {
-                        warn(format!("stays {} on {node}; this copy is not used", old.display()))
-                    }
-                    // A deploy on the home returns the data to its path, and warns later if it cannot.
-                    Source::Volume { name, .. } if home.is_here && home.away.contains(name) => {}
-                    Source::Volume { name, .. } if used.found != Found::Nothing => {
-                        warn(format!("is volume {name}; later changes here do not reach it"))
-                    }
-                    _ => {}
-                }
-                return Ok(source);
-            }
+            Some(source) => return Ok(source),
             None => {}
         }
-        if used.found == Found::Nothing && used.is_writable && home.secrets.contains(&secret) {
+        if used.found == Found::Nothing && used.is_data && home.secrets.contains(&secret) {
             // A commit that deletes a file must not replace it with an empty volume.
             if !home.is_here {
                 return Err(format!(
@@ -271,16 +274,9 @@ impl Paths<'_> {
             warn("has travelled with the stack, but no longer exists, so the service gets an empty folder".into());
         }
         if let Some(outer) = outer {
-            return self.new_data(path, &outer, warn);
+            return self.new_data(path, &outer);
         }
         match self.pack(&secret, path, &[]) {
-            Ok(()) if used.is_writable && home.mounts_originals && home.is_only_node => {}
-            Ok(()) if used.is_writable && home.mounts_originals => {
-                warn(format!("has no backups, and is read-only on other nodes than {node}; if it is data, add :rw"))
-            }
-            Ok(()) if used.is_writable => {
-                warn("travels with the stack, and is read-only; if the service writes it, add :rw".into())
-            }
             Ok(()) if used.found == Found::Nothing => {
                 warn("does not exist, so the service gets an empty folder".into())
             }
@@ -299,7 +295,7 @@ impl Paths<'_> {
     }
 
     /// Finds a place for data that no deploy has placed yet. `outer` is the mounted folder around it, or the path itself.
-    fn new_data(&mut self, path: &Path, outer: &Path, warn: &mut dyn FnMut(String)) -> Result<Source, String> {
+    fn new_data(&mut self, path: &Path, outer: &Path) -> Result<Source, String> {
         let (home, folder) = (&self.compose.home, folder_volume(self.context.name, outer));
         let is_elsewhere = |(inner, old): (&String, &String)| {
             Path::new(inner).starts_with(outer) && !(home.is_here && self.full(Path::new(inner)) == Path::new(old))
@@ -330,14 +326,13 @@ impl Paths<'_> {
         let missing: Vec<PathBuf> =
             inner().filter(|(_, found)| *found == Found::Nothing).map(|(rest, _)| rest.to_owned()).collect();
         let (name, subpath) = match self.uses[outer].found {
-            Found::File | Found::DataFile => (self.file_volume(outer), ARCHIVE_ROOT.into()),
+            Found::File => (self.file_volume(outer), ARCHIVE_ROOT.into()),
             _ => (folder, path.strip_prefix(outer).unwrap_or(path).to_owned()),
         };
-        let seed = self.secret("seed", outer);
+        let seed = self.seed(outer);
         self.pack(&seed, outer, &missing).map_err(|why| {
             format!("cannot fill a volume: {why}; copy the project to {}, and run this command there", home.node_name)
         })?;
-        warn(format!("becomes volume {name}, which starts with its content; later changes here do not reach it"));
         Ok(Source::Volume { name, subpath, seed: Some(seed) })
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::volume::{
     BackupResult, BackupRun, BackupStatus, BackupTarget, EntryId, Purpose, Replica, VolumeGroup, VolumeSettings,
@@ -12,6 +13,9 @@ use crate::apply::Draft;
 
 /// Time between two backups of the cluster that also check and prune their repository.
 const MAINTAIN_EVERY: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// Number of failed runs whose snapshots a group remembers.
+const UNFINISHED_MAX: usize = 100;
 
 impl Draft {
     pub(super) fn set_target(&mut self, target: &BackupTarget) -> Result<(), Refusal> {
@@ -63,7 +67,11 @@ impl Draft {
                 user.name,
             )));
         }
-        if let Some(user) = self.state.stacks().find(|stack| stack.backup == name) {
+        if let Some(user) = self
+            .state
+            .stacks()
+            .find(|stack| stack.backup == name || stack.mount_backups.iter().any(|own| own.target == name))
+        {
             return Err(Refusal::Conflict(format!(
                 "backup target \"{name}\" is in use by stack \"{0}\"\n       deploy it with --backup none, or: rswarm stack rm --forget {0}",
                 user.name,
@@ -153,6 +161,9 @@ impl Draft {
         if group.backup.running.is_some() {
             return Err(Refusal::Conflict(format!("a backup of volume \"{name}\" is already running")));
         }
+        if let Some(host) = group.host_path.as_ref().filter(|host| !host.has_data()) {
+            return Err(Refusal::Conflict(format!("its node has found no folder and no file at {}", host.path)));
+        }
         group.replicas.retain(|replica| replica.purpose != Purpose::Backup || replica.node == node);
         match group.replicas.iter_mut().find(|replica| replica.node == node) {
             Some(replica) if replica.purpose == Purpose::Standby => {}
@@ -165,7 +176,9 @@ impl Draft {
         self.start(&mut group.backup, &settings.target, node, maintains);
         if let Some(run) = group.backup.running.take().map(|run| BackupRun { is_whole, ..run }) {
             let items = self.items(group, node, &run.settings(&settings));
-            (group.backup.running, group.backup.repeats) = (Some(BackupRun { items, ..run }), false);
+            let (except, skips_disks) = self.parts_apart(group);
+            (group.backup.running, group.backup.repeats) =
+                (Some(BackupRun { items, except, skips_disks, ..run }), false);
         }
         Ok(())
     }
@@ -176,6 +189,17 @@ impl Draft {
         let has_failed = group.backup.last.as_ref().is_some_and(|last| last.snapshot.is_empty());
         if group.backup.running.is_some() && self.state.level() >= rswarm_types::level::ROUND_LEVEL {
             group.backup.keeps_failing = has_failed && result.snapshot.is_empty();
+        }
+        let run = group.backup.running.as_ref().filter(|_| self.state.level() >= SAFE_DEFAULTS_LEVEL);
+        if let Some(run) =
+            run.filter(|run| result.snapshot.is_empty() && (run.progress.pass > 0 || result.has_repository))
+        {
+            let unfinished = &mut group.backup.unfinished;
+            unfinished.push(run.entry);
+            unfinished.drain(..unfinished.len().saturating_sub(UNFINISHED_MAX));
+        }
+        if group.host_path.is_some() && !result.snapshot.is_empty() {
+            group.size = result.size;
         }
         self.end(&mut group.backup, result);
     }

@@ -3,6 +3,7 @@
 //! Reconcilers change the state in place, so every function checks everything before its first write.
 
 mod backup;
+mod host_paths;
 mod operation;
 mod report;
 mod round;
@@ -41,7 +42,9 @@ impl Draft {
 
     /// Refuses the removal of a node that has the data of a managed volume.
     pub(super) fn check_owner_removal(&self, node: NodeId, name: &str) -> Result<(), Refusal> {
-        let is_wanted = |group: &VolumeGroup| !matches!(group.phase, Phase::Releasing { .. });
+        // A host path cannot be handed over. It keeps its node only through the tasks that need it.
+        let is_wanted =
+            |group: &VolumeGroup| !matches!(group.phase, Phase::Releasing { .. }) && group.host_path.is_none();
         match self.state.volume_groups().find(|group| group.owner == Some(node) && is_wanted(group)) {
             Some(group) if Invariant::SurvivesRemovals.is_on() => Err(Refusal::Conflict(format!(
                 "node {name} has the data of volume \"{0}\": it can't be removed\n       \

@@ -47,7 +47,9 @@ impl Draft {
             if (is_new || report.seen == group.entry) && self.has_nothing_left(&group, report) {
                 group.holders.retain(|holder| *holder != node);
             }
+            let seen = report.folders.as_ref().filter(|seen| group.owner == Some(node) && !seen.disks.is_empty());
             self.put_group(group);
+            seen.into_iter().for_each(|seen| self.save_disks(report.group, seen));
         }
     }
 
@@ -145,6 +147,10 @@ impl Draft {
         } else if has_mark && !is_exempt {
             group.has_lease = group.needs_lease && report.has_lease;
             group.size = report.size.unwrap_or(group.size);
+            if let Some((host, found)) = group.host_path.as_mut().filter(|host| host.found.is_none()).zip(report.found)
+            {
+                (host.found, group.size) = (Some(found), found.size);
+            }
             group.pause = report.pause.filter(|_| self.state.level() >= DATA_LEVEL).or(group.pause);
             for replica in &mut group.replicas {
                 let failure = report.failed_sends.iter().find(|(to, _)| *to == replica.node);

@@ -2,6 +2,8 @@
 
 use rswarm_types::command::StackChange;
 use rswarm_types::level::ROUND_LEVEL;
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
+use rswarm_types::limits::SAVED_PATHS_MAX;
 use rswarm_types::stack::StackRecord;
 use rswarm_types::volume::{
     BackupItem, BackupResult, BackupSettings, Consistency, Phase, Reading, Round, SeenFolders, VolumeGroup, item_of,
@@ -57,6 +59,20 @@ impl Draft {
         };
         let all = group.volumes.iter().map(|volume| BackupItem { volume: volume.clone(), reading: reading(volume) });
         all.filter(|item| item.reading != Reading::Copied).collect()
+    }
+
+    /// Returns the paths that a backup leaves out of a group's folders, and whether stacks save the disks inside.
+    pub(super) fn parts_apart(&self, group: &VolumeGroup) -> (Vec<String>, bool) {
+        let Some(owner) = group.owner.filter(|_| self.state.level() >= SAFE_DEFAULTS_LEVEL) else {
+            return (Vec::new(), false);
+        };
+        let folders = self.state.folders_in_place(group);
+        let except = folders.iter().flat_map(|folder| self.state.paths_apart(group, folder, owner)).collect();
+        let of_hosts = self.state.items_of(group).into_iter().map(|item| (item.stack, item.target()));
+        let of_projects = self.state.folders_of(group).into_iter();
+        let mut savers =
+            of_hosts.chain(of_projects.map(|(stack, own)| (stack, stack.target_for(&own.source, &own.path))));
+        (except, savers.any(|(stack, target)| target.is_some() && stack.saved_paths.len() < SAVED_PATHS_MAX))
     }
 
     fn has_database(&self, volume: &String) -> bool {

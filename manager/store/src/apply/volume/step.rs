@@ -25,6 +25,7 @@ impl Draft {
         }
         let (entry, at) = (self.entry(), self.at);
         let is_owned = group.owner.is_some();
+        self.check_stays(&group, step)?;
         let (converted, before) = (self.converted_by(&group, step), group.phase.clone());
         match (step, group.phase.clone()) {
             (Step::Extend { volumes }, Phase::Ready) => self.extend(&mut group, volumes)?,
@@ -115,6 +116,21 @@ impl Draft {
             }
             _ => {}
         }
+    }
+
+    /// Refuses a step that would take a host path to another node, or give its group another volume.
+    fn check_stays(&self, group: &VolumeGroup, step: &Step) -> Result<(), Refusal> {
+        let host = match step {
+            Step::Begin { .. }
+            | Step::Promote { .. }
+            | Step::BeginRestore { source: RestoreSource::Folder { .. }, .. } => group.host_path.as_ref(),
+            Step::Extend { volumes } => {
+                let mut others = volumes.iter().filter_map(|name| self.state.group_of_volume(name));
+                group.host_path.as_ref().or_else(|| others.find_map(|other| other.host_path.as_ref()))
+            }
+            _ => None,
+        };
+        host.map_or(Ok(()), |host| Err(stays_in_place(&host.path)))
     }
 
     /// Returns the folders in place that are real volumes after a step.
@@ -317,6 +333,11 @@ impl Draft {
             // Otherwise, tasks could start with the doubtful data during the restore, or after it has failed.
             (group.owner, group.is_marked, group.has_lease) = (None, false, false);
             group.problem.clear();
+        }
+        if let Some(host) = &group.host_path
+            && (group.owner.is_some_and(|owner| owner != to) || !host.has_data())
+        {
+            return Err(stays_in_place(&host.path));
         }
         group.progress = Progress::default();
         group.holders.push(to);
@@ -578,4 +599,8 @@ impl Draft {
             group.name,
         ))
     }
+}
+
+fn stays_in_place(path: &str) -> Refusal {
+    Refusal::Conflict(format!("{path} is a path of its host, so it stays where it is"))
 }

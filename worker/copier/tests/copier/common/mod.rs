@@ -86,7 +86,12 @@ impl Pair {
     pub fn new(source: &Path, target: &Path) -> Pair {
         let (data, copy_folder) = (source.join("data"), target.join("copy"));
         create_folder(&data).unwrap();
-        let volumes = vec![Volume { name: "data".to_owned(), folder: data.clone(), metadata: b"{}".to_vec() }];
+        let volumes = vec![Volume {
+            name: "data".to_owned(),
+            folder: data.clone(),
+            metadata: b"{}".to_vec(),
+            except: Vec::new(),
+        }];
         let order =
             Order { volumes, state: source.join("state"), kind: PAUSED, limit_bytes_per_s: None, is_compressed: true };
         Pair { order, data, copy: Copy::new(&copy_folder), copy_folder }

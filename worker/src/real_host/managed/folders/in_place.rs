@@ -60,9 +60,7 @@ impl Folders {
         if !is_right {
             return Err(io::Error::other(format!("{path} is not a {kind}; put the {kind} back in its place")));
         }
-        if fs::canonicalize(&self.0)?.starts_with(fs::canonicalize(&opened.path)?) {
-            return Err(io::Error::other(format!("{path} contains the node's volumes; mount the folders inside it")));
-        }
+
         Ok(Some(opened))
     }
 
@@ -149,6 +147,7 @@ impl Folders {
             Some(own) if own.content == Content::Folder => {
                 return found(fs::remove_file(find()?.path.join(MOVED))).map(drop);
             }
+            Some(own) if folder.is_file && own.spares_itself() && self.find(folder)?.is_some() => return Ok(()),
             Some(own) => self.take_copy_of_volume(group, own)?,
             None if !self.restored_data(group, &folder.volume).try_exists()? => return Ok(()),
             None => {}
@@ -161,20 +160,28 @@ impl Folders {
             self.create(folder, self.is_arriving(group, folder)?)?;
         }
         let target = find()?;
+        let except = self.apart(&target.path, chosen.map_or(&[], |own| &own.place.spared))?.all();
         if !is_cleared {
+            let is_free = || match except.is_empty() {
+                true => is_empty(&target.path),
+                false => rswarm_copier::has_entries(&target.path, &except).map(|has| !has).map_err(io::Error::other),
+            };
             if let Some(chosen) = chosen.filter(|own| own.renames) {
                 self.keep_entries(group, chosen, &target.path, kept)?;
-            } else if !is_kept && !is_empty(&target.path)? {
+            } else if !is_kept && !is_free()? {
                 return Err(io::Error::other(
                     "it has appeared during the restore, and no copy has its content; rename it",
                 ));
             } else if !folder.is_file {
-                rswarm_copier::clear(&target.path).map_err(io::Error::other)?;
+                rswarm_copier::clear(&target.path, &except).map_err(io::Error::other)?;
+            }
+            if !except.is_empty() {
+                rswarm_copier::spare(&source, &except).map_err(io::Error::other)?;
             }
             // From now on, the folder may have the only instance of restored files.
             make_folder(&work)?;
         }
-        rswarm_copier::refill(&source, &target.path, &work).map_err(io::Error::other)?;
+        rswarm_copier::refill(&source, &target.path, &except, &work).map_err(io::Error::other)?;
         if folder.is_file {
             self.shelf(folder).restore(&self.data_for(group, &folder.volume)?)?;
         }
@@ -278,6 +285,7 @@ impl Folders {
     /// Writes a hint into a folder that has none yet.
     fn leave_hint(&self, folder: &FolderInPlace, text: &str) {
         if !folder.is_file
+            && !folder.is_of_host
             && let Err(error) = self.write_hint(folder, text)
         {
             tracing::warn!(path = folder.path, %error, "cannot mark a project's folder as unused");
@@ -307,6 +315,9 @@ pub fn advice_for_missing(volume: &str) -> String {
 }
 
 /// Returns whether a file or folder has no content. The root of a new file system has an empty `lost+found`.
+///
+/// # Errors
+/// If the path is missing or unreadable.
 pub fn is_empty(path: &Path) -> io::Result<bool> {
     let about = fs::metadata(path)?;
     if !about.is_dir() {

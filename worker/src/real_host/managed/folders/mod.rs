@@ -20,6 +20,7 @@
 //!
 //! `_groups` is among the volumes, so that folders move with a rename. No volume can have that name.
 
+mod apart;
 mod in_place;
 mod places;
 
@@ -379,7 +380,7 @@ impl Folders {
             }
             if aside.0.exists() {
                 let (folder, metadata) = (aside.data(), aside.settings()?);
-                volumes.push(rswarm_copier::Volume { name: name.clone(), folder, metadata });
+                volumes.push(rswarm_copier::Volume { name: name.clone(), folder, metadata, except: Vec::new() });
             }
         }
         if self.copy(mark.group).label().map_err(io::Error::other)?.is_none() {
@@ -421,7 +422,12 @@ impl Folders {
         let (root, mut volumes) = (self.restore(group), Vec::new());
         for name in names(&root.join("volumes"))? {
             let metadata = found(fs::read(root.join("metadata").join(&name)))?.unwrap_or_default();
-            volumes.push(rswarm_copier::Volume { folder: self.restored_data(group, &name), name, metadata });
+            volumes.push(rswarm_copier::Volume {
+                folder: self.restored_data(group, &name),
+                name,
+                metadata,
+                except: Vec::new(),
+            });
         }
         Ok(volumes)
     }

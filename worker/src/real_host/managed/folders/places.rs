@@ -17,10 +17,12 @@ use std::sync::{Mutex, PoisonError};
 use prost::Message as _;
 use rswarm_api::{Wire as _, pb};
 use rswarm_copier::{Copy, Size, remove_folder};
+use rswarm_runtime::disks::resolve;
 use rswarm_runtime::volume::VolumeFolder;
 use rswarm_types::volume::{FolderInPlace, KeptCopy, Place};
 use rswarm_types::{Bytes, GroupId};
 
+use super::apart::WORK_FOLDER;
 use super::in_place::{PLACES, is_empty};
 use super::{ABOUT, Folders, decoded, found, make_folder, names, read, rename, sync, volumes_in, write, write_for};
 use crate::real_host::outdated::{MOVED, has_left_this_host};
@@ -69,25 +71,9 @@ impl Chosen {
         self.outside.as_ref().filter(|_| self.content == Content::Volume).map(|root| root.join("copy"))
     }
 
-    /// Returns the entries of the folder at `target` that are not a part of its content.
-    fn foreign_entries(&self, target: &Path) -> Vec<PathBuf> {
-        // Only `fsck` needs the first one, and only here. A crash can leave the second one behind.
-        let empty = ["lost+found", TRIAL].map(PathBuf::from).into_iter();
-        let empty = empty.filter(|name| is_empty(&target.join(name)).unwrap_or(false));
-        empty.chain(self.outside.iter().filter_map(|root| root.file_name()).map(PathBuf::from)).collect()
-    }
-
-    fn has_content(&self, target: &Path) -> io::Result<bool> {
-        if self.place.folder.is_file {
-            return Ok(!is_empty(target)?);
-        }
-        let foreign = self.foreign_entries(target);
-        for entry in fs::read_dir(target)? {
-            if !foreign.contains(&entry?.file_name().into()) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    /// Returns whether the path is a single file that no restore replaces.
+    pub(super) fn spares_itself(&self) -> bool {
+        self.place.spared.iter().any(|path| resolve(Path::new(path)) == resolve(Path::new(&self.place.folder.path)))
     }
 }
 
@@ -140,6 +126,22 @@ impl Folders {
         write_for(&chosen.place.folder.volume, &self.restore(group).join(PLACES), &stored.encode_to_vec())
     }
 
+    /// Returns the paths in the folder at `target` that are not a part of its content.
+    fn foreign_entries(&self, chosen: &Chosen, target: &Path) -> io::Result<Vec<PathBuf>> {
+        // Only `fsck` needs the first one, and only here. A crash can leave the second one behind.
+        let empty = ["lost+found", TRIAL].map(PathBuf::from).into_iter();
+        let empty = empty.filter(|name| is_empty(&target.join(name)).unwrap_or(false));
+        let own = chosen.outside.iter().filter_map(|root| root.file_name()).map(PathBuf::from);
+        Ok(empty.chain(own).chain(self.apart(target, &chosen.place.spared)?.all()).collect())
+    }
+
+    fn has_content(&self, chosen: &Chosen, target: &Path) -> io::Result<bool> {
+        if chosen.place.folder.is_file {
+            return Ok(!is_empty(target)?);
+        }
+        rswarm_copier::has_entries(target, &self.foreign_entries(chosen, target)?).map_err(io::Error::other)
+    }
+
     /// Returns whether a work folder is inside a folder that containers mount. Root in a container could change it.
     pub(super) fn is_filling_inside(&self, group: GroupId) -> bool {
         self.places(group).is_ok_and(|all| all.iter().any(|own| own.is_inside && !own.place.is_arriving))
@@ -150,7 +152,8 @@ impl Folders {
         if chosen.place.is_arriving
             && let Err(why) = self.check_arrival(&chosen)
         {
-            if chosen.content == Content::Folder {
+            // A host path never becomes a volume.
+            if chosen.content == Content::Folder || chosen.place.folder.is_of_host {
                 return Err(why);
             }
             chosen.place.refusal = why.to_string();
@@ -161,6 +164,9 @@ impl Folders {
         // A copy would lack the files that arrive in the folder until the switch.
         if !now.is_owner && !chosen.renames && chosen.present_bytes.is_some() {
             chosen.place.refusal = format!("this restore cannot keep the files in {}", chosen.place.folder.path);
+            if chosen.place.folder.is_of_host {
+                return Err(io::Error::other(format!("{}; move them away first", chosen.place.refusal)));
+            }
         }
         self.store_place(group, &chosen)
     }
@@ -189,18 +195,20 @@ impl Folders {
             Some(opened) if chosen.content != Content::Folder && has_left_this_host(&opened.path, &folder.volume) => {
                 false
             }
-            Some(opened) => chosen.has_content(&opened.path)?,
+            Some(opened) => self.has_content(chosen, &opened.path)?,
             None if Path::new(path).is_symlink() => {
                 return refuse(format!("the target of the link {path} does not exist"));
             }
-            None if !Path::new(project).is_dir() => {
+            None if !folder.is_of_host && !Path::new(project).is_dir() => {
                 return refuse(format!("the project's folder {project} does not exist"));
             }
             None => false,
         };
         match (has_content, chosen.content) {
             (false, Content::Folder) => refuse(format!("{path} is missing or empty")),
-            (true, Content::Restored | Content::Volume) => refuse(format!("{path} has other content")),
+            (true, Content::Restored | Content::Volume) if !chosen.place.replaces => {
+                refuse(format!("{path} has other content"))
+            }
             _ => Ok(()),
         }
     }
@@ -209,10 +217,11 @@ impl Folders {
         let (folder, inside) = (chosen.place.folder.clone(), self.restore(group));
         let present = self.find(&folder)?;
         if let Some(opened) = &present
-            && chosen.has_content(&opened.path)?
+            && self.has_content(chosen, &opened.path)?
         {
-            // This also finds a mount point inside, which must not travel into the kept copy.
-            let size = (!folder.is_file).then(|| Size::of(&opened.path, Size::UNLIMITED, &inside));
+            // This also finds a subvolume inside, which must not travel into the kept copy.
+            let except = self.apart(&opened.path, &chosen.place.spared)?.all();
+            let size = (!folder.is_file).then(|| Size::of(&opened.path, &except, Size::UNLIMITED, &inside));
             chosen.present_bytes = Some(size.transpose().map_err(io::Error::other)?.unwrap_or_default().bytes);
         }
         if folder.is_file {
@@ -233,7 +242,7 @@ impl Folders {
         for parent in beside.into_iter().chain(within) {
             let is_ours =
                 self.1.open(parent)?.path == parent && fs::metadata(parent)?.dev() == fs::metadata(&real)?.dev();
-            let root = parent.join(format!(".rswarm-{}", chosen.kept.id));
+            let root = parent.join(format!("{WORK_FOLDER}{}", chosen.kept.id));
             // The record comes first, so that no crash leaves a folder that nothing removes.
             (chosen.outside, chosen.is_inside) = (Some(root.clone()), Some(parent) == within);
             self.store_place(group, chosen)?;
@@ -279,7 +288,7 @@ impl Folders {
         kept: &KeptCopy,
     ) -> io::Result<()> {
         let name = &chosen.place.folder.volume;
-        if chosen.place.is_arriving && chosen.present_bytes.is_none() && chosen.has_content(target)? {
+        if chosen.place.is_arriving && chosen.present_bytes.is_none() && self.has_content(chosen, target)? {
             return Err(io::Error::other("it has got other content during the restore; move that away"));
         }
         found(fs::remove_file(target.join(MOVED)))?;
@@ -288,18 +297,21 @@ impl Folders {
             None => VolumeFolder(self.kept(group, kept.id).join(name)).data(),
         };
         // After a crash, the kept copy may have all entries, but lack the folder's owner.
-        if !chosen.has_content(target)? && !into.try_exists()? {
+        if !self.has_content(chosen, target)? && !into.try_exists()? {
             return Ok(());
         }
         let copy = self.list_as_kept(group, name, || chosen.present_bytes.unwrap_or(0), kept)?;
         if let Some(root) = &chosen.outside {
-            let at =
-                |path: &Path| FolderInPlace { volume: name.clone(), path: path.display().to_string(), is_file: false };
+            let at = |path: &Path| FolderInPlace {
+                volume: name.clone(),
+                path: path.display().to_string(),
+                ..FolderInPlace::default()
+            };
             write_for(name, &copy.join(OUTSIDE), &at(root).to_pb().encode_to_vec())?;
             write_for(name, &copy.join(PLACES), &at(&into).to_pb().encode_to_vec())?;
         }
         make_folder(&into)?;
-        rswarm_copier::keep(target, &into, &chosen.foreign_entries(target)).map_err(io::Error::other)
+        rswarm_copier::keep(target, &into, &self.foreign_entries(chosen, target)?).map_err(io::Error::other)
     }
 
     /// Takes a path out of the kept copies that have left their data there. That data is in use, or has a new kept copy.

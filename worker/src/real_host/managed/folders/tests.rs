@@ -249,7 +249,8 @@ fn a_removal_deletes_files_only_in_the_part_that_needs_no_lock() {
 
 /// Returns a mark whose volume `va` is a folder in place.
 fn mark_with(path: &Path, role: MarkRole, index: u64) -> Mark {
-    let folder = FolderInPlace { volume: "va".into(), path: path.display().to_string(), is_file: false };
+    let folder =
+        FolderInPlace { volume: "va".into(), path: path.display().to_string(), is_file: false, is_of_host: false };
     Mark { in_place: vec![folder], ..mark(role, index) }
 }
 
@@ -257,7 +258,7 @@ fn mark_with(path: &Path, role: MarkRole, index: u64) -> Mark {
 fn save(folders: &Folders, content: &str) {
     let folder = folders.0.join("draft");
     fill(&folder, content);
-    let volume = rswarm_copier::Volume { name: "va".into(), folder, metadata: Vec::new() };
+    let volume = rswarm_copier::Volume { name: "va".into(), folder, metadata: Vec::new(), except: Vec::new() };
     Copy::from_folders(folders.saved(GROUP), &[volume], &[]).unwrap();
 }
 

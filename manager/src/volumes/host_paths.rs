@@ -1,0 +1,68 @@
+//! Decides which host paths a restore replaces, and on which node. Pure.
+
+use std::path::Path;
+
+use rswarm_store::{HostItem, State};
+use rswarm_types::NodeId;
+use rswarm_types::limits::LARGE_HOST_PATH_BYTES;
+use rswarm_types::service_data::accepted_paths;
+use rswarm_types::shell::word;
+use rswarm_types::spec::Mount;
+use rswarm_types::units::Bytes;
+use rswarm_types::volume::VolumeGroup;
+
+use super::{snapshots, target};
+
+/// Returns why a large host path has no backups, and what the user can do about that.
+pub(crate) fn needed_setting() -> (String, &'static str) {
+    (
+        format!("it has more than {}", Bytes(LARGE_HOST_PATH_BYTES)),
+        "give its mounts x-rswarm: {backup: TARGET} or {backup: none}",
+    )
+}
+
+/// Returns the node whose path a restore fills. `home` replaces the lost home of the path's stack.
+pub(crate) fn destination(state: &State, group: &VolumeGroup, home: Option<NodeId>) -> Option<NodeId> {
+    let is_there = |node: &NodeId| state.node(*node).is_some_and(|node| !node.is_lost());
+    let items = state.items_of(group);
+    let homes = items.iter().filter_map(|item| state.host_of(item.stack.home?));
+    // The tasks need their other data on the same node.
+    let others = items.iter().flat_map(|item| state.groups_of_stack(&item.stack.name));
+    let others = others.filter_map(|other| other.target().or(other.owner));
+    let mut wanted = home.into_iter().chain(homes).chain(others);
+    let fits = |node: &NodeId| is_there(node) && target::fits(state, &group.volumes, *node).is_ok();
+    let owner = group.owner.filter(|owner| snapshots::has_data(group) || is_there(owner));
+    owner.or(home).or_else(|| wanted.find(fits)).or_else(|| target::choose(state, &group.volumes, None).ok())
+}
+
+/// Returns whether the user wants a path's content replaced; `None` = there is no answer. The answer for a disk comes
+/// before that for the mount around it.
+pub(crate) fn answer(state: &State, item: &HostItem<'_>, accepted: &[String], kept: &[String]) -> Option<bool> {
+    let has = |values: &[String]| values.iter().any(|value| Path::new(value) == Path::new(&item.host.path));
+    let answers = [(has(kept), false), (has(accepted), true)].into_iter();
+    let of_mount = [(names_mount(state, item, kept), false), (names_mount(state, item, accepted), true)];
+    answers.chain(of_mount).find(|(is_given, _)| *is_given).map(|(_, replaces)| replaces)
+}
+
+/// Returns whether a value is the source of the mount through which a stack writes a path, or that mount's target.
+fn names_mount(state: &State, item: &HostItem<'_>, values: &[String]) -> bool {
+    let source = &item.saved.source;
+    let is_it = |mount: &Mount| mount.host_path() == Some(source) || mount.bind.project_path == *source;
+    values.iter().any(|value| Path::new(value) == Path::new(item.stack.host_path(source)))
+        || state.members(&item.stack.name).iter().any(|service| {
+            accepted_paths(values, &service.spec).into_iter().filter_map(|path| service.spec.mount_at(path)).any(is_it)
+        })
+}
+
+/// Returns the error for paths with content, about which the user has said nothing.
+pub(crate) fn unanswered(paths: &[String]) -> String {
+    let flags = |name: &str| Vec::from_iter(paths.iter().map(|path| format!("{name} {}", word(path)))).join(" ");
+    let (has, it) = if paths.len() == 1 { ("has", "it") } else { ("have", "them") };
+    format!(
+        "{} {has} content that other programs may use, so nothing was restored\n       \
+         to replace {it} with the backup, add: {}\n       to leave {it} out, add: {}",
+        paths.join(", "),
+        flags("--accept-data"),
+        flags("--keep-data"),
+    )
+}
