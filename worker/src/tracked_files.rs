@@ -327,3 +327,100 @@ fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 fn naming(name: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), if name.is_empty() { error.to_string() } else { format!("{name}: {error}") })
 }
+
+#[cfg(test)]
+mod tests {
+    use flate2::write::GzEncoder;
+
+    use super::*;
+
+    type Files<'a> = &'a [(&'a str, &'a str)];
+
+    const WRITE: Step = Step::Deploy { overwrites: false };
+
+    struct Node(tempfile::TempDir);
+
+    impl Node {
+        fn with(files: Files<'_>) -> Self {
+            let node = Self(tempfile::tempdir().unwrap());
+            for (name, text) in files {
+                fs::create_dir_all(node.at(name).parent().unwrap()).unwrap();
+                fs::write(node.at(name), text).unwrap();
+            }
+            node
+        }
+
+        fn at(&self, name: &str) -> PathBuf {
+            VolumeFolder(self.0.path().join("conf")).data().join(name)
+        }
+
+        fn text(&self, name: &str) -> Option<String> {
+            fs::read_to_string(self.at(name)).ok()
+        }
+
+        fn deliver(&self, (old, new): (Files<'_>, Files<'_>), version: u64, step: Step) -> io::Result<Vec<String>> {
+            let sums = |files: Files<'_>| -> BTreeMap<String, String> {
+                files
+                    .iter()
+                    .map(|(name, text)| ((*name).into(), checksum(Kind::Plain, text.as_bytes()).unwrap()))
+                    .collect()
+            };
+            let mut previous: BTreeMap<_, _> = sums(new).into_keys().map(|name| (name, String::new())).collect();
+            previous.extend(sums(old));
+            let contents = new.iter().map(|(name, text)| ((*name).into(), text.as_bytes().to_vec().into())).collect();
+            let mut packer = GzEncoder::new(Vec::new(), Default::default());
+            packer.write_all(
+                &pb::TrackedFiles { files: sums(new), previous, is_baseline: false, contents }.encode_to_vec(),
+            )?;
+            let mount = rswarm_types::parse::parse_mount("type=volume,src=conf,dst=/conf").unwrap();
+            let places = Places { volumes: self.0.path(), host: &HostPaths(self.0.path().join("containers")) };
+            deliver(&places, &mount, &packer.finish()?, version, step)
+        }
+    }
+
+    #[test]
+    fn only_the_files_that_a_deploy_changes_are_written() {
+        let old = [("changed", "1"), ("edited", "1"), ("gone/a", "1"), ("gone but edited", "1"), ("shape", "1")];
+        let new = [("changed", "2"), ("edited", "1"), ("added/a", "2"), ("shape/a", "2")];
+        let node =
+            Node::with(&[&old[..], &[("edited", "own"), ("gone but edited", "own"), ("untracked", "own")]].concat());
+        assert_eq!(node.deliver((&old, &new), 1, Step::Check).unwrap(), [""; 0]);
+        assert_eq!(node.text("changed").unwrap(), "1");
+        assert_eq!(node.deliver((&old, &new), 1, WRITE).unwrap(), [""; 0]);
+        let texts = ["changed", "added/a", "shape/a", "edited", "gone but edited", "untracked"]
+            .map(|name| node.text(name).unwrap());
+        assert_eq!(texts, ["2", "2", "2", "own", "own", "own"]);
+        assert!(!node.at("gone").exists());
+    }
+
+    #[test]
+    fn a_file_that_both_sides_have_changed_is_replaced_only_on_request() {
+        let (node, change) =
+            (Node::with(&[("a", "own"), ("b", "own")]), (&[("a", "1")][..], &[("a", "2"), ("b", "2")][..]));
+        assert_eq!(node.deliver(change, 1, Step::Check).unwrap(), ["a", "b"]);
+        assert_eq!(node.deliver(change, 1, Step::Deploy { overwrites: true }).unwrap(), [""; 0]);
+        assert_eq!(node.text("a").unwrap(), "2");
+    }
+
+    #[test]
+    fn a_rollback_brings_files_back_and_a_restart_of_an_old_task_does_not() {
+        let (first, second) = (&[("a", "1")][..], &[("a", "2")][..]);
+        let node = Node::with(first);
+        node.deliver((first, second), 5, WRITE).unwrap();
+        node.deliver((first, first), 3, Step::Start).unwrap();
+        assert_eq!(node.text("a").unwrap(), "2");
+        node.deliver((first, first), 7, Step::Start).unwrap();
+        assert_eq!(node.text("a").unwrap(), "1");
+    }
+
+    #[test]
+    fn no_file_is_written_outside_the_folder() {
+        let (node, outside) = (Node::with(&[("a", "1")]), tempfile::tempdir().unwrap());
+        std::os::unix::fs::symlink(outside.path(), node.at("link")).unwrap();
+        let absolute = outside.path().join("a").display().to_string();
+        for name in ["link/a", "../a", &absolute] {
+            assert!(node.deliver((&[], &[(name, "2")]), 1, Step::Deploy { overwrites: true }).is_err(), "{name}");
+        }
+        assert!(fs::read_dir(outside.path()).unwrap().next().is_none() && !node.at("../a").exists());
+    }
+}

@@ -34,7 +34,7 @@ pub struct StackSource {
     pub tracked: Vec<TrackedPath>,
 }
 
-/// A folder or file that services write, so that later commits do not reach it.
+/// See [`StackSource::tracked`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrackedPath {
     /// The path in the project, such as `./html`.

@@ -220,7 +220,7 @@ fn deployers_gain_no_rights(cluster: &Cluster) {
         let output = up(keys);
         assert!(!output.is_success() && output.stderr.contains("stack allow"), "{keys}: {}", output.stderr);
     }
-    let said = up("volumes: ['./data:/data']").stderr;
-    assert!(said.contains("becomes volume team_folder.data"), "{said}");
+    up("volumes: ['./data:/data']");
+    assert!(cluster.run("service inspect team_app").contains("team_folder.data"));
     assert_eq!(cluster.run("exec team_app cat /data/rows"), "first");
 }

@@ -28,7 +28,7 @@ impl Ops {
         ops.on(server, "sed -i s,/usr/local/bin/noisy,/bin/sh, /etc/passwd; htpasswd -Bbc users ci sesame
              cp $(sed -n 's/^HostKey //p' /etc/ssh/sshd_config) ssh.key
              openssl req -x509 -newkey ed25519 -nodes -keyout key.pem -out cert.pem -subj /CN=git -addext subjectAltName=IP:$SERVER
-             for name in shop team mail; do git init -qb main --bare $name.git; git clone -q $name.git; done").unwrap();
+             for name in shop team mail site; do git init -qb main --bare $name.git; git clone -q $name.git; done").unwrap();
         let folder = ops.folder.to_str().unwrap();
         server.spawn("git", &["env", "-C", folder, "python3", "server.py"]).unwrap();
         server.spawn("registry", &["env", "-C", folder, "docker-registry", "serve", "registry.yml"]).unwrap();
@@ -93,6 +93,7 @@ fn the_cluster_keeps_stacks_and_follows_their_repositories_and_images() {
             a_compose_project_is_edited,
             a_push_over_https_is_deployed,
             a_commit_needs_consent_for_other_data,
+            a_commit_writes_its_files_into_a_writable_folder,
             a_deployer_follows_over_ssh,
             a_service_follows_its_tag,
         ] {
@@ -151,6 +152,31 @@ fn a_commit_needs_consent_for_other_data(ops: &Ops) {
     let set_up = "rswarm stack deploy -q --pull never --git https://$SERVER/mail.git#main --git-secret mail mail";
     ops.fails(set_up, "repeat stack deploy --git with --set UNSET=VALUE");
     ops.sh("rswarm stack rm mail");
+}
+
+fn a_commit_writes_its_files_into_a_writable_folder(ops: &Ops) {
+    let push = |script: &str| {
+        ops.sh(&format!("cd site; {script}"));
+        ops.push("site", "volumes: ['./conf:/conf']")
+    };
+    let read = "echo $(rswarm exec site_web sh -c 'cd /conf; ls; cat a')";
+    ops.sh("echo ci:sesame | cat - cert.pem | rswarm secret create site -");
+    push("mkdir conf; echo first | tee conf/a conf/old");
+    ops.sh("rswarm stack deploy -q --compose --pull never --git https://$SERVER/site.git#main --git-secret site site");
+    ops.sh("rswarm exec site_web touch /conf/own");
+    push("echo second | tee conf/a conf/new; rm conf/old");
+    ops.sh("rswarm stack sync -q site");
+    assert_eq!(ops.sh(read), "a new own second\n");
+
+    ops.sh("rswarm exec site_web sh -c 'echo mine > /conf/a'");
+    push("echo third > conf/a");
+    ops.fails("rswarm stack sync -q site", "also changed on the node: /conf/a");
+    assert_eq!(ops.sh(read), "a new own mine\n");
+    ops.sh("rswarm stack sync -q --accept-data /conf site");
+    assert_eq!(ops.sh(read), "a new own third\n");
+    ops.sh("rswarm stack rollback -q site");
+    assert_eq!(ops.sh(read), "a new own second\n");
+    ops.sh("rswarm stack rm site");
 }
 
 fn a_push_over_https_is_deployed(ops: &Ops) {

@@ -6,6 +6,7 @@
 mod backups;
 mod failovers;
 mod folders;
+mod host_paths;
 mod moves;
 mod postgres;
 mod servers;

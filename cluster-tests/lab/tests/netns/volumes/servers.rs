@@ -55,7 +55,7 @@ fn a_new_server_takes_over_the_backups_and_the_folders_of_an_old_one() {
     on(new, "rswarm volume update --confirm m2 wiki_folder.pages");
     assert_eq!(seen(), "later\nsaved\n");
     let said = on(new, "rm inbox/*; rswarm up; rswarm status || true");
-    assert!(["do not reach it", "not in use", "wrote the folder"].iter().all(|text| !said.contains(text)), "{said}");
+    assert!(["not in use", "wrote the folder"].iter().all(|text| !said.contains(text)), "{said}");
     assert_eq!(on(new, "cat inbox/a; echo new > inbox/a"), "saved\n");
     assert_eq!(seen(), "later\nnew\n");
 }

@@ -500,7 +500,7 @@ fn a_writable_file_that_travels_is_listed_once_without_a_backup_or_a_node() {
     let rows = stack_list::rows(&lab.state, &StackRecord { name: "shop".into(), origin, ..StackRecord::default() });
     let files = rows.iter().filter(|row| row.is_travelling_file);
     let files: Vec<_> =
-        files.map(|row| (row.name.as_str(), row.node.as_str(), row.no_backup.contains(":rw"))).collect();
+        files.map(|row| (row.name.as_str(), row.node.as_str(), row.no_backup.contains("next deploy"))).collect();
     assert_eq!(files, [("./settings.json", "", true)]);
 }
 
