@@ -9,7 +9,6 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use flate2::read::GzDecoder;
 use prost::Message as _;
@@ -29,6 +28,9 @@ const UNFINISHED: &str = ".rswarm-writing";
 /// Stands for the checksum of a folder, a device or a socket.
 const NO_FILE: &str = "-";
 
+/// Size above which a file counts as changed by a service.
+const COMPARED_BYTES_MAX: u64 = 1 << 30;
+
 /// The occasion of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -39,6 +41,8 @@ pub enum Step {
     },
     /// A task starts, perhaps after a rollback. What a service has changed stays.
     Start,
+    /// A task starts on a volume that has just got the content of the stack's first deploy.
+    FirstStart,
 }
 
 /// The folder of a node's volumes, and the access to its host's paths.
@@ -52,12 +56,18 @@ pub struct Places<'a> {
 /// # Errors
 /// If the secret is invalid, or the disk refuses.
 pub fn deliver(places: &Places<'_>, mount: &Mount, packed: &[u8], version: u64, step: Step) -> io::Result<Vec<String>> {
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let mut bytes = Vec::new();
     GzDecoder::new(packed).take(2 * PROJECT_PATH_BYTES_MAX).read_to_end(&mut bytes)?;
     let wanted = pb::TrackedFiles::decode(&bytes[..]).map_err(io::Error::other)?;
     let record = places.host.0.join(RECORDS).join(checksum(Kind::Plain, mount.data_name().as_bytes())?);
+    // The old version keeps its files until the new one starts, so that a deploy that fails before changes nothing.
+    let has_all = wanted.files.keys().all(|name| wanted.contents.contains_key(name));
+    if step == (Step::Deploy { overwrites: false }) && has_all && !wanted.is_baseline && !mount.read_only {
+        return Ok(Vec::new());
+    }
+    fs::create_dir_all(places.host.0.join(RECORDS))?;
+    let turn = File::create(record.with_extension("lock"))?;
+    turn.lock()?;
     let last = found(fs::read(&record))?.and_then(|bytes| pb::DeliveredFiles::decode(&bytes[..]).ok());
     let is_done =
         |last: &pb::DeliveredFiles| last.version > version || last.version == version && last.files == wanted.files;
@@ -71,10 +81,16 @@ pub fn deliver(places: &Places<'_>, mount: &Mount, packed: &[u8], version: u64, 
     previous.retain(|_, checksum| !checksum.is_empty());
     let base =
         last.filter(|_| step == Step::Start || !wanted.is_baseline).map_or_else(|| previous.clone(), |last| last.files);
+    let base = if step == Step::FirstStart { BTreeMap::new() } else { base };
     let delivery = Delivery { root, wanted: &wanted, known: [&base, &previous], step };
     // A file that has become a folder must go first.
     let gone = base.keys().filter(|name| !wanted.files.contains_key(*name));
     let changed = wanted.files.iter().filter(|(name, new)| base.get(*name) != Some(new)).map(|(name, _)| name);
+    // The secret of a large folder has only the changes of its own deploy, so a rollback leaves the folder as it is.
+    let lacking = changed.clone().filter(|name| !wanted.contents.contains_key(*name));
+    if step == Step::Start && lacking.clone().next().is_some() {
+        return Ok(lacking.cloned().collect());
+    }
     let (mut removed, mut conflicts) = (BTreeSet::new(), Vec::new());
     for name in gone {
         removed.extend(delivery.remove(name).map_err(|error| naming(name, &error))?.then_some(name.as_str()));
@@ -85,7 +101,6 @@ pub fn deliver(places: &Places<'_>, mount: &Mount, packed: &[u8], version: u64, 
     }
     if step != Step::Check {
         let delivered = pb::DeliveredFiles { files: wanted.files.clone(), version }.encode_to_vec();
-        fs::create_dir_all(places.host.0.join(RECORDS))?;
         rswarm_files::replace(&record, &record.with_extension("tmp"), &delivered, rswarm_files::PRIVATE)?;
     }
     Ok(conflicts)
@@ -122,14 +137,14 @@ impl Delivery<'_> {
         let makes_way = |other: &&str| Path::new(name).starts_with(other) || Path::new(other).starts_with(name);
         let present = match self.root.locate(name, false)? {
             Located::Entry(entry) => entry.checksum()?,
-            Located::Itself(file) => Some(checksum(Kind::Plain, File::open(file)?)?),
+            Located::Itself(file) => Some(checksum_of(File::open(file)?)?),
             Located::Blocked => Some(NO_FILE.to_owned()),
             Located::Missing => None,
         };
         let present =
             present.filter(|own| own != NO_FILE || self.step != Step::Check || !removed.iter().any(makes_way));
         let has_same_mode = self.known[0].get(name).is_none_or(|old| Kind::of(old) == Kind::of(new));
-        let overwrites = self.step == Step::Deploy { overwrites: true };
+        let overwrites = matches!(self.step, Step::Deploy { overwrites: true } | Step::FirstStart);
         match present {
             Some(present) if is_same_content(&present, new) && has_same_mode => return Ok(true),
             Some(present) if !overwrites && !is_same_content(&present, new) && !self.is_as_deployed(name, &present) => {
@@ -138,8 +153,7 @@ impl Delivery<'_> {
             _ => {}
         }
         let Some(content) = self.wanted.contents.get(name) else {
-            // The secret of a large folder has only the changes of its own deploy, so no rollback undoes them.
-            return if self.step == Step::Start {
+            return if self.step == Step::FirstStart {
                 Ok(false)
             } else {
                 Err(io::Error::other("the deploy lacks its content"))
@@ -158,6 +172,11 @@ impl Delivery<'_> {
         }
         Ok(true)
     }
+}
+
+/// Returns the checksum of a file that a service may have made endless.
+fn checksum_of(file: File) -> io::Result<String> {
+    checksum(Kind::Plain, file.take(COMPARED_BYTES_MAX))
 }
 
 /// Replaces the content of a single mounted file. Containers would not see a new one.
@@ -273,7 +292,7 @@ impl Entry {
     /// Returns `None` if the entry is missing.
     fn checksum(&self) -> io::Result<Option<String>> {
         let of_stat = |stat: Stat| match FileType::from_raw_mode(stat.st_mode) {
-            FileType::RegularFile => checksum(Kind::Plain, self.open(OFlags::RDONLY)?),
+            FileType::RegularFile => checksum_of(self.open(OFlags::RDONLY)?),
             FileType::Symlink => {
                 checksum(Kind::Link, rustix::fs::readlinkat(&self.folder, &self.name, Vec::new())?.as_bytes())
             }
@@ -336,8 +355,6 @@ mod tests {
 
     type Files<'a> = &'a [(&'a str, &'a str)];
 
-    const WRITE: Step = Step::Deploy { overwrites: false };
-
     struct Node(tempfile::TempDir);
 
     impl Node {
@@ -385,8 +402,9 @@ mod tests {
         let node =
             Node::with(&[&old[..], &[("edited", "own"), ("gone but edited", "own"), ("untracked", "own")]].concat());
         assert_eq!(node.deliver((&old, &new), 1, Step::Check).unwrap(), [""; 0]);
+        node.deliver((&old, &new), 1, Step::Deploy { overwrites: false }).unwrap();
         assert_eq!(node.text("changed").unwrap(), "1");
-        assert_eq!(node.deliver((&old, &new), 1, WRITE).unwrap(), [""; 0]);
+        assert_eq!(node.deliver((&old, &new), 1, Step::Start).unwrap(), [""; 0]);
         let texts = ["changed", "added/a", "shape/a", "edited", "gone but edited", "untracked"]
             .map(|name| node.text(name).unwrap());
         assert_eq!(texts, ["2", "2", "2", "own", "own", "own"]);
@@ -406,11 +424,18 @@ mod tests {
     fn a_rollback_brings_files_back_and_a_restart_of_an_old_task_does_not() {
         let (first, second) = (&[("a", "1")][..], &[("a", "2")][..]);
         let node = Node::with(first);
-        node.deliver((first, second), 5, WRITE).unwrap();
+        node.deliver((first, second), 5, Step::Start).unwrap();
         node.deliver((first, first), 3, Step::Start).unwrap();
         assert_eq!(node.text("a").unwrap(), "2");
         node.deliver((first, first), 7, Step::Start).unwrap();
         assert_eq!(node.text("a").unwrap(), "1");
+    }
+
+    #[test]
+    fn a_new_volume_gets_the_changes_of_all_earlier_deploys() {
+        let node = Node::with(&[("a", "1"), ("b", "1")]);
+        node.deliver((&[("a", "2"), ("b", "2")], &[("a", "3"), ("b", "2")]), 5, Step::FirstStart).unwrap();
+        assert_eq!(["a", "b"].map(|name| node.text(name).unwrap()), ["3", "2"]);
     }
 
     #[test]

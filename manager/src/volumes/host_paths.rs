@@ -1,15 +1,16 @@
 //! Decides which host paths a restore replaces, and on which node. Pure.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use rswarm_store::{HostItem, State};
-use rswarm_types::NodeId;
 use rswarm_types::limits::LARGE_HOST_PATH_BYTES;
 use rswarm_types::service_data::accepted_paths;
 use rswarm_types::shell::word;
 use rswarm_types::spec::Mount;
 use rswarm_types::units::Bytes;
-use rswarm_types::volume::VolumeGroup;
+use rswarm_types::volume::{HostData, VolumeGroup};
+use rswarm_types::{GroupId, NodeId};
 
 use super::{snapshots, target};
 
@@ -22,17 +23,41 @@ pub(crate) fn needed_setting() -> (String, &'static str) {
 }
 
 /// Returns the node whose path a restore fills. `home` replaces the lost home of the path's stack.
+///
+/// Several lost nodes may have had the same path. Each of their groups gets another node, by its name if possible.
 pub(crate) fn destination(state: &State, group: &VolumeGroup, home: Option<NodeId>) -> Option<NodeId> {
-    let is_there = |node: &NodeId| state.node(*node).is_some_and(|node| !node.is_lost());
-    let items = state.items_of(group);
-    let homes = items.iter().filter_map(|item| state.host_of(item.stack.home?));
-    // The tasks need their other data on the same node.
-    let others = items.iter().flat_map(|item| state.groups_of_stack(&item.stack.name));
-    let others = others.filter_map(|other| other.target().or(other.owner));
-    let mut wanted = home.into_iter().chain(homes).chain(others);
-    let fits = |node: &NodeId| is_there(node) && target::fits(state, &group.volumes, *node).is_ok();
-    let owner = group.owner.filter(|owner| snapshots::has_data(group) || is_there(owner));
-    owner.or(home).or_else(|| wanted.find(fits)).or_else(|| target::choose(state, &group.volumes, None).ok())
+    let path = &group.host_path.as_ref()?.path;
+    let place = |group: &VolumeGroup| {
+        let is_there = |node: &NodeId| state.node(*node).is_some_and(|node| !node.is_lost());
+        group.owner.filter(|owner| snapshots::has_data(group) || is_there(owner)).or(group.target())
+    };
+    if let Some(node) = place(group) {
+        return Some(node);
+    }
+    let all = || state.volume_groups().filter(|other| other.host_path.as_ref().is_some_and(|own| own.path == *path));
+    let mut taken: BTreeMap<NodeId, GroupId> = all().filter_map(|other| Some((place(other)?, other.id))).collect();
+    let lost: Vec<_> = all().filter(|other| place(other).is_none()).collect();
+    let is_usable = |other: &VolumeGroup, node: NodeId| {
+        state.node(node).is_some_and(|node| !node.is_lost()) && target::fits(state, &other.volumes, node).is_ok()
+    };
+    for other in lost.iter().filter(|_| lost.len() > 1) {
+        let mut named = state.nodes().filter(|node| HostData::volume(&node.description.hostname, path) == other.name);
+        if let Some(node) = named.find(|node| is_usable(other, node.id)) {
+            taken.entry(node.id).or_insert(other.id);
+        }
+    }
+    for other in lost {
+        let items = state.items_of(other);
+        let homes = items.iter().filter_map(|item| state.host_of(item.stack.home?));
+        // The tasks need their other data on the same node.
+        let mates = items.iter().flat_map(|item| state.groups_of_stack(&item.stack.name));
+        let wanted = homes.chain(mates.filter_map(|mate| mate.target().or(mate.owner)));
+        let wanted = wanted.chain(target::choose(state, &other.volumes, None)).chain(state.nodes().map(|node| node.id));
+        let mut usable = home.into_iter().chain(wanted.filter(|node| is_usable(other, *node)));
+        let free = usable.find(|node| !taken.contains_key(node)).filter(|_| !taken.values().any(|id| *id == other.id));
+        taken.extend(free.map(|node| (node, other.id)));
+    }
+    taken.into_iter().find(|(_, id)| *id == group.id).map(|(node, _)| node)
 }
 
 /// Returns whether the user wants a path's content replaced; `None` = there is no answer. The answer for a disk comes
@@ -47,10 +72,17 @@ pub(crate) fn answer(state: &State, item: &HostItem<'_>, accepted: &[String], ke
 /// Returns whether a value is the source of the mount through which a stack writes a path, or that mount's target.
 fn names_mount(state: &State, item: &HostItem<'_>, values: &[String]) -> bool {
     let source = &item.saved.source;
+    // A path on the host wins over the same path in a container.
+    let is_on_host =
+        |value: &&String| state.host_items(item.stack).any(|own| Path::new(value) == Path::new(&own.host.path));
+    let targets: Vec<String> = values.iter().filter(|value| !is_on_host(value)).cloned().collect();
     let is_it = |mount: &Mount| mount.host_path() == Some(source) || mount.bind.project_path == *source;
     values.iter().any(|value| Path::new(value) == Path::new(item.stack.host_path(source)))
         || state.members(&item.stack.name).iter().any(|service| {
-            accepted_paths(values, &service.spec).into_iter().filter_map(|path| service.spec.mount_at(path)).any(is_it)
+            accepted_paths(&targets, &service.spec)
+                .into_iter()
+                .filter_map(|path| service.spec.mount_at(path))
+                .any(is_it)
         })
 }
 

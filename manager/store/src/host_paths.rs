@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rswarm_types::NodeId;
+use rswarm_types::service::Service;
 use rswarm_types::spec::{ServiceSpec, system_paths};
 use rswarm_types::stack::{NO_BACKUP, StackRecord};
 use rswarm_types::volume::{FolderInPlace, HostData, PathKind, Phase, SavedPath, VolumeGroup, is_inside};
@@ -53,6 +54,17 @@ impl State {
         let mut all = self.items_of(group);
         all.retain(|item| item.host.has_data() && item.target().is_some() && (item.names_target() || !needs_setting));
         all.into_iter().min_by_key(|item| !item.names_target())
+    }
+
+    /// Returns whether a stack still uses a node's host paths: the node works, or a task waits for its data there.
+    pub(crate) fn needs_paths_of(&self, stack: &str, node: NodeId) -> bool {
+        let waits = |service: &Arc<Service>| {
+            let mut homes = self
+                .tasks_of_service(service.id)
+                .filter_map(|task| self.data_home(service.id, task.slot, &service.spec));
+            service.spec.own_data().next().is_some() && homes.any(|(home, _)| home == node)
+        };
+        self.node(node).is_some_and(|node| !node.is_lost()) || self.users_of_data(stack).any(waits)
     }
 
     /// Returns whether a large host path has no backups, although nobody has left it out.
@@ -108,11 +120,9 @@ impl State {
 
     /// Returns the host path that must be restored before a task of this spec starts on a node.
     pub fn awaited_host_path(&self, spec: &ServiceSpec, node: NodeId) -> Option<(&VolumeGroup, &HostData)> {
-        let mut mounts =
-            spec.task.container.mounts.iter().filter(|mount| !mount.read_only && mount.host_path().is_some());
-        let is_alone = spec.has_slots_own(mounts.next()?);
+        spec.task.container.mounts.iter().find(|mount| !mount.read_only && mount.host_path().is_some())?;
         let lost = || {
-            let items: Vec<HostItem<'_>> = self.host_items(self.stack_of(spec).filter(|_| is_alone)?).collect();
+            let items: Vec<HostItem<'_>> = self.host_items(self.stack_of(spec)?).collect();
             let is_here = |path: &str| items.iter().any(|own| own.host.path == path && own.group.owner == Some(node));
             let mut lost = items.iter().filter(|own| own.group.owner.is_none() && !is_here(&own.host.path));
             lost.find(|own| spec.reaches(&own.host.path)).map(|own| (&**own.group, own.host))

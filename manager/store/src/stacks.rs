@@ -344,7 +344,7 @@ impl State {
         let mut groups = self.groups_of_stack(stack);
         groups.retain(|group| {
             let is_used = match group.host_path {
-                Some(_) => !group.is_large_path() && group.owner.is_some(),
+                Some(_) => !group.is_large_path() && group.owner.is_some_and(|node| self.needs_paths_of(stack, node)),
                 None => group.volumes.iter().any(|name| volumes.contains(name)),
             };
             is_used && (self.volume_settings(group).backup.is_some() || group.awaits_survey())

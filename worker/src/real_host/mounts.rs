@@ -174,7 +174,8 @@ impl RealHost {
         Ok(())
     }
 
-    /// Creates the missing volumes that start with the content of a project's folder.
+    /// Creates the missing volumes that start with the content of a project's folder, and gives the task's folders
+    /// the tracked files of its version.
     pub(super) async fn fill_volumes(
         &self,
         task: &AssignedTask,
@@ -182,6 +183,7 @@ impl RealHost {
         orders: &Assignments,
     ) -> Result<(), String> {
         self.check_unnamed_volumes(task, image)?;
+        let mut filled = Vec::new();
         for file in
             task.spec.task.container.files.iter().filter(|file| !file.fills.is_empty() && file.updated_path().is_none())
         {
@@ -197,21 +199,30 @@ impl RealHost {
             let created = self.volumes.create_filled(name, mount.volume.labels.clone(), fill).await;
             created.map_err(|error| format!("volume {name}: {}", chain(&error)))?;
             self.make_volumes(task, image).await.map_err(|error| error.to_string())?;
+            filled.push(name);
         }
-        Ok(())
+        self.update_tracked_files(task, orders, &filled).await
     }
 
-    /// Gives a task's folders the tracked files of its version. Its deploy has done so, but no rollback has.
-    pub(super) async fn update_tracked_files(&self, task: &AssignedTask, orders: &Assignments) -> Result<(), String> {
-        for file in task.spec.task.container.files.iter().filter(|_| !task.spec.is_one_off()) {
+    async fn update_tracked_files(
+        &self,
+        task: &AssignedTask,
+        orders: &Assignments,
+        filled: &[&String],
+    ) -> Result<(), String> {
+        for file in &task.spec.task.container.files {
             let mount = file.updated_path().and_then(|path| task.spec.mount_at(path));
             let Some(mount) = mount.filter(|mount| task.spec.may_change(mount)).cloned() else { continue };
+            let step = if filled.contains(&&mount.source) { Step::FirstStart } else { Step::Start };
+            if task.spec.is_one_off() && step == Step::Start {
+                continue;
+            }
             // A task that starts without managers has run with these files before.
             let Some(payload) = orders.payloads.get((file.id, file.version)) else { continue };
             let (packed, version) = (Arc::clone(&payload.content.bytes), task.files_version);
             let (volumes, host) = (self.volumes.path().to_owned(), self.runtime.host_paths());
             let delivering =
-                move || deliver(&Places { volumes: &volumes, host: &host }, &mount, &packed, version, Step::Start);
+                move || deliver(&Places { volumes: &volumes, host: &host }, &mount, &packed, version, step);
             let kept = rswarm_runtime::blocking(delivering).await.map_err(io::Error::other).flatten();
             let kept = kept.map_err(|error| format!("cannot update the files at {}: {error}", file.fills))?;
             if !kept.is_empty() {

@@ -30,7 +30,7 @@ impl RealHost {
         let sandbox = self.sandbox_of(task, id, assignments).await.map_err(failed)?;
         self.check_joined(task, assignments).map_err(failed)?;
         self.fill_volumes(task, &image, assignments).await.map_err(failed)?;
-        self.update_tracked_files(task, assignments).await.map_err(failed)?;
+
         let task = &*self.with_volumes_from(task, assignments).map_err(failed)?;
         let mut plan = self.plan(task, &image, &sandbox).map_err(|error| failed(error.to_string()))?;
         let image_of =

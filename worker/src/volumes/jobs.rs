@@ -39,6 +39,9 @@ const SNAPSHOT_TIME_STEP: Duration = Duration::from_secs(1);
 /// Additional time between the attempts of a backup while a sleeping service starts, so that they last three minutes.
 const WAKING_PAUSE: Duration = Duration::from_secs(15);
 
+/// Maximum time for the first look at a host path, which may be on a file server that hangs.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(900);
+
 /// What a job has achieved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Achieved {
@@ -240,7 +243,11 @@ impl Start<'_> {
                 }
                 (Job::Survey, ..) => {
                     let path = orders.group.host_path.clone().unwrap_or_default().path;
-                    host.survey(id, path).await.map(Achieved::Surveyed).map_err(TransferError::Failed)
+                    let found = tokio::time::timeout(SURVEY_TIMEOUT, host.survey(id, path.clone())).await;
+                    let found = found.unwrap_or_else(|_| {
+                        Err(format!("{path} was not measured within {} minutes", SURVEY_TIMEOUT.as_secs() / 60))
+                    });
+                    found.map(Achieved::Surveyed).map_err(TransferError::Failed)
                 }
                 (Job::RemoveKept(kept), ..) => done(host.remove_kept(id, kept).await),
                 (Job::RemoveCopy, ..) => done(host.remove_copy(id).await),

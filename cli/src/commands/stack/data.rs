@@ -346,7 +346,7 @@ pub async fn back_up_all(client: &Client, stack: &str, after: u64, wait: &Waitin
 }
 
 async fn back_up_until(client: &Client, stack: &str, after: u64, (wait, until): (&Waiting, Until)) -> Result<()> {
-    let (data, mut failed) = (managed(client, stack).await?, Vec::new());
+    let (data, mut failed) = (patiently(managed(client, stack), wait.timeout, ROUND_CONTINUES).await?, Vec::new());
     data.check_protected()?;
     let saving = async {
         if data.has_operations {

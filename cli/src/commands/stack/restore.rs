@@ -450,8 +450,8 @@ async fn check_not_returning(client: &Client, data: &StackData, has_time: bool) 
 /// lack the wanted data. The managers check the removals that they have on record.
 async fn check_not_replaced(client: &Client, data: &StackData) -> Result<()> {
     let mut errors = Vec::new();
-    // A host path outlives its group, so its first backup does not lack the earlier data.
-    for pb::StackDataRow { name, volume, .. } in data.protected().into_iter().filter(|row| !row.is_host_path) {
+
+    for pb::StackDataRow { name, volume, .. } in data.protected() {
         if data.record.last_backups.iter().any(|last| last.volumes.contains(volume)) {
             continue;
         }

@@ -419,8 +419,19 @@ impl<C: Caller> Preparation<'_, C> {
         kept: Option<&Opened>,
     ) -> Result<Vec<Arc<TrackedFolder>>, Status> {
         let Some(home) = home.filter(|_| !stack.data_paths.is_empty()) else { return Ok(Vec::new()) };
-        let is_older = stack.data_paths.iter().any(|data| !data.is_own)
-            && self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await.is_err();
+        let remote = || stack.data_paths.iter().filter(|data| !data.is_own && !self.options.is_run);
+        let level =
+            if remote().next().is_some() { self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await } else { Ok(()) };
+        let is_older = level.is_err();
+        // The changes of a single file would no longer arrive.
+        if remote().any(|data| data.found == rswarm_stack::Found::File) {
+            level?;
+        }
+        let stale = remote().filter(|data| is_older && data.is_known && data.found == rswarm_stack::Found::Folder);
+        let stale = Vec::from_iter(
+            stale.map(|data| format!("warning: changes of {} arrive only when all nodes run 0.8.0", data.path)),
+        );
+        self.notes.extend(stale);
         let origin = match self.project {
             _ if is_older || self.options.is_run => tracked::Origin::Nothing,
             Project::Folder(folder) => tracked::Origin::Folder { is_commit: folder.is_checkout },

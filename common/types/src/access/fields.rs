@@ -261,7 +261,10 @@ impl Fields {
         self.show("Devices", &joined(&container.devices));
         for file in &container.files {
             let source = format!("{} {}, version {}", file.kind, file.source, file.version);
-            self.show(&format!("File {}", file.path()), &source);
+            self.show(
+                &format!("File {}", file.updated_path().map_or_else(|| file.path().to_string(), str::to_owned)),
+                &source,
+            );
         }
     }
 

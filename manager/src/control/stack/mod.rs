@@ -242,6 +242,8 @@ fn resolve(
     check_ports(state, change).map_err(refuse)?;
     change.stop_grace.take_if(|_| state.level() < rswarm_types::level::REPLACE_LEVEL);
     change.source.take_if(|_| state.level() < rswarm_types::level::SOURCES_LEVEL);
+    // A deployer could otherwise keep any file out of a restore.
+    change.own_files.retain(|_| is_admin);
     if state.level() < rswarm_types::level::SAFE_DEFAULTS_LEVEL {
         change.own_files.clear();
         change.mount_backups.retain(|own| !own.target.is_empty());

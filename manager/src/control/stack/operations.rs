@@ -108,6 +108,12 @@ impl ControlService {
             match host_paths::answer(state, &item, &restore.accept_data, &restore.keep_data) {
                 _ if restore.items.iter().all(|own| own.volume != *volume) => {}
                 Some(true) => answers.replaced.push(volume.clone()),
+                Some(false) if item.group.owner.is_none() => {
+                    return Err(refuse(Refusal::Conflict(format!(
+                        "{path} has lost its node, so its tasks would wait for a restore\n       \
+                         to start with what their node has there, first: rswarm volume rm --cluster {volume}"
+                    ))));
+                }
                 Some(false) => restore.items.retain(|own| own.volume != *volume),
                 None => {
                     // The plan explains a node that is missing.

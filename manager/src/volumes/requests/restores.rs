@@ -96,8 +96,14 @@ impl Planner<'_> {
         }
         let given =
             Some(wanted.node.as_str()).filter(|text| !text.is_empty()).map(|text| self.node(text)).transpose()?;
-        let given =
-            given.or_else(|| host_paths::destination(&self.state, group.host_path.as_ref().and(Some(&group))?, None));
+        let given = given.or_else(|| host_paths::destination(&self.state, &group, None));
+        if let Some(host) = group.host_path.as_ref().filter(|_| given.is_none()) {
+            let why = format!(
+                "no suitable node has {} free; add a node, or leave it out: rswarm volume rm --cluster {name}",
+                host.path
+            );
+            return Err(self.cannot("restore", &why));
+        }
         let can_deliver = matches!(source, RestoreSource::Snapshot(_)) && self.state.level() >= DELIVERY_LEVEL;
         if !can_deliver && let Some(node) = source_node.filter(|node| given.is_some_and(|given| given != *node)) {
             let why = format!(

@@ -176,7 +176,10 @@ impl Draft {
             places.push(Place { folder, is_arriving: group.owner != Some(to), replaces, ..Place::default() });
         }
         for place in places.iter_mut().filter(|_| self.state.level() >= SAFE_DEFAULTS_LEVEL) {
-            place.spared = self.state.paths_apart(group, &place.folder, to);
+            // Unlike a backup, a volume has these paths too.
+            if !matches!(source, RestoreSource::Volumes { .. }) {
+                place.spared = self.state.paths_apart(group, &place.folder, to);
+            }
             let stacks = self.state.stacks_near(std::slice::from_ref(&place.folder.volume));
             place.spared.extend(stacks.into_iter().flat_map(own_files));
         }

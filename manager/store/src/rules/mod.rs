@@ -300,10 +300,10 @@ impl Deployer<'_> {
         let gets_default = before.stack(&change.name).is_none()
             && before.backup_target(&new.backup).is_some_and(|target| target.is_default);
         // A new stack has no backups that its deployer could end.
+        let is_target = |target: &str| !["", rswarm_types::stack::NO_BACKUP].contains(&target);
+        let has_backups = !old.backup.is_empty() || old.mount_backups.iter().any(|own| is_target(&own.target));
         let chosen = |stack: &rswarm_types::stack::StackRecord| {
-            let counts = |target: &str| {
-                !target.is_empty() && (target != rswarm_types::stack::NO_BACKUP || !old.backup.is_empty())
-            };
+            let counts = |target: &str| is_target(target) || has_backups && !target.is_empty();
             Vec::from_iter(stack.mount_backups.iter().filter(|own| counts(&own.target)).cloned())
         };
         if chosen(&old) != chosen(&new)

@@ -191,6 +191,8 @@ impl Draft {
             group.backup.keeps_failing = has_failed && result.snapshot.is_empty();
         }
         let run = group.backup.running.as_ref().filter(|_| self.state.level() >= SAFE_DEFAULTS_LEVEL);
+        // A restored cluster does not know how the runs of its backup have ended.
+        let run = run.filter(|run| run.entry.era == self.entry().era);
         if let Some(run) =
             run.filter(|run| result.snapshot.is_empty() && (run.progress.pass > 0 || result.has_repository))
         {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use rswarm_types::command::StackChange;
 use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
-use rswarm_types::limits::SAVED_PATHS_MAX;
+use rswarm_types::limits::{SAVED_PATHS_MAX, TRACKED_FILES_MAX};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{Mount, is_system_path};
-use rswarm_types::stack::{NO_BACKUP, StackRecord};
+use rswarm_types::stack::{NO_BACKUP, StackRecord, TrackedFolder};
 use rswarm_types::task::Task;
 use rswarm_types::template::{self, Subject};
-use rswarm_types::volume::{HostData, Phase, SavedPath, SeenFolders, Step, VolumeGroup, is_inside};
+use rswarm_types::volume::{HostData, Origin, Phase, SavedPath, SeenFolders, Step, VolumeGroup, is_inside};
 use rswarm_types::{GroupId, NodeId, Refusal};
 
 use crate::apply::Draft;
@@ -64,7 +64,7 @@ impl State {
             && !self.host_items(stack).any(|item| self.is_path_of(item.group, *node, path))
     }
 
-    fn is_path_of(&self, group: &VolumeGroup, node: NodeId, path: &str) -> bool {
+    pub(super) fn is_path_of(&self, group: &VolumeGroup, node: NodeId, path: &str) -> bool {
         let holder = || group.owner.and_then(|owner| self.host_of(owner)).or(group.target());
         group.host_path.as_ref().is_some_and(|host| host.path == path) && holder() == Some(node)
     }
@@ -79,17 +79,30 @@ impl State {
             || self.data_of_stack(&stack.name).iter().flat_map(|data| &data.paths).any(|path| is_it(&path.mount))
     }
 
+    /// Returns whether a path that has lost its node stays in the stack, so that its writers wait for its restore.
+    fn is_worth_restoring(&self, HostItem { stack, saved, group, host }: &HostItem<'_>) -> bool {
+        let members = self.members(&stack.name);
+        let mounts = members.iter().flat_map(|own| own.spec.written_host_paths().map(move |path| (&own.spec, path)));
+        let writers: Vec<_> = mounts.filter(|(_, (_, path))| **path == saved.source).collect();
+        let is_spread = writers.iter().any(|(spec, (mount, _))| !spec.has_slots_own(mount));
+        let is_of_replica = !is_spread && writers.iter().any(|(spec, _)| spec.is_stateful);
+        // The tasks go on with another node's content.
+        let is_superseded = self.host_items(stack).any(|other| {
+            let is_restored = matches!(other.group.origin, Origin::Restored { .. });
+            other.host.path == host.path && other.group.owner.is_some() && !is_restored
+        });
+        // The state of a restored cluster may be older than the path's backups.
+        let is_of_lost_cluster = group.entry.era > group.owned_since.era && host.has_data();
+        let is_saved = group.backup.last_success.is_some() || is_of_lost_cluster;
+        is_saved && (is_of_replica || !is_superseded && (!is_spread || is_of_lost_cluster))
+    }
+
     fn is_wanted(&self, item: &HostItem<'_>) -> bool {
         let HostItem { stack, saved, group, host } = item;
         let mut points = stack.save_points.iter().flat_map(|point| &point.backups);
         let members = self.members(&stack.name);
-        let is_worth_restoring = || {
-            let mut mounts = members.iter().flat_map(|own| own.spec.written_host_paths().map(move |path| (own, path)));
-            // Other nodes have their own content for such tasks.
-            let is_spread = mounts.any(|(own, (mount, path))| *path == saved.source && !own.spec.has_slots_own(mount));
-            !is_spread && group.backup.last_success.is_some()
-        };
-        let is_at_hand = group.owner.map_or_else(is_worth_restoring, |owner| !self.is_of_target(owner, &host.path));
+        let is_at_hand =
+            group.owner.map_or_else(|| self.is_worth_restoring(item), |owner| !self.is_of_target(owner, &host.path));
         let is_written = members.is_empty() || self.still_writes(stack, &saved.source);
         is_at_hand && (is_written && item.target().is_some() || points.any(|own| own.volumes.contains(&saved.volume)))
     }
@@ -122,6 +135,14 @@ impl Draft {
             stack.own_files.truncate(OWN_FILES_MAX);
         }
         stack.tracked.retain(|old| change.tracked.iter().all(|new| new.path != old.path));
+        let count = |all: &[Arc<TrackedFolder>]| all.iter().map(|own| own.files.len() + 1).sum::<usize>();
+        if count(&change.tracked) > 2 * TRACKED_FILES_MAX {
+            return Err(Refusal::invalid("deploy", format!("it has more than {TRACKED_FILES_MAX} tracked files")));
+        }
+        // Only the lists of paths that are no longer mounted can exceed this.
+        if count(&stack.tracked) > 4 * TRACKED_FILES_MAX {
+            stack.tracked.clear();
+        }
         stack.tracked.extend_from_slice(&change.tracked);
         stack.tracked.order_by(|one, other| one.path.cmp(&other.path));
         Ok(())

@@ -7,8 +7,8 @@ use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
 use rswarm_types::volume::{
-    BackupResult, BackupWork, CopyLabel, Invariant, KeptCopy, MarkAnswer, MarkRole, Phase, Progress, Purpose, Replica,
-    Restore, RestoreSource, VolumeGroup, VolumeReport, Work,
+    BackupResult, BackupWork, CopyLabel, FoundPath, HostData, Invariant, KeptCopy, MarkAnswer, MarkRole, PathKind,
+    Phase, Progress, Purpose, Replica, Restore, RestoreSource, VolumeGroup, VolumeReport, Work,
 };
 use rswarm_types::{NodeId, TimestampMs};
 
@@ -69,6 +69,13 @@ impl Draft {
         let mark = report.mark.as_ref().filter(|mark| mark.entry.era < self.entry().era)?;
         let mut group = self.new_group(report.group, &mark.volumes).ok().filter(|_| Invariant::DoubtsNewEra.is_on())?;
         group.name.clone_from(&mark.name);
+        group.host_path = mark.in_place.iter().find(|own| own.is_of_host).map(|own| {
+            let kind = if own.is_file { PathKind::File } else { PathKind::Folder };
+            HostData {
+                path: own.path.clone(),
+                found: Some(report.found.unwrap_or(FoundPath { kind, ..FoundPath::default() })),
+            }
+        });
         group.doubt(self.entry(), self.at, "the cluster was restored from a state that did not know the volume".into());
         Some(group)
     }

@@ -339,6 +339,18 @@ impl Draft {
         {
             return Err(stays_in_place(&host.path));
         }
+        if let Some(host) = &group.host_path
+            && self
+                .state
+                .volume_groups()
+                .any(|other| other.id != group.id && self.state.is_path_of(other, to, &host.path))
+        {
+            let node = self.state.node_name(to);
+            return Err(Refusal::Conflict(format!(
+                "{} on node {node} has backups of its own; choose another node",
+                host.path
+            )));
+        }
         group.progress = Progress::default();
         group.holders.push(to);
         let mut places = self.places(group, to, source, new_home);
