@@ -314,7 +314,9 @@ fn a_task_does_not_start_while_its_predecessor_still_writes_the_same_data() {
         plan.steps.iter().filter(|step| matches!(step, Step::Start(id) if *id == new)).count()
     };
     assert_eq!(steps_of_new("db", DesiredState::Shutdown, up(TaskState::Running)), 0, "it still stops");
-    assert_eq!(steps_of_new("db", DesiredState::Shutdown, exited(0)), 1);
+    assert_eq!(steps_of_new("db", DesiredState::Shutdown, exited(0)), 0, "its end is not reported yet");
+    let ended = Local { container: exited(0).container, ..up(TaskState::Shutdown) };
+    assert_eq!(steps_of_new("db", DesiredState::Shutdown, ended), 1);
     assert_eq!(steps_of_new("logs", DesiredState::Shutdown, up(TaskState::Running)), 1, "another volume");
 }
 

@@ -48,8 +48,9 @@ fn only_compose_honours_the_settings_of_a_container() {
 }
 
 #[test]
-fn files_and_read_only_folders_travel() {
-    let stack = up(&web("volumes: ['./a.conf:/a.conf', './www:/www:ro']"), home(true)).unwrap();
+fn read_only_files_and_folders_travel() {
+    assert!(only("volumes: ['./a.conf:/a.conf']", home(true)).is_at_home());
+    let stack = up(&web("volumes: ['./a.conf:/a.conf:ro', './www:/www:ro']"), home(true)).unwrap();
     let container = &stack.services[0].task.container;
     assert_eq!((stack.payloads.len(), container.files.len(), container.mounts.len()), (2, 2, 0));
     assert!(!stack.services[0].is_at_home());
