@@ -103,6 +103,7 @@ pub fn deliver(places: &Places<'_>, mount: &Mount, packed: &[u8], version: u64, 
         let delivered = pb::DeliveredFiles { files: wanted.files.clone(), version }.encode_to_vec();
         rswarm_files::replace(&record, &record.with_extension("tmp"), &delivered, rswarm_files::PRIVATE)?;
     }
+    conflicts.retain(|_| !wanted.keeps_conflicts);
     Ok(conflicts)
 }
 
@@ -387,7 +388,7 @@ mod tests {
             let contents = new.iter().map(|(name, text)| ((*name).into(), text.as_bytes().to_vec().into())).collect();
             let mut packer = GzEncoder::new(Vec::new(), Default::default());
             packer.write_all(
-                &pb::TrackedFiles { files: sums(new), previous, is_baseline: false, contents }.encode_to_vec(),
+                &pb::TrackedFiles { files: sums(new), previous, contents, ..Default::default() }.encode_to_vec(),
             )?;
             let mount = rswarm_types::parse::parse_mount("type=volume,src=conf,dst=/conf").unwrap();
             let places = Places { volumes: self.0.path(), host: &HostPaths(self.0.path().join("containers")) };

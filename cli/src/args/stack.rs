@@ -206,7 +206,7 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 #[command(after_help = "Example:\n  rswarm stack sync shop\n  rswarm stack sync --show shop")]
 pub struct SyncStack {
     /// Only show the repository, the last commit, its messages and the drift
-    #[arg(long, conflicts_with_all = ["accept_data", "set", "unset", "yes"])]
+    #[arg(long, conflicts_with_all = ["accept_data", "keep_data", "set", "unset", "yes"])]
     pub show: bool,
     /// Set a variable that the repository lacks, for this and later commits; NAME alone takes it from the environment
     #[arg(long, value_name = "NAME=VALUE",  value_parser = variable)]
@@ -217,6 +217,9 @@ pub struct SyncStack {
     /// With --set or --unset, deploy although the commit leaves data behind or empties a variable
     #[arg(long, short)]
     pub yes: bool,
+    /// Keep the files at this path that a service has changed, although the commit changes them too
+    #[arg(long, value_name = "[SERVICE:]PATH", value_parser = container_path)]
+    pub keep_data: Vec<String>,
     #[command(flatten)]
     pub consent: DataConsent,
     #[command(flatten)]

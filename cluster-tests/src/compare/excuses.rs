@@ -1,7 +1,7 @@
 //! The conditions under which rswarm may differ from Docker. They read only the script and Docker's host, never what
 //! rswarm says.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use serde_json::Value;
@@ -135,8 +135,18 @@ impl<'a> Situation<'a> {
         named.or(self.folder.rsplit('/').next()).unwrap_or_default()
     }
 
+    fn outside(&self, path: &str) -> PathBuf {
+        self.docker.outside(&if self.has_disk { path.replace("/srv/disk", "/srv/.disk") } else { path.into() })
+    }
+
     fn exists(&self, path: &str) -> bool {
-        self.docker.outside(&if self.has_disk { path.replace("/srv/disk", "/srv/.disk") } else { path.into() }).exists()
+        self.outside(path).exists()
+    }
+
+    fn has_content(&self, path: &str) -> bool {
+        let path = self.outside(path);
+        path.read_dir()
+            .map_or_else(|_| path.metadata().is_ok_and(|file| file.len() > 0), |mut all| all.next().is_some())
     }
 
     /// Returns whether the file's database has the data of a container that the step leaves in place.
@@ -174,8 +184,9 @@ impl<'a> Situation<'a> {
     }
 
     fn has_data_in_first_copy(&self) -> bool {
-        self.project_data()
-            .any(|old| old.project == self.project() && old.project_folder != self.folder && self.exists(&old.source))
+        self.project_data().any(|old| {
+            old.project == self.project() && old.project_folder != self.folder && self.has_content(&old.source)
+        })
     }
 
     fn lacks_disk(&self) -> bool {

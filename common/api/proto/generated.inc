@@ -4907,6 +4907,9 @@ pub struct TrackedFiles {
         ::prost::alloc::string::String,
         ::prost::bytes::Bytes,
     >,
+    /// The files that a service has changed too stay as they are, and the deploy goes on.
+    #[prost(bool, tag = "5")]
+    pub keeps_conflicts: bool,
 }
 /// What a node has last written to a mounted path, and for which version of a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5026,6 +5029,8 @@ pub struct OneDeploy {
     pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "6")]
     pub has_consent: bool,
+    #[prost(string, repeated, tag = "8000")]
+    pub keep_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FollowChange {

@@ -77,6 +77,8 @@ pub struct DataPath {
     pub mounts: Vec<(String, String)>,
     /// The data is this machine's own file or folder, so the deploy changes nothing there.
     pub is_own: bool,
+    /// The data has left its path for a volume.
+    pub is_away: bool,
     /// An earlier deploy has placed the data.
     pub is_known: bool,
 }

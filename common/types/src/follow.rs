@@ -145,6 +145,8 @@ pub struct Follow {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OneDeploy {
     pub accept_data: Vec<String>,
+    /// Since level 8.
+    pub keep_data: Vec<String>,
     /// Empty = the stack keeps its backup target.
     pub backup: String,
     /// The values of `--set`, which join [`Follow::variables`].

@@ -324,6 +324,9 @@ impl Body {
             Self::RecordPull(_) => TAGS_LEVEL,
             Self::ForgetImages { .. } => HOME_LEVEL,
             Self::ReportFollow(report) if !report.reference.is_empty() || !report.plan.is_empty() => COMMITS_LEVEL,
+            Self::Follow(change) if change.once.as_ref().is_some_and(|once| !once.keep_data.is_empty()) => {
+                SAFE_DEFAULTS_LEVEL
+            }
             Self::Follow(change) if change.once.is_some() => RECORD_LEVEL,
             Self::Volume(change) if change.needs_level() >= ROUND_LEVEL => change.needs_level(),
             Self::Reconcile(changes)

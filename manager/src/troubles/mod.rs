@@ -279,7 +279,9 @@ fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding>
 fn old_secret(state: &State, service: &Service) -> Option<Finding> {
     let name = &service.spec.name;
     let outdated = |spec: &ServiceSpec| {
-        let follows = |file: &&FileRef| file.kind == PayloadKind::Secret && file.on_update != OnUpdate::Keep;
+        let follows = |file: &&FileRef| {
+            file.kind == PayloadKind::Secret && file.on_update != OnUpdate::Keep && file.updated_path().is_none()
+        };
         spec.task.container.files.iter().filter(follows).find_map(|file| {
             let latest = state.payload(file.id)?.latest();
             (file.version < latest).then(|| (file.source.clone(), file.version, latest))

@@ -182,8 +182,13 @@ fn starting(state: &State, group: &VolumeGroup) -> Option<(String, String)> {
         // The slot of a global service on another node has nothing to wait for.
         let is_elsewhere = matches!(task.slot, Slot::Node(node) if Some(node) != group.owner);
         let is_over = task.desired >= DesiredState::Remove || task.spec.runs_to_an_end() && !task.is_live();
-
-        if !is_over && !is_elsewhere && (group.host_path.is_some() || usage::mounts(task, &group.volumes)) {
+        let awaited = group.owner.and_then(|node| state.awaited_host_path(&task.spec, node));
+        let needs_other_restore = awaited.is_some_and(|(other, _)| other.target().is_none());
+        if !is_over
+            && !is_elsewhere
+            && !needs_other_restore
+            && (group.host_path.is_some() || usage::mounts(task, &group.volumes))
+        {
             slots.entry((task.spec.name.clone(), task.slot)).or_default().push(task);
         }
     }

@@ -99,11 +99,15 @@ impl State {
         inner.retain(|path| stacks.iter().all(|stack| left_out(stack).contains(path)));
         inner.extend(system_paths().map(str::to_owned));
         if folder.is_of_host {
-            let others = self.volume_groups().filter(|other| other.id != group.id && other.owner == Some(node));
+            let others = self
+                .volume_groups()
+                .filter(|other| other.id != group.id && other.owner.is_none_or(|owner| owner == node));
             for other in others.filter(|other| !matches!(other.phase, Phase::Releasing { .. })) {
                 match &other.host_path {
-                    Some(host) => inner.push(host.path.clone()),
-                    None if self.volume_settings(other).backup.is_none() => {}
+                    // A backup must not lack a path because a lost node has had it too.
+                    Some(host) if other.owner.is_some() || group.owner.is_none() => inner.push(host.path.clone()),
+                    Some(_) => {}
+                    None if other.owner.is_none() || self.volume_settings(other).backup.is_none() => {}
                     None => {
                         let saved =
                             self.folders_in_place(other).into_iter().filter(|own| !self.is_left_out(&own.volume));
@@ -112,10 +116,23 @@ impl State {
                 }
             }
         }
+        if !folder.is_of_host {
+            inner.extend(self.disks_in(group, folder).map(|item| item.host.path.clone()));
+        }
         inner.retain(|path| is_inside(path, &folder.path));
         // A link may lead to a target.
         inner.extend(self.target_folders(node).cloned());
         inner
+    }
+
+    /// Returns the disks inside a project's folder that have backups of their own. The folder's backups lack them.
+    pub(crate) fn disks_in<'a>(
+        &'a self,
+        group: &VolumeGroup,
+        folder: &'a FolderInPlace,
+    ) -> impl Iterator<Item = HostItem<'a>> {
+        let items: Vec<_> = self.folders_of(group).into_iter().flat_map(|(stack, _)| self.host_items(stack)).collect();
+        items.into_iter().filter(|item| is_inside(&item.host.path, &folder.path))
     }
 
     /// Returns the host path that must be restored before a task of this spec starts on a node.

@@ -80,6 +80,7 @@ fn options_of(follow: &Follow, has_consent: bool) -> Options {
         set_with: follow.set_with(),
         // After an interrupted attempt, the branch may have a commit that the user has not seen.
         accept_data: if follow.attempt.is_none() { once.accept_data } else { Vec::new() },
+        keep_data: if follow.attempt.is_none() { once.keep_data } else { Vec::new() },
         backup: Some(once.backup).filter(|target| !target.is_empty()),
         // A commit changes only what it names.
         starting: Starting::Keep,

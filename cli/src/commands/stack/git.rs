@@ -67,6 +67,7 @@ pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
     if !args.show {
         let once = OneDeploy {
             accept_data: args.consent.accept_data,
+            keep_data: args.keep_data,
             variables: args.set.into_iter().collect(),
             removed: args.unset,
             has_consent: args.yes,

@@ -297,6 +297,7 @@ impl Restores {
         for row in rows
             .iter()
             .filter(|row| !row.is_travelling_file && !self.data.record.left_out.contains(&row.volume))
+            .filter(|row| self.data.record.backup_setting(&row.name, &row.name) != rswarm_types::stack::NO_BACKUP)
             .filter(|row| restored.iter().all(|own| own != row && (own.group.is_empty() || own.group != row.group)))
         {
             note(&format!("warning: {} is not a part of this restore, and stays as it is\n", row.name));

@@ -30,7 +30,7 @@ wire_struct!(Follow => pb::Follow {
 });
 wire_enum!(FollowVerb { Start = 0, Sync = 1, Stop = 2, Poll = 3 });
 wire_struct!(FollowChange => pb::FollowChange { stack, verb, spec, once });
-wire_struct!(OneDeploy => pb::OneDeploy { accept_data, backup, variables, is_dry_run, removed, has_consent });
+wire_struct!(OneDeploy => pb::OneDeploy { accept_data, keep_data, backup, variables, is_dry_run, removed, has_consent });
 wire_struct!(FollowReport => pb::FollowReport {
     stack, version, answered, attempt, token_hash, host_keys, notes, refusal, poll_error, reference, plan
 });

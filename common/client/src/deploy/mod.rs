@@ -420,8 +420,8 @@ impl<C: Caller> Preparation<'_, C> {
     ) -> Result<Vec<Arc<TrackedFolder>>, Status> {
         let Some(home) = home.filter(|_| !stack.data_paths.is_empty()) else { return Ok(Vec::new()) };
         let remote = || stack.data_paths.iter().filter(|data| !data.is_own && !self.options.is_run);
-        let level =
-            if remote().next().is_some() { self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await } else { Ok(()) };
+        let may_send = stack.data_paths.iter().any(|data| !data.is_own || data.is_away);
+        let level = if may_send { self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await } else { Ok(()) };
         let is_older = level.is_err();
         // The changes of a single file would no longer arrive.
         if remote().any(|data| data.found == rswarm_stack::Found::File) {

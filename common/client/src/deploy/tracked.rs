@@ -55,8 +55,9 @@ pub(super) fn add(
         let failed =
             |why: String| Status::invalid_argument(format!("cannot bring the changes of {}: {why}", data.path));
         let last = home.tracked.iter().find(|own| own.path == data.path);
-        let found =
-            if data.is_own || data.mounts.is_empty() { Ok(None) } else { items(&data, last, origin, caller, notes) };
+        // A path with other content does not get its data back, so the volume needs the changes.
+        let is_own = data.is_own && !(data.is_away && caller.has_content(&data.full));
+        let found = if is_own || data.mounts.is_empty() { Ok(None) } else { items(&data, last, origin, caller, notes) };
         let Some(items) = found.map_err(|error| failed(error.to_string()))? else {
             keep_references(stack, &data, present);
             continue;
@@ -78,14 +79,19 @@ pub(super) fn add(
                 accepted_paths(&options.keep_data, spec).iter().any(|path| Path::new(path) == Path::new(target))
             })
         });
-        let base = last.map(|last| &last.files).filter(|_| data.is_known && !is_kept);
+        let base = last.map(|last| &last.files).filter(|_| data.is_known);
         let has_files = has_secret || !files.is_empty() || base.is_some_and(|base| !base.is_empty());
         if has_files && !(has_secret && is_unchanged) {
             let sent: usize = stack.payloads.iter().map(|payload| payload.content.bytes.len()).sum();
             let room = SECRET_BYTES_MAX.min(PROJECT_BYTES_MAX.saturating_sub(sent));
             let is_commit = matches!(origin, Origin::Folder { is_commit: true });
-            let bytes =
-                pack(&data, (&items, &files), base, (room, is_commit)).map_err(|error| failed(error.to_string()))?;
+            let packed = |base| pack(&data, (&items, &files), (base, is_kept), (room, is_commit));
+            let bytes = match packed(base) {
+                // The user has copied the files to the node.
+                Err(error) if is_kept && error.kind() == io::ErrorKind::FileTooLarge => packed(None),
+                result => result,
+            };
+            let bytes = bytes.map_err(|error| failed(error.to_string()))?;
             let labels = [(STACK_LABEL.to_owned(), stack.name.clone())].into();
             let spec = PayloadSpec { kind: PayloadKind::Secret, name: data.secret.clone(), labels };
             let content = Content { bytes: bytes.into(), is_template: false };
@@ -135,7 +141,9 @@ fn items<'a>(
 ) -> io::Result<Option<BTreeMap<String, Item<'a>>>> {
     let mut untracked = |has_content: bool| {
         let problem = "has data on the node, and only a deploy from a Git checkout changes its files there";
-        notes.extend((has_content && data.is_known).then(|| format!("warning: {} {problem}", data.path)));
+        notes.extend(
+            (has_content && data.is_known && !data.is_own).then(|| format!("warning: {} {problem}", data.path)),
+        );
         Ok(None)
     };
     let is_commit = match origin {
@@ -215,7 +223,7 @@ impl Item<'_> {
 fn pack(
     data: &DataPath,
     (items, files): (&BTreeMap<String, Item<'_>>, &BTreeMap<String, String>),
-    base: Option<&BTreeMap<String, String>>,
+    (base, keeps_conflicts): (Option<&BTreeMap<String, String>>, bool),
     (room, is_commit): (usize, bool),
 ) -> io::Result<Vec<u8>> {
     let old = base.unwrap_or(files);
@@ -231,6 +239,7 @@ fn pack(
             files: files.clone(),
             previous: previous.clone(),
             is_baseline: base.is_none(),
+            keeps_conflicts,
             ..Default::default()
         };
         for (name, item) in sent() {
@@ -248,10 +257,13 @@ fn pack(
         }
     }
     let target = data.mounts.first().map_or("PATH", |(_, target)| target);
-    Err(io::Error::other(format!(
-        "they have more than {} KiB when compressed; put large files in the image, deploy them in several steps, or copy \
+    Err(io::Error::new(
+        io::ErrorKind::FileTooLarge,
+        format!(
+            "they have more than {} KiB when compressed; put large files in the image, deploy them in several steps, or copy \
          them to the node yourself and add: --keep-data {}",
-        room >> 10,
-        rswarm_types::shell::word(target)
-    )))
+            room >> 10,
+            rswarm_types::shell::word(target)
+        ),
+    ))
 }

@@ -180,6 +180,14 @@ pub struct Place {
     pub replaces: bool,
 }
 
+impl Place {
+    /// Returns whether the data never becomes a volume instead: it is a host path, or a folder with a disk inside.
+    #[must_use]
+    pub fn needs_its_path(&self) -> bool {
+        self.project.is_empty()
+    }
+}
+
 impl Restore {
     /// Returns whether the restore only changes the place of the present data.
     pub fn keeps_data(&self) -> bool {

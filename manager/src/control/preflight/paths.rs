@@ -130,7 +130,17 @@ impl Start<'_> {
         let is_lost = facts.is_missing && self.was_used && mount.bind.create_source && spec.is_compose();
         if is_lost && (disk.is_empty() || order.gives_up_disk) {
             let problem = format!("{} is missing on node {node}", order.path);
-            if !trial.is_unattended {
+            let stack = trial
+                .after
+                .stack_of(spec)
+                .filter(|own| own.folders.iter().any(|one| one.is_file && one.source == order.path));
+            if let Some(stack) = stack {
+                // The node would create a folder there.
+                return refusal(
+                    &problem,
+                    &format!("put the file back, create an empty one, or: rswarm stack restore {}", stack.name),
+                );
+            } else if !trial.is_unattended {
                 order.creates = true;
                 warnings.push(format!("{problem}, and starts empty"));
             } else if self.cannot_wait {

@@ -107,7 +107,10 @@ fn conflict(trial: &Trial<'_>, service: &Service, target: &str, files: &[String]
     paths.extend((files.len() > NAMED_MAX).then(|| format!("and {} more", files.len() - NAMED_MAX)));
     let (stack, target) = (service.spec.stack().unwrap_or_default(), word(target));
     let advice = match trial.before.follow(stack) {
-        Some(_) => format!("to replace what the service has: rswarm stack sync --accept-data {target} {stack}"),
+        Some(_) => format!(
+            "to replace what the service has: rswarm stack sync --accept-data {target} {stack}\n       \
+             to keep it: rswarm stack sync --keep-data {target} {stack}"
+        ),
         None => format!(
             "to replace what the service has, add: --accept-data {target}\n       to keep it, add: --keep-data {target}"
         ),

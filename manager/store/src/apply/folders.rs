@@ -168,6 +168,8 @@ impl Draft {
             if (stays || is_arriving) && volumes.contains(&volume) {
                 let (path, project) = (folder.source.clone(), project_of(folder));
                 let folder = FolderInPlace { volume, path, is_file: folder.is_file, is_of_host: false };
+                let project =
+                    if self.state.disks_in(group, &folder).next().is_some() { String::new() } else { project };
                 places.push(Place { folder, project, is_arriving, ..Place::default() });
             }
         }

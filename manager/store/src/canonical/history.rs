@@ -27,7 +27,7 @@ records! {
         stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
         answered, spec, replaced, rejection; once; inherits_variables, is_set_up; reference, plan, variables
     }
-    OneDeploy { accept_data, backup;; is_dry_run, has_consent; variables, removed }
+    OneDeploy { accept_data, backup;; is_dry_run, has_consent; variables, removed, keep_data }
     ImageWatch { rejected, spec_version, checked, available, error }
 }
 

@@ -204,9 +204,10 @@ impl Paths<'_> {
             // A deploy on the home returns the data to its path, and warns later if it cannot.
             Source::Volume { name, .. } => home.is_here && home.away.contains(name),
         };
+        let is_away = matches!(source, Source::Volume { name, .. } if home.away.contains(name));
         let (found, is_known) = (self.uses[path].found, self.known(path).is_some());
         let (full, secret) = (self.full(path), self.secret("tracked", path));
-        Some(DataPath { path: text(path), full, found, secret, mounts: Vec::new(), is_own, is_known })
+        Some(DataPath { path: text(path), full, found, secret, mounts: Vec::new(), is_own, is_away, is_known })
     }
 
     /// Returns the secret with the first content of a path's volume. A path that has travelled keeps its secret, because

@@ -8,8 +8,8 @@ use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
 use rswarm_types::stack::FolderState;
 use rswarm_types::volume::{
-    CopyId, EntryId, FormerGroups, Invariant, Mark, MarkRole, Move, Origin, Outcome, Phase, Progress, Purpose, Replica,
-    Restore, RestoreSource, SnapshotSource, Step, VolumeGroup,
+    CopyId, EntryId, FolderInPlace, FormerGroups, Invariant, Mark, MarkRole, Move, Origin, Outcome, Phase, Progress,
+    Purpose, Replica, Restore, RestoreSource, SnapshotSource, Step, VolumeGroup,
 };
 use rswarm_types::{GroupId, NodeId, Refusal};
 
@@ -354,6 +354,16 @@ impl Draft {
         group.progress = Progress::default();
         group.holders.push(to);
         let mut places = self.places(group, to, source, new_home);
+        let is_placed = |folder: &FolderInPlace| places.iter().any(|place| place.folder.volume == folder.volume);
+        let is_replaced = |folder: &FolderInPlace| matches!(source, RestoreSource::Snapshot(own) if own.volume.is_none() && own.volumes.contains(&folder.volume));
+        for folder in self.state.folders_in_place(group).iter().filter(|own| is_replaced(own) && !is_placed(own)) {
+            if let Some(disk) = self.state.disks_in(group, folder).next() {
+                return Err(Refusal::Conflict(format!(
+                    "{} has the disk {} inside, so it cannot become a volume; restore it on its home: rswarm stack restore {}",
+                    folder.path, disk.host.path, disk.stack.name
+                )));
+            }
+        }
         if let RestoreSource::Volumes { volumes, takes_folders } = source {
             places.retain(|place| place.is_arriving);
             if places.is_empty() || *takes_folders && places.len() < volumes.len() {

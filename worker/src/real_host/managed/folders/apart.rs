@@ -46,11 +46,14 @@ impl Folders {
         }
         let inside =
             |path: PathBuf| path.strip_prefix(&root).ok().filter(|rest| *rest != Path::new("")).map(Path::to_owned);
+        let mut missing = Vec::new();
         for path in listed.iter().map(Path::new).chain(self.own_state()) {
             // A link stays together with its target.
             let link = path.parent().zip(path.file_name()).map(|(parent, name)| disks::resolve(parent).join(name));
             let both = link.into_iter().chain([disks::resolve(path)]).filter_map(inside);
-            apart.paths.extend(both.filter(|rest| root.join(rest).symlink_metadata().is_ok()));
+            for rest in both {
+                if root.join(&rest).symlink_metadata().is_ok() { &mut apart.paths } else { &mut missing }.push(rest);
+            }
         }
         for (point, kind) in disks::file_systems_of(std::process::id()) {
             let is_covered =
@@ -61,7 +64,8 @@ impl Folders {
         }
         // The restores of those parts have their work folders and their kept copies nearby.
         let mut around: Vec<&Path> =
-            apart.paths.iter().chain(&apart.disks).flat_map(|path| path.ancestors().skip(1)).collect();
+            apart.paths.iter().chain(&apart.disks).chain(&missing).flat_map(|path| path.ancestors().skip(1)).collect();
+        around.retain(|outer| root.join(outer).is_dir());
         around.sort();
         around.dedup();
         let is_work_folder =

@@ -152,8 +152,7 @@ impl Folders {
         if chosen.place.is_arriving
             && let Err(why) = self.check_arrival(&chosen)
         {
-            // A host path never becomes a volume.
-            if chosen.content == Content::Folder || chosen.place.folder.is_of_host {
+            if chosen.content == Content::Folder || chosen.place.needs_its_path() {
                 return Err(why);
             }
             chosen.place.refusal = why.to_string();
@@ -164,7 +163,7 @@ impl Folders {
         // A copy would lack the files that arrive in the folder until the switch.
         if !now.is_owner && !chosen.renames && chosen.present_bytes.is_some() {
             chosen.place.refusal = format!("this restore cannot keep the files in {}", chosen.place.folder.path);
-            if chosen.place.folder.is_of_host {
+            if chosen.place.needs_its_path() {
                 return Err(io::Error::other(format!("{}; move them away first", chosen.place.refusal)));
             }
         }
@@ -199,7 +198,7 @@ impl Folders {
             None if Path::new(path).is_symlink() => {
                 return refuse(format!("the target of the link {path} does not exist"));
             }
-            None if !folder.is_of_host && !Path::new(project).is_dir() => {
+            None if !chosen.place.needs_its_path() && !Path::new(project).is_dir() => {
                 return refuse(format!("the project's folder {project} does not exist"));
             }
             None => false,
