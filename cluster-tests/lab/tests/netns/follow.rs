@@ -176,6 +176,11 @@ fn a_commit_writes_its_files_into_a_writable_folder(ops: &Ops) {
     assert_eq!(ops.sh(read), "a new own third\n");
     ops.sh("rswarm stack rollback -q site");
     assert_eq!(ops.sh(read), "a new own second\n");
+
+    ops.sh("rswarm stack sync -q site; rswarm exec site_web sh -c 'echo mine > /conf/a'");
+    push("echo fourth | tee conf/a conf/new");
+    ops.sh("rswarm stack sync -q --keep-data /conf site");
+    assert_eq!(ops.sh("rswarm exec site_web cat /conf/a /conf/new"), "mine\nfourth\n");
     ops.sh("rswarm stack rm site");
 }
 

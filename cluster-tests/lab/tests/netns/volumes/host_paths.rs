@@ -43,6 +43,8 @@ fn a_restore_replaces_a_host_path_only_on_request(cluster: &Cluster) {
         &format!("rm ../photos/a; rswarm stack restore -q --keep-data /notes shop; {read}"),
         "saved saved saved later",
     );
+    shop.refuses("rswarm compose stop; rm own.json; rswarm compose start", "create an empty one");
+    shop.says("rswarm stack restore -q --keep-data /notes --keep-data /photos shop; cat own.json", "saved");
     shop.says("rswarm down -v; cat ../photos/a", "saved");
 }
 

@@ -19,15 +19,21 @@ fn a_new_server_takes_over_the_backups_and_the_folders_of_an_old_one() {
         on(host, &format!("ln -s {} /run/lab/bin/restic", restic().unwrap().display()));
     }
     let app = format!(
-        "{{image: '{BUSYBOX}', command: sleep 999, stop_signal: KILL, volumes: ['./pages:/pages', './inbox:/inbox']}}"
+        "{{image: '{BUSYBOX}', command: sleep 999, stop_signal: KILL, volumes: ['./pages:/pages', './inbox:/inbox', '../photos:/photos']}}"
     );
     std::fs::write(files.path().join("wiki/compose.yaml"), format!("services: {{app: {app}}}")).unwrap();
     must(old, &format!("init --advertise-addr {}", old.address()));
-    on(old, "mkdir ../spare pages inbox; echo saved | tee pages/a inbox/a");
+    on(old, "mkdir ../spare ../photos pages inbox; echo saved | tee pages/a inbox/a");
+    on(
+        old,
+        "for disk in ../photos ../photos/usb; do mkdir -p $disk; mount -t tmpfs disk $disk; echo photo > $disk/a; done",
+    );
     on(
         old,
         "rswarm backup-target create spare $(realpath ../spare) 2> /dev/null > ../key; rswarm up -q --backup spare",
     );
+
+    on(old, "rswarm stack backup -q wiki");
 
     // The hosts share the project's folder, so its paths are occupied.
     on(
@@ -38,6 +44,7 @@ fn a_new_server_takes_over_the_backups_and_the_folders_of_an_old_one() {
         ),
     );
     has(&on(new, "rswarm volume restore --all -q"), &["pages has other content", "inbox has other content"]);
+    assert_eq!(on(new, "rswarm exec wiki_app cat /photos/a /photos/usb/a"), "photo\nphoto\n");
     let seen = || on(new, "rswarm exec wiki_app cat /pages/a /inbox/a");
     on(old, "echo later | tee pages/a inbox/a; rswarm stack backup -q wiki");
     assert_eq!(seen(), "saved\nsaved\n");
