@@ -116,6 +116,8 @@ pub struct Stack {
     pub own_files: Vec<String>,
     /// The `build:` sections of the services, in the same order.
     pub builds: Vec<Build>,
+    /// The builds of the services that always pull their images. They run only on request.
+    pub optional_builds: Vec<Build>,
     /// The images whose `pull_policy` is not the default.
     pub pulls: BTreeMap<String, Pull>,
     /// Warnings for the user, for example about ignored keys. Where Docker has the same warning, its text is used.
@@ -124,6 +126,17 @@ pub struct Stack {
     pub skipped: Vec<String>,
     /// The variables that the files use, and that have become empty because nothing sets them.
     pub unset: BTreeSet<String>,
+}
+
+impl Stack {
+    /// Has the services build their images instead of pulling them, because the user has typed that.
+    pub fn request_builds(&mut self) {
+        let is_used = |build: &Build| self.services.iter().any(|spec| spec.name == build.service);
+        for build in std::mem::take(&mut self.optional_builds).into_iter().filter(is_used) {
+            self.pulls.remove(&build.image);
+            self.builds.push(build);
+        }
+    }
 }
 
 /// The start of the warning that names [`Stack::skipped`].

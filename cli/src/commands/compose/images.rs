@@ -79,9 +79,15 @@ pub async fn pull(client: &Client, project: &Project, args: &Pull) -> Result<()>
     Error::gather(failed)
 }
 
+fn requested_builds(project: &Project) -> Result<Vec<rswarm_stack::Build>> {
+    let mut stack = project.load(rswarm_stack::load)?;
+    stack.request_builds();
+    Ok(stack.builds)
+}
+
 pub async fn push(client: &Client, project: &Project, args: &Push) -> Result<()> {
     let names = Vec::from_iter(selected(project, &args.services, args.include_deps)?.into_iter().map(|own| &own.name));
-    let mut builds = project.load(rswarm_stack::load)?.builds;
+    let mut builds = requested_builds(project)?;
     builds.retain(|build| names.contains(&&build.service) && build.has_own_image);
     let mut failed = Vec::new();
     for name in builds.iter().flat_map(|build| [&build.image].into_iter().chain(&build.tags)).collect::<BTreeSet<_>>() {
@@ -96,7 +102,7 @@ pub async fn push(client: &Client, project: &Project, args: &Push) -> Result<()>
 pub async fn build(client: &Client, project: &Project, args: &Build, progress: ProgressFlag) -> Result<()> {
     let mut names: BTreeSet<String> =
         selected(project, &args.services, args.with_dependencies)?.into_iter().map(|own| own.name.clone()).collect();
-    let mut builds = project.load(rswarm_stack::load)?.builds;
+    let mut builds = requested_builds(project)?;
     // A build needs the images that its `additional_contexts` name.
     while let Some(needed) = (builds.iter().filter(|build| names.contains(&build.service)))
         .flat_map(|build| build.contexts.values().filter_map(|context| context.strip_prefix(SERVICE_CONTEXT)))

@@ -181,6 +181,9 @@ impl Caller for CommandLine<'_> {
     async fn build(&self, stack: &mut Stack, present: &[ServiceView]) -> Result<Option<Images>> {
         let built = match self.local {
             Some(local) if local.builds != Builds::None => {
+                if local.builds == Builds::Asked {
+                    stack.request_builds();
+                }
                 let mut builds = stack.builds.clone();
                 if local.builds == Builds::Missing {
                     builds = build::missing(self.client, builds).await?;

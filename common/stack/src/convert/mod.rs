@@ -118,7 +118,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     let volumes = volumes::declared(context, tree.get("volumes"), report);
     let (mut payloads, mut names) = payloads::declared(context, tree, report);
     let (mut services, mut builds, mut pulls) = (Vec::new(), Vec::new(), BTreeMap::new());
-    let mut data_paths = Vec::new();
+    let (mut data_paths, mut optional_builds) = (Vec::new(), Vec::new());
     if let Some(node) = tree.get("services") {
         let surroundings = build::Surroundings { services: node, payloads: &payloads, names: &names };
         for entry in report.any_map("services", node) {
@@ -133,7 +133,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
         }
         depend::connect(context, node, &mut services, report);
         if let Some(compose) = context.compose {
-            pulls = compose::pulls(context, node, &mut builds, report);
+            pulls = compose::pulls(context, node, (&mut builds, &mut optional_builds), report);
             let archives;
             (archives, data_paths) = compose::finish(context, compose, node, &mut services, report);
             payloads.extend(archives);
@@ -164,6 +164,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
         data_paths,
         own_files: Vec::new(),
         builds,
+        optional_builds,
         pulls,
         warnings: Vec::new(),
         skipped: Vec::new(),

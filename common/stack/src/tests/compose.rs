@@ -48,6 +48,14 @@ fn only_compose_honours_the_settings_of_a_container() {
 }
 
 #[test]
+fn a_service_that_always_pulls_is_built_only_on_request() {
+    let mut stack = up(&web("build: .\npull_policy: always"), home(true)).unwrap();
+    assert_eq!((stack.builds.len(), stack.pulls.len()), (0, 1));
+    stack.request_builds();
+    assert_eq!((stack.builds.len(), stack.pulls.len()), (1, 0));
+}
+
+#[test]
 fn read_only_files_and_folders_travel() {
     assert!(only("volumes: ['./a.conf:/a.conf']", home(true)).is_at_home());
     let stack = up(&web("volumes: ['./a.conf:/a.conf:ro', './www:/www:ro']"), home(true)).unwrap();

@@ -17,11 +17,11 @@ use crate::report::Report;
 use crate::tree::{Entry, Node};
 use crate::{Build, Compose, Pull};
 
-/// Reads each `pull_policy`. A service that always pulls its image does not build it.
+/// Reads each `pull_policy`. The build of a service that always pulls its image moves to `optional`.
 pub fn pulls(
     context: &Context<'_>,
     services: &Node,
-    builds: &mut Vec<Build>,
+    (builds, optional): (&mut Vec<Build>, &mut Vec<Build>),
     report: &mut Report<'_>,
 ) -> BTreeMap<String, Pull> {
     let mut all = BTreeMap::new();
@@ -39,7 +39,9 @@ pub fn pulls(
                 continue;
             }
         };
-        builds.retain(|build| !(pull == Pull::Always && image.is_some() && build.service == context.service_name(key)));
+        optional.extend(builds.extract_if(.., |build| {
+            pull == Pull::Always && image.is_some() && build.service == context.service_name(key)
+        }));
         all.extend(image.map(|image| (image.to_owned(), pull)));
     }
     all
