@@ -376,6 +376,8 @@ fn goes_on_host_by_host(cluster: &Cluster, release: &Release) {
     let names: Vec<&str> = cluster.names().collect();
     let containers = cluster.processes("seed");
     assert!(containers.len() >= 12, "{containers:?}");
+    // On a busy machine, a debug build can take so long to replay its log that its node would count as down.
+    must(cluster.host("m1"), "swarm update --dispatcher-heartbeat 10s");
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writes = scope.spawn(|| {
@@ -433,6 +435,7 @@ fn goes_on_host_by_host(cluster: &Cluster, release: &Release) {
         assert!(writes.join().unwrap() > 10);
     });
     assert_eq!(cluster.processes("seed"), containers, "no container was restarted");
+    must(cluster.host("m1"), "swarm update --dispatcher-heartbeat 500ms");
 
     // Volumes can be managed now, also one that the release has created.
     must(cluster.host("m1"), "volume update --drain wait notes");
