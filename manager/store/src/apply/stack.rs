@@ -136,7 +136,11 @@ impl Draft {
                     continue;
                 }
                 existing.insert(name.clone(), id);
-                self.give_up_ports(service, &wanted.spec.endpoint.ports);
+                let spec = match rollback {
+                    Some(_) => self.with_present_limits(Arc::clone(&wanted.spec), &service.spec),
+                    None => Arc::clone(&wanted.spec),
+                };
+                self.give_up_ports(service, &spec.endpoint.ports);
             }
         }
         for wanted in &stack.services {

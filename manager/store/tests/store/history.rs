@@ -621,3 +621,18 @@ fn no_rollback_admits_more_clients() {
     cell.update(web, |spec| *spec = closed("web")).unwrap();
     assert!(cell.rollback(web).unwrap_err().to_string().contains("would only admit more clients"));
 }
+
+#[test]
+fn a_rollback_that_keeps_a_narrower_address_keeps_the_port_published() {
+    for (wide, narrow) in [("8080:80", "0.0.0.0:8080:80"), ("80", "0.0.0.0::80")] {
+        let mut cell = Cell::new();
+        for publish in [wide, narrow] {
+            let mut spec = service("web", "web:1");
+            spec.endpoint.ports = rswarm_types::parse::parse_publish(publish).unwrap();
+            deploy_with(&mut cell, vec![spec], |_| {});
+        }
+        let published = named(&cell, "web").ports.clone();
+        roll_back(&mut cell, 1).unwrap();
+        assert_eq!((published.len(), &named(&cell, "web").ports), (1, &published));
+    }
+}
