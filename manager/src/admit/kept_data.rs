@@ -28,7 +28,9 @@ pub(super) fn check(change: &Admission<'_>) -> Result<(), Refusal> {
 /// Describes the data that new constraints would leave behind, with its path.
 fn stranded(change: &Admission<'_>) -> Vec<(String, Option<String>)> {
     let constraints = |service: &Service| service.spec.task.placement.constraints.clone();
-    if change.old().is_some_and(|old| constraints(old) == constraints(change.service)) {
+    // As in Swarm, a new service waits for a node that suits it.
+    let waits = || !change.after.nodes().any(|node| change.service.spec.allows(node));
+    if change.old().map_or_else(waits, |old| constraints(old) == constraints(change.service)) {
         return Vec::new();
     }
     let known = change.old().map(|old| constrained::stranded(change.before, old)).unwrap_or_default();

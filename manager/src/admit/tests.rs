@@ -84,6 +84,20 @@ fn a_constraint_that_would_leave_a_folder_behind_needs_consent() {
     assert!(accepted.is_ok());
 }
 
+#[test]
+fn a_constraint_that_no_node_meets_does_not_stop_a_service_with_data() {
+    for source in ["/srv/db", "rows"] {
+        let mut spec = service("db", source, "/rows");
+        spec.labels.remove(COMPOSE_LABEL);
+        spec.task.placement.volume_wait = None;
+        let lab = running(spec.clone());
+        spec.task.placement.constraints = vec!["node.labels.db == yes".into()];
+        assert!(admits(&Lab::new(1), deploy(&[spec.clone()], &[])));
+        let refusal = admit(&lab.state, deploy(&[spec], &[]), TimestampMs(lab.now)).unwrap_err().to_string();
+        assert!(refusal.contains("cannot leave that node"), "{refusal}");
+    }
+}
+
 /// Returns the warnings of a deploy, which must be admitted.
 fn warnings(lab: &Lab, body: Body) -> String {
     let mut after = lab.state.clone();

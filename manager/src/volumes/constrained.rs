@@ -79,8 +79,7 @@ pub(crate) fn moving_from(state: &State, service: &Service, slot: Slot) -> Optio
 /// Returns the data that cannot follow a service's constraints.
 pub(crate) fn stranded(state: &State, service: &Service) -> Vec<Stranded> {
     let mut all: Vec<Stranded> = Vec::new();
-    // As in Swarm, the tasks wait for a node that suits them.
-    if !is_constrained(service) || !state.nodes().any(|node| service.spec.allows(node)) {
+    if !is_constrained(service) {
         return all;
     }
     let waits = service.spec.task.placement.volume_wait.is_none_or(|wait| wait == FOREVER);
