@@ -256,6 +256,11 @@ impl Kernel {
                 let found = self.foreign_chains(key)?;
                 let opening = found.openings.get(chain).copied().unwrap_or_default();
                 let mut changes = close_chain(&found, chain);
+                if opening.is_missing {
+                    let empty = crate::model::ruleset::Chain { hook: Some(foreign::IPTABLES_HOOK), rules: Vec::new() };
+                    let (table, name) = (chain.table.clone(), chain.chain.clone());
+                    changes.push(RulesetChange::AddChain { table, name, chain: empty });
+                }
                 let [first, later] = opening.rules(chain.place);
                 for (rules, after) in [(later, opening.after), (first, None)] {
                     let (table, chain) = (chain.table.clone(), chain.chain.clone());

@@ -21,6 +21,10 @@ const HOOK_FORWARD: u32 = 2;
 pub(super) const POLICY_DROP: u32 = 0;
 /// Chain that Docker calls for the packets to each of its bridges.
 const DOCKER_CHAIN: &str = "DOCKER";
+/// The table and the base chain in which iptables filters forwarded packets, with that chain's hook.
+const IPTABLES_TABLE: &str = "filter";
+const IPTABLES_CHAIN: &str = "FORWARD";
+pub const IPTABLES_HOOK: Hook = Hook { kind: ChainKind::Filter, number: HOOK_FORWARD, priority: 0, device: None };
 /// Flag of a table that only the process that created it can change.
 const TABLE_OWNER: u32 = 2;
 
@@ -68,6 +72,8 @@ pub struct Opening {
     pub drops: bool,
     /// Whether the chain needs a first rule that calls [`names::USER_CHAIN`].
     pub calls_user_chain: bool,
+    /// Whether the chain does not exist yet. iptables creates its base chains only when a command names them.
+    pub is_missing: bool,
 }
 
 impl Opening {
@@ -146,6 +152,17 @@ pub fn foreign_chains(socket: &mut Socket, ours: &[TableName], links: &[u32]) ->
         let is_for_users = |body: &&Vec<u8>| text(body, 3).as_deref() == Some(names::USER_CHAIN);
         let with_user_chain: Vec<_> =
             chains.iter().filter(is_for_users).filter_map(|body| table_name(body, 1)).collect();
+        for table in with_user_chain.iter().filter(|table| family != Family::Inet && &*table.name == IPTABLES_TABLE) {
+            let is_forward = |body: &Vec<u8>| is_in(body, table) && text(body, 3).as_deref() == Some(IPTABLES_CHAIN);
+            if !chains.iter().any(is_forward) {
+                let (table, chain) = (table.clone(), IPTABLES_CHAIN.to_owned());
+                let which = ForeignChain { table, chain, place: ChainPosition::Forward };
+                found.dropping.insert(which.clone());
+                found
+                    .openings
+                    .insert(which, Opening { calls_user_chain: true, is_missing: true, ..Opening::default() });
+            }
+        }
         for body in chains {
             let (Some(table), Some(chain)) = (table_name(&body, 1), text(&body, 3)) else { continue };
             let place = hook(&body).as_ref().and_then(ChainPosition::of);

@@ -235,9 +235,9 @@ fn published_ports_pass_dockers_chain_for_administrators() {
         converge_all(&hosts, &cluster);
         let (host, _server) = (&hosts[0], Server::start(&hosts[0].sandbox(tasks[0]), "one", 80));
         let run = |line: &str| sh_in(&host.namespace, line);
-        run("iptables -N DOCKER-USER; iptables -A FORWARD -i other -j ACCEPT");
         for change in [
-            "-P FORWARD ACCEPT",
+            "-N DOCKER-USER",
+            "-A FORWARD -i other -j ACCEPT",
             "-I FORWARD -j DOCKER-USER",
             "-P FORWARD DROP",
             "-A FORWARD -o rswarm_+ -d 192.0.2.1 -j DROP",
