@@ -66,7 +66,10 @@ pub fn entries(plan: &pb::StackPlan, networks: &NetworkNames) -> Result<Vec<Entr
     }
     let first_service = all.len();
     for planned in plan.services.iter().filter(|planned| planned.before.is_some() || planned.after.is_some()) {
-        let entry = of_service(planned, &networks)?;
+        let mut entry = of_service(planned, &networks)?;
+        if entry.fate == Fate::Updated && plan.on_replaced_networks.contains(&entry.name) {
+            "Stops all tasks at once, and starts them on the changed network".clone_into(&mut entry.effect);
+        }
         // A deploy also continues a paused update, although the spec stays the same.
         let has_effects = planned.effects.as_ref().is_some_and(|e| e.started + e.replaced + e.stopped > 0);
         if entry.fate != Fate::Updated || !entry.differences.is_empty() || has_effects {

@@ -104,6 +104,7 @@ fn place(before: &State, after: &State, service: &Service) -> Option<String> {
         _ if spec.is_at_home() => "its sidecar needs that node".to_owned(),
         _ if before.data_home(id, first, spec).is_some() => "its data is there".to_owned(),
         _ if !constraints.is_empty() => format!("of {}", constraints.join(", ")),
+        _ if spec.is_single() => "it has one container, which stays on its host".to_owned(),
         (_, Some((volume, _))) => format!("all users of volume {volume} start together, on any node"),
         _ => "there is room; any node will do".to_owned(),
     };

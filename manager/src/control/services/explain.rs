@@ -292,7 +292,7 @@ impl About<'_> {
                     format!("bring node {node} back; if it is lost for good, remove it, and then restore a backup")
                 } else {
                     format!(
-                        "bring node {node} back, or start on another node with empty volumes: rswarm node rm {node}"
+                        "bring node {node} back, or start on another node with empty volumes: rswarm node rm --force {node}"
                     )
                 };
                 return Some((format!("is unavailable: {remark}"), Vec::new(), vec![advice]));

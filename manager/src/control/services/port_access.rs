@@ -196,7 +196,8 @@ pub(in crate::control) fn warnings(before: &State, after: &State, service: &Serv
     }
     let has_new_list =
         old.is_none_or(|old| old.spec.endpoint.access.allow.is_empty()) && !endpoint.access.allow.is_empty();
-    if has_new_list && domain::labels(&service.spec.labels).next().is_some() {
+    let is_open = |one: &domain::Domain| one.own.allow.is_empty() && one.rules.is_empty();
+    if has_new_list && domain::of_labels(&service.spec.labels).iter().any(is_open) {
         all.push(format!(
             "service {name}: its list of clients does not cover its domains; they have the option allow="
         ));
