@@ -4265,6 +4265,8 @@ pub struct StackRecord {
     pub is_changed_by_deployer: bool,
     #[prost(message, repeated, tag = "8100")]
     pub admin_lists: ::prost::alloc::vec::Vec<AdminList>,
+    #[prost(message, repeated, tag = "8101")]
+    pub typed_guards: ::prost::alloc::vec::Vec<TypedGuard>,
     #[prost(bool, tag = "8200")]
     pub saves_host_paths: bool,
     #[prost(message, repeated, tag = "8201")]
@@ -4314,6 +4316,13 @@ pub mod stack_record {
             }
         }
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TypedGuard {
+    #[prost(string, tag = "1")]
+    pub place: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdminList {

@@ -16,7 +16,7 @@ pub(crate) struct Places<'a> {
     state: &'a State,
     /// The list of each port, by its number and by its target; empty = it has none.
     ports: BTreeMap<String, Vec<Clients>>,
-    domains: Vec<(Domain, Vec<String>)>,
+    pub domains: Vec<(Domain, Vec<String>)>,
 }
 
 impl<'a> Places<'a> {

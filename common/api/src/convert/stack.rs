@@ -18,10 +18,12 @@ wire_enum!(Starting { Keep = 0, All = 1, None = 2 });
 wire_struct!(StackRecord => pb::StackRecord {
     name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,
     port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files, left_out, round_asked,
-    operation, is_changed_by_deployer, admin_lists, saves_host_paths, saved_paths, mount_backups, own_files, tracked
+    operation, is_changed_by_deployer, admin_lists, saves_host_paths, saved_paths, mount_backups, own_files, tracked,
+    typed_guards
 });
 wire_struct!(rswarm_types::stack::TrackedFolder => pb::TrackedFolder { path, files });
 wire_struct!(rswarm_types::spec::port_access::AdminList => pb::AdminList { place, clients });
+wire_struct!(rswarm_types::edge::typed_guards::TypedGuard => pb::TypedGuard { place, options });
 wire_struct!(RemovedGroup => pb::RemovedGroup { volumes, target, repositories, node, writers });
 wire_struct!(ProjectOrigin => pb::ProjectOrigin { host, folder, identity });
 wire_struct!(ListedService => pb::ListedService { name, image_name });

@@ -14,6 +14,14 @@ type Labels = BTreeMap<String, String>;
 /// Keys of the options that decide who may visit.
 const KEYS: [&str; 5] = ["allow", "auth", "forward_auth", "forward_auth_header", "rule"];
 
+pub(super) const LOGIN_KEYS: [&str; 3] = ["auth", "forward_auth", "forward_auth_header"];
+
+/// Returns the options that have one of these keys.
+pub(super) fn with_keys(options: &[String], keys: &[&str]) -> Vec<String> {
+    let has_key = |field: &&String| rule::option(field).is_some_and(|(key, _)| keys.contains(&&*key));
+    options.iter().filter(has_key).cloned().collect()
+}
+
 /// A path that has lost its protection.
 pub struct Opened {
     pub place: Domain,
@@ -81,13 +89,14 @@ impl Routes<'_> {
         all
     }
 
+    pub(super) fn has_list_and_login(&self, one: &(Domain, Vec<String>)) -> [bool; 2] {
+        let found = self.protection(one);
+        [found.list.is_some(), !found.login_options.is_empty()]
+    }
+
     fn protection(&self, (one, options): &(Domain, Vec<String>)) -> Protection {
         let (mut found, mut is_bare) = (Protection::default(), one.own == Rule::default());
-        let with_keys = |keys: &[&str]| {
-            let has_key = |field: &&String| rule::option(field).is_some_and(|(key, _)| keys.contains(&&*key));
-            options.iter().filter(has_key).cloned().collect::<Vec<_>>()
-        };
-        found.add(&one.own, with_keys(&["allow"]), with_keys(&["auth", "forward_auth", "forward_auth_header"]));
+        found.add(&one.own, with_keys(options, &["allow"]), with_keys(options, &LOGIN_KEYS));
         for name in &one.rules {
             let text = self
                 .rules

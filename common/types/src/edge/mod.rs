@@ -10,6 +10,7 @@ pub mod path;
 pub mod rule;
 pub mod settings;
 pub mod table;
+pub mod typed_guards;
 
 use std::time::Duration;
 

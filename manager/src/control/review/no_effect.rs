@@ -4,7 +4,7 @@ use rswarm_store::State;
 use rswarm_types::command::StackChange;
 use rswarm_types::service::Service;
 
-use crate::control::services::port_access;
+use crate::control::services::{domain_guards, port_access};
 
 /// Returns the warning for a change that does not take effect yet.
 pub(super) fn stays_stopped(service: &Service) -> Option<String> {
@@ -21,7 +21,8 @@ pub(super) fn unchanged(state: &State, after: &State, change: &StackChange) -> V
              to use the file again: rswarm {kind} update {name} FILE"
         )
     });
-    kept.chain(port_access::kept(state, change)).chain(still_saved(after, change)).collect()
+    let guards = domain_guards::inherit(state, &mut change.clone());
+    kept.chain(port_access::kept(state, change)).chain(guards).chain(still_saved(after, change)).collect()
 }
 
 /// Returns warnings for the volumes that stay in their groups' backups despite `backup: none`.

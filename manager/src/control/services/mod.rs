@@ -1,5 +1,6 @@
 //! API calls for services.
 
+pub(super) mod domain_guards;
 pub(super) mod explain;
 pub(super) mod explain_scaling;
 pub(super) mod plan;

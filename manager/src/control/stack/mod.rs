@@ -255,6 +255,7 @@ fn resolve(
     super::services::port_capacity::check(state, change.services.iter().map(|s| &*s.spec), &is_replaced)
         .map_err(refuse)?;
     port_access::inherit(state, change);
+    super::services::domain_guards::inherit(state, change);
     let unfiltered = |spec| port_access::violation(spec, port_access::unfiltered_network(state, change, spec));
     if let Some(violation) = change.services.iter().find_map(|new| unfiltered(&new.spec)) {
         return Err(refuse(Refusal::Invalid(vec![violation])));

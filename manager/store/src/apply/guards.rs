@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rswarm_types::ServiceId;
 use rswarm_types::edge::domain::{self, Domain};
 use rswarm_types::edge::guards::{self, Opened, Routes};
+use rswarm_types::edge::typed_guards;
 use rswarm_types::level::{ROLLBACK_LEVEL, SAFE_DEFAULTS_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::spec::port_access::ALL_SITES;
@@ -72,8 +73,8 @@ impl Draft {
         Arc::new(spec)
     }
 
-    /// Records the lists that an admin's command has changed.
-    pub(super) fn note_admin_lists(&mut self, before: &State) {
+    /// Returns the stacks whose ports or domains a command may have changed.
+    fn stacks_with_changed_places(&self, before: &State) -> BTreeSet<String> {
         let stack_if_changed = |id: &ServiceId| {
             let (old, new) = (before.service(*id), self.state.service(*id)?);
             let is_same = old.is_some_and(|old| {
@@ -82,8 +83,27 @@ impl Draft {
             });
             new.spec.stack().filter(|_| !is_same).map(str::to_owned)
         };
-        let stacks: BTreeSet<String> = self.changed.services.iter().filter_map(stack_if_changed).collect();
-        for stack in stacks {
+        self.changed.services.iter().filter_map(stack_if_changed).collect()
+    }
+
+    /// Records the lists and logins that an update has given to domains, and forgets those that a command has replaced.
+    pub(super) fn note_typed_guards(&mut self, before: &State, is_typed: bool) {
+        if self.state.level() < SAFE_DEFAULTS_LEVEL {
+            return;
+        }
+        for name in self.stacks_with_changed_places(before) {
+            let Some(stack) = self.state.stack(&name).filter(|own| is_typed || !own.typed_guards.is_empty()) else {
+                continue;
+            };
+            let [old, new] = [before, &self.state].map(|state| Places::of(state, &name).domains);
+            let typed_guards = typed_guards::follow(&stack.typed_guards, &old, &new, is_typed);
+            self.state.put_stack(StackRecord { typed_guards, ..stack.clone() });
+        }
+    }
+
+    /// Records the lists that an admin's command has changed.
+    pub(super) fn note_admin_lists(&mut self, before: &State) {
+        for stack in self.stacks_with_changed_places(before) {
             self.follow_admin_lists(&stack, &Places::of(before, &stack).lists());
         }
     }

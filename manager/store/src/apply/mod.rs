@@ -181,6 +181,7 @@ impl State {
             if author.is_some() && !is_of_deployer {
                 draft.note_admin_lists(self);
             }
+            draft.note_typed_guards(self, matches!(command.body, Body::UpdateService { rollback: false, .. }));
             draft.open_save_points(self, &command.body);
             draft.refresh_stacks();
         }

@@ -427,6 +427,7 @@ impl Draft {
             || !stack.port_sites.is_empty()
             || !stack.left_ports.is_empty()
             || !stack.admin_lists.is_empty()
+            || !stack.typed_guards.is_empty()
             || !stack.saved_paths.is_empty()
             || stack.removed.iter().any(|group| self.state.backup_target(&group.target).is_some())
             || !stack.copied_volumes.is_empty()

@@ -20,8 +20,9 @@ records! {
         name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring;
         round_asked, operation; stays_together, is_changed_by_deployer, saves_host_paths;
         port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files, left_out, admin_lists,
-        saved_paths, mount_backups, own_files, tracked
+        saved_paths, mount_backups, own_files, tracked, typed_guards
     }
+    rswarm_types::edge::typed_guards::TypedGuard { place, options }
     rswarm_types::stack::TrackedFolder { path, files }
     SourceFile { kind, name, id, version, node, path }
     RemovedGroup { volumes, target, repositories, node, writers }
