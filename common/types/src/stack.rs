@@ -69,7 +69,7 @@ pub struct StackRecord {
     pub is_changed_by_deployer: bool,
     /// The lists of clients that deployers cannot widen, sorted by their places. Since level 8, like the fields below.
     pub admin_lists: Vec<crate::spec::port_access::AdminList>,
-    /// The lists and logins that updates have given to its domains. Sorted.
+    /// The allow lists and logins that `service update` has added to the stack's domains. Sorted.
     pub typed_guards: Vec<crate::edge::typed_guards::TypedGuard>,
     /// The stack was deployed at level 8, so its backups have the paths of its hosts.
     pub saves_host_paths: bool,

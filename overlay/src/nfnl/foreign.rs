@@ -72,7 +72,7 @@ pub struct Opening {
     pub drops: bool,
     /// Whether the chain needs a first rule that calls [`names::USER_CHAIN`].
     pub calls_user_chain: bool,
-    /// Whether the chain does not exist yet. iptables creates its base chains only when a command names them.
+    /// Whether rswarm must first create the chain `FORWARD`, because iptables creates it only when a command uses it.
     pub is_missing: bool,
 }
 

@@ -166,8 +166,8 @@ pub fn opened(before: &[(Domain, Vec<String>)], after: &[(Domain, Vec<String>)],
     for (place, _) in before.iter().chain(after) {
         let Some(((was, old), (is, new))) = serving(before, place).zip(serving(after, place)) else { continue };
         if is_closed(was) && !is_closed(is) && !all.iter().any(|known| known.place.meets(place)) {
-            let kept = old.iter().filter(|field| rule::option(field).is_some_and(|(key, _)| KEYS.contains(&&*key)));
-            let options = new.iter().chain(kept.filter(|field| !new.contains(field))).cloned();
+            let kept = with_keys(old, &KEYS).into_iter().filter(|field| !new.contains(field));
+            let options = new.iter().cloned().chain(kept);
             let remedy = rule::join([place.to_string()].into_iter().chain(options));
             all.push(Opened { place: place.clone(), by: is.clone(), remedy, is_public: true });
         }

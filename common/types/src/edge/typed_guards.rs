@@ -1,4 +1,5 @@
-//! The lists and logins that updates have given to a stack's domains. A deploy keeps them, unless its file has its own.
+//! The allow lists and logins that users have added to a stack's domains with `service update`. A later deploy keeps
+//! them, unless the compose file sets its own.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +7,16 @@ use super::domain::{self, Domain};
 use super::guards::{LOGIN_KEYS, Routes, with_keys};
 use super::rule;
 
-/// The keys of a list, of a login, and of named rules, which can be either.
+/// The option keys of each kind of guard: an allow list, a login, and named rules, which can contain either.
 const KINDS: [&[&str]; 3] = [&["allow"], &LOGIN_KEYS, &["rule"]];
 
 /// A domain with its options, from [`domain::with_options`].
 type Written = (Domain, Vec<String>);
 
-/// The options of one kind that an update has given to a domain.
+/// An allow list, a login or the named rules that `service update` has added to a domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypedGuard {
-    /// Such as `shop.example.org/admin`.
+    /// The domain's name and path, such as `shop.example.org/admin`.
     pub place: String,
     pub options: Vec<String>,
 }
@@ -25,8 +26,8 @@ impl TypedGuard {
         KINDS.into_iter().find(|keys| !with_keys(&self.options, keys).is_empty()).unwrap_or_default()
     }
 
-    /// Returns a text for [`domain::add`] that protects this place, or `None` if the domain that serves it has its own
-    /// protection of this kind.
+    /// Returns a text for [`domain::add`] that restores this guard, or `None` if the compose file sets its own.
+    /// `serving` is the domain of that file which would get the requests.
     #[must_use]
     pub fn remedy(&self, serving: &Written, rules: &BTreeMap<String, String>) -> Option<String> {
         let is_in_file = serving.0.to_string() == self.place;
@@ -40,7 +41,7 @@ impl TypedGuard {
 }
 
 /// Returns a stack's guards after a command has changed its domains. `is_typed` is set for an update of one service.
-/// The guards of a domain that a deploy or a removal takes away stay for its return.
+/// If a deploy or `stack rm` removes a domain, its guards stay, so that the domain does not come back unprotected.
 #[must_use]
 pub fn follow(known: &[TypedGuard], before: &[Written], after: &[Written], is_typed: bool) -> Vec<TypedGuard> {
     let guards = |all: &[Written]| -> Vec<TypedGuard> {

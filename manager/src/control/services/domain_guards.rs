@@ -1,4 +1,4 @@
-//! Keeps the lists and logins that updates have given to domains through deploys whose files lack them.
+//! Keeps a deploy from opening a domain that a user has protected with `service update`.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use rswarm_types::command::StackChange;
 use rswarm_types::edge::{domain, guards};
 use rswarm_types::service::Service;
 
-/// Gives the domains of a deploy the lists and logins that they have from updates. Returns a warning for each.
+/// Adds the allow lists and logins from `service update` to the domains of a deploy. Returns a warning for each domain.
 pub(in crate::control) fn inherit(state: &State, change: &mut StackChange) -> Vec<String> {
     let (Some(stack), Some(cluster)) = (state.stack(&change.name), state.cluster()) else { return Vec::new() };
     let mut warnings = Vec::new();
@@ -32,8 +32,8 @@ pub(in crate::control) fn inherit(state: &State, change: &mut StackChange) -> Ve
         domain::remove(&mut spec.labels, |one| one.meets(&place));
         domain::add(&mut spec.labels, &text);
         warnings.push(format!(
-            "domain {place} keeps the list or login from an update, which its file lacks\n         \
-             write it into the file, or remove it: rswarm service update {undo} {place} {}",
+            "domain {place} keeps its allow list or login from service update, which the compose file lacks\n         \
+             write it into the file; or run this, and deploy again: rswarm service update {undo} {place} {}",
             spec.name
         ));
     }

@@ -136,6 +136,7 @@ impl Draft {
                     continue;
                 }
                 existing.insert(name.clone(), id);
+                // A rollback keeps a port's narrower address, so it must not release that port.
                 let spec = match rollback {
                     Some(_) => self.with_present_limits(Arc::clone(&wanted.spec), &service.spec),
                     None => Arc::clone(&wanted.spec),
