@@ -4,6 +4,10 @@ on:
   # New advisories appear without any change in this repository.
   schedule:
     - cron: "23 4 * * *"
+  # A new dependency also needs an allowed licence and source.
+  push:
+    branches: [main]
+    paths: [Cargo.lock, deny.toml]
   pull_request:
     paths: [Cargo.lock, deny.toml]
   workflow_dispatch:

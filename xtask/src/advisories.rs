@@ -1,4 +1,4 @@
-//! `cargo xtask advisories`: looks up our dependencies in RustSec's database of security advisories.
+//! `cargo xtask advisories`: checks our dependencies against RustSec's security advisories and the rules in deny.toml.
 //!
 //! This is not part of `cargo xtask ci`, because it needs the internet, and its result changes without a commit.
 
@@ -11,10 +11,10 @@ const PROGRAM: &str = "cargo-deny";
 /// Version that is compiled on machines without cargo-deny.
 const VERSION: &str = "0.19.0";
 
-/// Downloads the database, and fails if an advisory applies that deny.toml does not ignore.
+/// Downloads the advisories. Fails if one applies, or if deny.toml does not allow a licence or a source.
 pub fn run() -> Result<ExitCode> {
     let program = sh::find(PROGRAM).map_or_else(install, Ok)?;
-    sh::run(&mut sh::command(program, &["--locked", "--workspace", "check", "advisories"]))?;
+    sh::run(&mut sh::command(program, &["--locked", "--workspace", "check"]))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -5,14 +5,13 @@ use std::process::ExitCode;
 use crate::rights::Rights;
 use crate::test::{self, Request, Suite};
 use crate::times::Times;
-use crate::{Result, bytecode, deps, docs, fuzz, lab, npm, sh, stacks, tidy};
+use crate::{Result, bytecode, docs, fuzz, lab, npm, sh, stacks, tidy};
 
 type Check = (&'static str, fn() -> Result<ExitCode>);
 
 const OF_COMMITS: &[Check] = &[("fmt", format), ("tidy", tidy::run)];
 /// The checks that install something. They run one after the other, because apt allows only one installation at a time.
 const WITH_TOOLS: &[Check] = &[
-    ("deps", deps::run),
     ("docs", docs::build),
     ("bytecode", bytecode::run),
     ("web", npm::check),

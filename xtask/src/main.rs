@@ -17,7 +17,6 @@ mod ci;
 mod client;
 mod cross;
 mod demo;
-mod deps;
 mod docker;
 mod docs;
 mod fuzz;
@@ -34,7 +33,6 @@ mod release;
 mod release_check;
 mod rights;
 mod sh;
-mod spdx;
 mod stacks;
 mod test;
 mod tidy;
@@ -87,7 +85,7 @@ cargo xtask COMMAND
   fuzz [TARGET [FILE]]
                       search for inputs that break a parser until you stop it, or repeat the
                       input in FILE; without TARGET, list the targets
-  ci [--rest]         run check, deps, docs, bytecode, check-web, accept-stacks and test --all,
+  ci [--rest]         run check, docs, bytecode, check-web, accept-stacks and test --all,
                       and skip nothing; --rest leaves out what a plain `test` runs
   check-web           check the types, lints and formatting of the dashboard's JavaScript;
                       unpacks Node.js if the machine has no recent one
@@ -98,9 +96,9 @@ cargo xtask COMMAND
                       --serve shows it at http://127.0.0.1:8000, where search works
   tidy                check the project's rules that no compiler checks
   bytecode            compile the eBPF programs, and fail if they were outdated; part of ci
-  deps                check licences, sources and duplicates of all dependencies
-  advisories          look for security advisories about the dependencies; needs the
-                      internet, and compiles cargo-deny if it is not installed
+  advisories          check the security advisories, licences, sources and duplicates of the
+                      dependencies; needs the internet, and compiles cargo-deny if it is not
+                      installed
   accept-stacks [--docker] [DIR]
                       deploy the stack files in cluster-tests/stacks and the published
                       ones in DIR [default: $RSWARM_STACKS], and compare the stored objects
@@ -183,7 +181,6 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["docs", "--serve"] => docs::serve(),
         ["bytecode"] => bytecode::run(),
         ["tidy"] => tidy::run(),
-        ["deps"] => deps::run(),
         ["advisories"] => advisories::run(),
         ["accept-stacks", "--docker"] => stacks::run(None, stacks::Client::Docker),
         ["accept-stacks", "--docker", folder] => stacks::run(Some(folder), stacks::Client::Docker),
@@ -213,7 +210,6 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "docs",
                 "bytecode",
                 "tidy",
-                "deps",
                 "advisories",
                 "images",
                 "record-builds",

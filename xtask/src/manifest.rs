@@ -1,4 +1,4 @@
-//! Reads Cargo.toml and deny.toml. Supports only the part of TOML that these files use.
+//! Reads Cargo.toml and Cargo.lock. Supports only the part of TOML that these files use.
 
 use std::path::{Path, PathBuf};
 
