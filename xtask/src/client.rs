@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::cross::RUSTUP_TIMEOUT_S;
-use crate::{Result, manifest, sh};
+use crate::{Result, sh};
 
 const MACOS: &str = "aarch64-apple-darwin";
 /// Version of conda-forge's Rust. A standard library only works with the compiler that built it.
@@ -51,10 +51,8 @@ fn check_crates(option: &str) -> Result<()> {
 
 /// Returns the name of ring's C library, which contains its version.
 fn ring_library() -> Result<String> {
-    let lock =
-        std::fs::read_to_string(sh::root().join("Cargo.lock")).map_err(|e| format!("cannot read Cargo.lock: {e}"))?;
-    let [names, versions] = ["name", "version"].map(|key| manifest::column(&lock, "package", key));
-    let (_, version) = names.iter().zip(versions).find(|(name, _)| *name == "ring").ok_or("Cargo.lock has no ring")?;
+    let id = sh::output(&mut sh::command("cargo", &["pkgid", "--locked", "ring"]))?;
+    let (_, version) = id.trim().rsplit_once('@').ok_or("cargo pkgid names no version of ring")?;
     Ok(format!("ring_core_{}_", version.replace('.', "_")))
 }
 

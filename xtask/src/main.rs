@@ -1,5 +1,4 @@
-//! Development tasks: `cargo xtask COMMAND`. Uses only the standard library, so that it builds without downloading
-//! anything.
+//! Development tasks: `cargo xtask COMMAND`. Uses few libraries, because a fresh machine builds it first.
 #![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
 
 #[cfg(windows)]
@@ -23,7 +22,6 @@ mod fuzz;
 mod host;
 mod images;
 mod install;
-mod json;
 mod lab;
 mod manifest;
 mod npm;

@@ -1,17 +1,11 @@
-//! Reads Cargo.toml and Cargo.lock. Supports only the part of TOML that these files use.
+//! Reads the manifests of the workspace's crates.
 
 use std::path::{Path, PathBuf};
 
-use crate::Result;
+use toml::Spanned;
+use toml::de::{DeString, DeTable, DeValue};
 
-/// `key = value` line of a TOML file, with the table that contains it.
-#[derive(Debug, PartialEq)]
-struct Entry {
-    line: usize,
-    table: String,
-    key: String,
-    value: String,
-}
+use crate::Result;
 
 /// Manifest of a crate.
 #[derive(Debug)]
@@ -34,126 +28,52 @@ pub struct Dependency {
 
 impl Manifest {
     /// Parses a manifest. `path` is used only for messages.
-    pub fn parse(path: &Path, text: &str) -> Manifest {
-        let entries = entries(text);
-        let value = |table: &str, key: &str| {
-            entries.iter().find(|e| e.table == table && e.key == key).map(|e| unquote(&e.value))
-        };
-        Manifest {
-            path: path.to_path_buf(),
-            package: value("package", "name").unwrap_or_default(),
-            has_workspace_lints: value("lints", "workspace").as_deref() == Some("true"),
-            dependencies: dependencies(&entries, text),
+    pub fn parse(path: &Path, text: &str) -> Result<Manifest> {
+        // Unlike `toml::Table`, this type keeps the position of each key.
+        let root = DeTable::parse(text).map_err(|e| format!("{}: {e}", path.display()))?;
+        let root = DeValue::Table(root.into_inner());
+        let value = |table: &str, key: &str| Some(root.get(table)?.get_ref().get(key)?.get_ref());
+        let targets = table(&root, "target").map(|(_, target)| target.get_ref());
+        let mut dependencies = Vec::new();
+        for parent in targets.chain([&root]) {
+            for kind in ["dependencies", "build-dependencies", "dev-dependencies"] {
+                dependencies.extend(table(parent, kind).map(|(name, _)| Dependency {
+                    name: name.get_ref().to_string(),
+                    line: text[..name.span().start].matches('\n').count() + 1,
+                    is_dev: kind == "dev-dependencies",
+                }));
+            }
         }
+        Ok(Manifest {
+            path: path.to_path_buf(),
+            package: value("package", "name").and_then(DeValue::as_str).unwrap_or_default().to_owned(),
+            has_workspace_lints: value("lints", "workspace").and_then(DeValue::as_bool) == Some(true),
+            dependencies,
+        })
     }
 }
 
 /// Returns the manifests of all crates in the workspace, sorted by name.
 pub fn members(root: &Path) -> Result<Vec<Manifest>> {
-    let text = std::fs::read_to_string(root.join("Cargo.toml")).map_err(|e| format!("cannot read Cargo.toml: {e}"))?;
+    let read = |path: &Path| {
+        std::fs::read_to_string(root.join(path)).map_err(|e| format!("cannot read {}: {e}", path.display()))
+    };
+    let workspace: toml::Table = read(Path::new("Cargo.toml"))?.parse()?;
     let mut found = Vec::new();
-    for member in list(&text, "workspace", "members") {
-        let path = Path::new(&member).join("Cargo.toml");
-        let text =
-            std::fs::read_to_string(root.join(&path)).map_err(|e| format!("cannot read {}: {e}", path.display()))?;
-        found.push(Manifest::parse(&path, &text));
+    for member in workspace["workspace"]["members"].clone().try_into::<Vec<PathBuf>>()? {
+        let path = member.join("Cargo.toml");
+        found.push(Manifest::parse(&path, &read(&path)?)?);
     }
     found.sort_by(|a, b| a.package.cmp(&b.package));
     Ok(found)
 }
 
-/// Returns the strings in the array `table.key`, which may span several lines.
-pub fn list(text: &str, table: &str, key: &str) -> Vec<String> {
-    let Some(entry) = entries(text).into_iter().find(|e| e.table == table && e.key == key) else { return Vec::new() };
-    entry.value.split('"').skip(1).step_by(2).map(str::to_owned).collect()
-}
-
-/// Returns the value of `key` in each `[[table]]`, in order. A missing key gives an empty text.
-pub fn column(text: &str, table: &str, key: &str) -> Vec<String> {
-    let header = format!("[[{table}]]");
-    text.split(&header)
-        .skip(1)
-        .map(|block| entries(block).into_iter().find(|e| e.table.is_empty() && e.key == key))
-        .map(|entry| entry.map_or_else(String::new, |e| unquote(&e.value)))
-        .collect()
-}
-
-/// Returns all dependencies. Each is either a key in a table of dependencies (also as `x.workspace = true`) or has its
-/// own table.
-fn dependencies(entries: &[Entry], text: &str) -> Vec<Dependency> {
-    let kind = |table: &str| {
-        let last = table.rsplit('.').next().unwrap_or(table);
-        match last {
-            "dependencies" | "build-dependencies" if !table.starts_with("workspace") => Some(false),
-            "dev-dependencies" => Some(true),
-            _ => None,
-        }
-    };
-    let mut found: Vec<Dependency> = entries
-        .iter()
-        .filter_map(|e| {
-            let name = e.key.split('.').next().unwrap_or(&e.key);
-            Some(Dependency { name: name.trim_matches('"').to_owned(), line: e.line, is_dev: kind(&e.table)? })
-        })
-        .collect();
-    for (index, line) in text.lines().enumerate() {
-        let Some(table) = header(line) else { continue };
-        if let Some((parent, name)) = table.rsplit_once('.')
-            && let Some(is_dev) = kind(parent)
-        {
-            found.push(Dependency { name: name.trim_matches('"').to_owned(), line: index + 1, is_dev });
-        }
-    }
-    found
-}
-
-fn entries(text: &str) -> Vec<Entry> {
-    let mut found: Vec<Entry> = Vec::new();
-    let (mut table, mut is_open) = (String::new(), false);
-    for (index, line) in text.lines().enumerate() {
-        let line = strip_comment(line).trim();
-        if is_open {
-            // This line belongs to an array that started on an earlier line.
-            if let Some(last) = found.last_mut() {
-                last.value.push_str(line);
-                is_open = !is_closed(&last.value);
-            }
-        } else if let Some(name) = header(line) {
-            table = name.to_owned();
-        } else if let Some((key, value)) = line.split_once('=') {
-            let value = value.trim().to_owned();
-            is_open = value.starts_with('[') && !is_closed(&value);
-            found.push(Entry { line: index + 1, table: table.clone(), key: key.trim().to_owned(), value });
-        }
-    }
-    found
-}
-
-fn is_closed(array: &str) -> bool {
-    let outside: String = array.split('"').step_by(2).collect();
-    outside.matches('[').count() == outside.matches(']').count()
-}
-
-fn header(line: &str) -> Option<&str> {
-    let line = strip_comment(line).trim();
-    let name = line.strip_prefix('[')?.strip_suffix(']')?;
-    Some(name.trim_start_matches('[').trim_end_matches(']').trim())
-}
-
-fn strip_comment(line: &str) -> &str {
-    let mut is_quoted = false;
-    for (at, c) in line.char_indices() {
-        match c {
-            '"' => is_quoted = !is_quoted,
-            '#' if !is_quoted => return &line[..at],
-            _ => {}
-        }
-    }
-    line
-}
-
-fn unquote(value: &str) -> String {
-    value.trim().trim_matches('"').to_owned()
+/// Returns the entries of a table, or none if it is missing.
+fn table<'a, 'i>(
+    parent: &'a DeValue<'i>,
+    name: &str,
+) -> impl Iterator<Item = (&'a Spanned<DeString<'i>>, &'a Spanned<DeValue<'i>>)> + use<'a, 'i> {
+    parent.get(name).and_then(|table| table.get_ref().as_table()).into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -182,7 +102,7 @@ cc = "1"
 
     #[test]
     fn dependencies_are_found_in_every_kind_of_table() {
-        let manifest = Manifest::parse(Path::new("x/Cargo.toml"), TEXT);
+        let manifest = Manifest::parse(Path::new("x/Cargo.toml"), TEXT).unwrap();
         assert_eq!(manifest.package, "rswarm-x");
         assert!(manifest.has_workspace_lints);
         let mut names: Vec<_> = manifest.dependencies.iter().map(|d| (d.name.as_str(), d.line, d.is_dev)).collect();
@@ -201,25 +121,10 @@ cc = "1"
     }
 
     #[test]
-    fn a_list_may_span_lines_and_hold_comments() {
-        let text = "[licenses]\nallow = [\n  \"MIT\", # fine\n  \"Apache-2.0\",\n]\n[bans]\nskip = [\"syn\"]\n";
-        assert_eq!(list(text, "licenses", "allow"), ["MIT", "Apache-2.0"]);
-        assert_eq!(list(text, "bans", "skip"), ["syn"]);
-        assert!(list(text, "bans", "allow").is_empty());
-    }
-
-    #[test]
-    fn a_column_is_read_from_every_table_of_the_name() {
-        let text = "[[a.b]]\nx = \"1\"\ny = \"2\"\n[c]\nz = \"0\"\n[[a.b]]\nx = \"3\"\n";
-        assert_eq!(column(text, "a.b", "x"), ["1", "3"]);
-        assert_eq!(column(text, "a.b", "y"), ["2", ""]);
-        assert_eq!(column(text, "a.b", "z"), ["", ""]);
-    }
-
-    #[test]
     fn a_crate_without_the_workspace_lints_is_noticed() {
         let manifest =
-            Manifest::parse(Path::new("x/Cargo.toml"), "[package]\nname = \"x\"\n[lints]\nworkspace = false\n");
+            Manifest::parse(Path::new("x/Cargo.toml"), "[package]\nname = \"x\"\n[lints]\nworkspace = false\n")
+                .unwrap();
         assert!(!manifest.has_workspace_lints);
     }
 }

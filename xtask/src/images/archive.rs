@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use serde_json::{Value, json};
+
 use super::recipes::{Config, Image};
-use crate::json::quote;
 use crate::{Result, sh};
 
 /// Timestamp of all images and files: the release date of Debian 12. A constant makes builds reproducible.
@@ -38,10 +39,10 @@ pub fn write(work: &Path, image: &Image, layers: &[&Blob], target: &Path) -> Res
         std::fs::hard_link(&layer.path, place.join("layer.tar"))?;
     }
     let config = folder.join("config.json");
-    std::fs::write(&config, config_json(&image.config, &digests, &architecture()?))?;
+    std::fs::write(&config, config_json(&image.config, &digests, &architecture()?).to_string())?;
     let name = format!("{}.json", sha256(&config)?);
     std::fs::rename(&config, folder.join(&name))?;
-    std::fs::write(folder.join("manifest.json"), manifest_json(&name, &image.tags(), &digests))?;
+    std::fs::write(folder.join("manifest.json"), manifest_json(&name, &image.tags(), &digests).to_string())?;
     let partial = target.with_extension("partial");
     let mut command = sh::command("tar", &["--create"]);
     command.args(REPRODUCIBLE).arg("--file");
@@ -60,87 +61,70 @@ fn sha256(path: &Path) -> Result<String> {
     Ok(line.split_whitespace().next().ok_or("sha256sum printed nothing")?.to_owned())
 }
 
-fn manifest_json(config: &str, tags: &[String], digests: &[&str]) -> String {
+fn manifest_json(config: &str, tags: &[String], digests: &[&str]) -> Value {
     let layers: Vec<String> = digests.iter().map(|digest| format!("{digest}/layer.tar")).collect();
-    format!("[{{\"Config\":{},\"RepoTags\":{},\"Layers\":{}}}]\n", quote(config), list(tags), list(&layers))
+    json!([{"Config": config, "RepoTags": tags, "Layers": layers}])
 }
 
-fn config_json(config: &Config, digests: &[&str], architecture: &str) -> String {
-    let mut members = vec![format!("\"Env\":{}", list(config.env)), format!("\"Cmd\":{}", list(config.cmd))];
+fn config_json(config: &Config, digests: &[&str], architecture: &str) -> Value {
+    let mut members = json!({"Env": config.env, "Cmd": config.cmd});
     if !config.entrypoint.is_empty() {
-        members.push(format!("\"Entrypoint\":{}", list(config.entrypoint)));
+        members["Entrypoint"] = json!(config.entrypoint);
     }
     for (name, text) in [("WorkingDir", config.working_dir), ("StopSignal", config.stop_signal)] {
         if !text.is_empty() {
-            members.push(format!("\"{name}\":{}", quote(text)));
+            members[name] = json!(text);
         }
     }
     for (name, keys) in [("ExposedPorts", config.ports), ("Volumes", config.volumes)] {
-        if !keys.is_empty() {
-            let keys: Vec<String> = keys.iter().map(|key| format!("{}:{{}}", quote(key))).collect();
-            members.push(format!("\"{name}\":{{{}}}", keys.join(",")));
+        for key in keys {
+            members[name][key] = json!({});
         }
     }
     if let Some(health) = &config.health {
         let nanoseconds = |seconds: u32| u64::from(seconds) * 1_000_000_000;
-        members.push(format!(
-            "\"Healthcheck\":{{\"Test\":{},\"Interval\":{},\"Timeout\":{},\"Retries\":{}}}",
-            list(health.test),
-            nanoseconds(health.interval_s),
-            nanoseconds(health.timeout_s),
-            health.retries
-        ));
+        members["Healthcheck"] = json!({
+            "Test": health.test, "Retries": health.retries,
+            "Interval": nanoseconds(health.interval_s), "Timeout": nanoseconds(health.timeout_s),
+        });
     }
     let diff_ids: Vec<String> = digests.iter().map(|digest| format!("sha256:{digest}")).collect();
-    let history: Vec<String> = digests
-        .iter()
-        .map(|_| format!("{{\"created\":\"{CREATED}\",\"created_by\":\"cargo xtask images\"}}"))
-        .collect();
-    format!(
-        "{{\"architecture\":{},\"os\":\"linux\",\"created\":\"{CREATED}\",\"config\":{{{}}},\"rootfs\":{{\"type\":\"layers\",\"diff_ids\":{}}},\"history\":[{}]}}\n",
-        quote(architecture),
-        members.join(","),
-        list(&diff_ids),
-        history.join(",")
-    )
-}
-
-fn list<T: AsRef<str>>(items: &[T]) -> String {
-    let items: Vec<String> = items.iter().map(|item| quote(item.as_ref())).collect();
-    format!("[{}]", items.join(","))
+    let history = vec![json!({"created": CREATED, "created_by": "cargo xtask images"}); digests.len()];
+    json!({
+        "architecture": architecture, "os": "linux", "created": CREATED, "config": members,
+        "rootfs": {"type": "layers", "diff_ids": diff_ids}, "history": history,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::images::recipes;
-    use crate::json::Json;
 
     #[test]
     fn the_configuration_says_what_the_recipe_says() {
         let image = recipes::all().into_iter().find(|i| i.name == "redis").unwrap();
-        let config = Json::parse(&config_json(&image.config, &["aa", "bb"], "amd64")).unwrap();
-        assert_eq!(config.get("architecture").text(), Some("amd64"));
-        assert_eq!(config.get("config").get("Entrypoint").items()[0].text(), Some("redis-server"));
-        assert_eq!(config.get("config").get("Volumes").get("/data"), &Json::Object(Vec::new()));
-        assert_eq!(config.get("rootfs").get("diff_ids").items()[1].text(), Some("sha256:bb"));
-        assert_eq!(config.get("history").items().len(), 2);
+        let config = config_json(&image.config, &["aa", "bb"], "amd64");
+        assert_eq!(config["architecture"], "amd64");
+        assert_eq!(config["config"]["Entrypoint"][0], "redis-server");
+        assert_eq!(config["config"]["Volumes"]["/data"], json!({}));
+        assert_eq!(config["rootfs"]["diff_ids"][1], "sha256:bb");
+        assert_eq!(config["history"].as_array().unwrap().len(), 2);
     }
 
     #[test]
     fn a_health_check_is_in_nanoseconds() {
         let image = recipes::all().into_iter().find(|i| i.name == "busybox-health").unwrap();
-        let config = Json::parse(&config_json(&image.config, &["aa"], "amd64")).unwrap();
-        let health = config.get("config").get("Healthcheck");
-        assert_eq!(health.get("Interval"), &Json::Number("1000000000".into()));
-        assert_eq!(health.get("Test").items()[0].text(), Some("CMD-SHELL"));
+        let config = config_json(&image.config, &["aa"], "amd64");
+        let health = &config["config"]["Healthcheck"];
+        assert_eq!(health["Interval"], 1_000_000_000);
+        assert_eq!(health["Test"][0], "CMD-SHELL");
     }
 
     #[test]
     fn the_manifest_names_both_tags_and_every_layer() {
-        let text = manifest_json("c.json", &["registry:5000/a:1".into(), "a:1".into()], &["aa"]);
-        let manifest = Json::parse(&text).unwrap();
-        assert_eq!(manifest.items()[0].get("RepoTags").items().len(), 2);
-        assert_eq!(manifest.items()[0].get("Layers").items()[0].text(), Some("aa/layer.tar"));
+        let manifest = manifest_json("c.json", &["registry:5000/a:1".into(), "a:1".into()], &["aa"]);
+        assert_eq!(manifest[0]["RepoTags"], json!(["registry:5000/a:1", "a:1"]));
+        assert_eq!(manifest[0]["Layers"], json!(["aa/layer.tar"]));
     }
 }

@@ -7,9 +7,10 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
 
+use serde_json::{Value, json};
+
 use super::files::Files;
 use super::{Release, notes};
-use crate::json::{Json, quote};
 use crate::{Result, sh};
 
 /// Maximum time in seconds for one request. It allows 50 MB at 1 Mbit/s.
@@ -26,7 +27,7 @@ pub struct GitHub {
 #[derive(Clone, Copy)]
 enum Body<'a> {
     Empty,
-    Json(&'a str),
+    Json(&'a Value),
     File(&'a Path),
 }
 
@@ -50,9 +51,9 @@ impl GitHub {
         self.require_tag(release)?;
         let tag = &release.tag;
         let notes = notes::for_page(&release.notes, &format!("{}/blob/{tag}", self.web));
-        let fields = format!(r#""tag_name":"{tag}","name":"rswarm {}","body":{}"#, release.version, quote(&notes));
-        let draft = format!(r#"{{{fields},"draft":true}}"#);
-        let create = || self.call("POST", &format!("{}/releases", self.api), Body::Json(&draft));
+        let mut fields =
+            json!({"tag_name": tag, "name": format!("rswarm {}", release.version), "body": notes, "draft": true});
+        let create = || self.call("POST", &format!("{}/releases", self.api), Body::Json(&fields));
         let mut remote = self.find(tag)?.map_or_else(create, Ok)?;
         if is_draft(&remote) {
             self.upload(&remote, files)?;
@@ -61,8 +62,8 @@ impl GitHub {
                 return Err(format!("the files of the draft {tag} differ from ours: run this command again").into());
             }
             // With `legacy`, a fix for an older version does not become the latest release.
-            let public = format!(r#"{{{fields},"draft":false,"make_latest":"legacy"}}"#);
-            remote = self.call("PATCH", address, Body::Json(&public))?;
+            (fields["draft"], fields["make_latest"]) = (json!(false), json!("legacy"));
+            remote = self.call("PATCH", address, Body::Json(&fields))?;
         } else if !has_exactly(&remote, files) {
             return Err(format!("{tag} is already published with other files: release a new version").into());
         }
@@ -80,23 +81,23 @@ impl GitHub {
 
     /// Searches the newest releases, because the request for a single tag does not find drafts. GitHub itself refuses to
     /// publish an older tag twice.
-    fn find(&self, tag: &str) -> Result<Option<Json>> {
+    fn find(&self, tag: &str) -> Result<Option<Value>> {
         let all = self.call("GET", &format!("{}/releases?per_page=100", self.api), Body::Empty)?;
-        let of_tag = all.items().iter().filter(|remote| remote.get("tag_name").text() == Some(tag));
+        let of_tag = items(&all).iter().filter(|remote| remote["tag_name"] == tag);
         Ok(of_tag.min_by_key(|remote| is_draft(remote)).cloned())
     }
 
     /// Removes a draft's broken and foreign files, and adds the missing ones.
-    fn upload(&self, draft: &Json, files: &Files) -> Result<()> {
+    fn upload(&self, draft: &Value, files: &Files) -> Result<()> {
         let (kept, others): (Vec<_>, Vec<_>) =
-            draft.get("assets").items().iter().partition(|asset| is_one_of(asset, files));
+            items(&draft["assets"]).iter().partition(|asset| is_one_of(asset, files));
         for asset in others {
             self.call("DELETE", text(asset, "url")?, Body::Empty)?;
         }
         // The address ends with a template for its parameters.
         let address = text(draft, "upload_url")?.split('{').next().unwrap_or_default();
         for (name, file) in files {
-            if !kept.iter().any(|asset| asset.get("name").text() == Some(name)) {
+            if !kept.iter().any(|asset| asset["name"].as_str() == Some(name)) {
                 eprintln!("uploading {name}");
                 self.call("POST", &format!("{address}?name={name}"), Body::File(&file.path))?;
             }
@@ -104,13 +105,15 @@ impl GitHub {
         Ok(())
     }
 
-    fn call(&self, method: &str, address: &str, body: Body<'_>) -> Result<Json> {
+    fn call(&self, method: &str, address: &str, body: Body<'_>) -> Result<Value> {
         let mut curl = sh::command("curl", &["--disable", "--silent", "--show-error", "--fail-with-body", "--globoff"]);
         curl.args(["--max-time", REQUEST_TIMEOUT_S, "--noproxy", "127.0.0.1", "--request", method, "--url", address]);
         curl.args(["--header", "Accept: application/vnd.github+json", "--header", "X-GitHub-Api-Version: 2022-11-28"]);
         match body {
             Body::Empty => &mut curl,
-            Body::Json(text) => curl.args(["--header", "Content-Type: application/json", "--data-raw", text]),
+            Body::Json(json) => {
+                curl.args(["--header", "Content-Type: application/json", "--data-raw", &json.to_string()])
+            }
             Body::File(path) => {
                 curl.args(["--header", "Content-Type: application/octet-stream", "--upload-file"]).arg(path)
             }
@@ -128,27 +131,31 @@ impl GitHub {
         }
         sent?;
         if answer.is_empty() {
-            return Ok(Json::Null);
+            return Ok(Value::Null);
         }
-        Ok(Json::parse(&answer).map_err(|error| format!("{method} {address}: {error}"))?)
+        Ok(serde_json::from_str(&answer).map_err(|error| format!("{method} {address}: {error}"))?)
     }
 }
 
-fn is_draft(remote: &Json) -> bool {
-    *remote.get("draft") == Json::Bool(true)
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn has_exactly(remote: &Json, files: &Files) -> bool {
-    let assets = remote.get("assets").items();
+fn is_draft(remote: &Value) -> bool {
+    remote["draft"] == true
+}
+
+fn has_exactly(remote: &Value, files: &Files) -> bool {
+    let assets = items(&remote["assets"]);
     assets.len() == files.len() && assets.iter().all(|asset| is_one_of(asset, files))
 }
 
-fn is_one_of(asset: &Json, files: &Files) -> bool {
-    let file = asset.get("name").text().and_then(|name| files.get(name));
-    let digest = asset.get("digest").text().and_then(|digest| digest.strip_prefix("sha256:"));
-    asset.get("state").text() == Some("uploaded") && file.is_some_and(|file| digest == Some(&file.sha256))
+fn is_one_of(asset: &Value, files: &Files) -> bool {
+    let file = asset["name"].as_str().and_then(|name| files.get(name));
+    let digest = asset["digest"].as_str().and_then(|digest| digest.strip_prefix("sha256:"));
+    asset["state"] == "uploaded" && file.is_some_and(|file| digest == Some(&file.sha256))
 }
 
-fn text<'a>(object: &'a Json, key: &str) -> Result<&'a str> {
-    Ok(object.get(key).text().ok_or_else(|| format!("GitHub's answer lacks the field {key}"))?)
+fn text<'a>(object: &'a Value, key: &str) -> Result<&'a str> {
+    Ok(object[key].as_str().ok_or_else(|| format!("GitHub's answer lacks the field {key}"))?)
 }

@@ -6,10 +6,11 @@ use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use serde_json::Value;
+
 use super::files::{self, File};
 use super::{GitHub, Release};
 use crate::arch::Arch;
-use crate::json::Json;
 use crate::{Result, sh};
 
 /// Eight packages, the manual, the notes and the checksums.
@@ -22,7 +23,7 @@ struct Mock {
     upload: PathBuf,
     commit: String,
     /// The last fields that were sent for the release.
-    release: Option<Json>,
+    release: Option<Value>,
     /// Checksums by name. A broken upload has none.
     assets: BTreeMap<String, Option<String>>,
     changes: usize,
@@ -62,7 +63,7 @@ impl Mock {
             ("GET", "/releases?per_page", true) => Some(format!("[{}]", self.shown())),
             ("GET", "/releases/1", true) => Some(self.shown()),
             ("POST", "/releases", false) | ("PATCH", "/releases/1", true) => {
-                self.release = Some(Json::parse(str::from_utf8(body).ok()?).ok()?);
+                self.release = Some(serde_json::from_slice(body).ok()?);
                 Some(self.shown())
             }
             ("POST", "/upload?name", true) if !self.assets.contains_key(value) => {
@@ -92,7 +93,7 @@ impl Mock {
     }
 
     fn is_public(&self) -> bool {
-        self.release.as_ref().is_some_and(|fields| *fields.get("draft") != Json::Bool(true))
+        self.release.as_ref().is_some_and(|fields| fields["draft"] != true)
     }
 }
 
@@ -206,7 +207,7 @@ fn publishing_continues_after_each_interruption_and_never_shows_half_a_release()
     assert_eq!(scene.publish().unwrap(), "page");
     let mock = scene.mock();
     assert_eq!((mock.is_public(), mock.assets.len(), mock.changes), (true, FILES, FILES + 2));
-    assert_eq!(mock.release.as_ref().unwrap().get("body").text(), Some("- \"New\" [page](web/blob/v1.2.0/a.md)"));
+    assert_eq!(mock.release.as_ref().unwrap()["body"].as_str(), Some("- \"New\" [page](web/blob/v1.2.0/a.md)"));
 }
 
 #[test]

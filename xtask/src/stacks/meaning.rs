@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::json::{Json, quote};
+use serde_json::{Value, json};
 
 /// Default values of fields, by the end of the field's path.
 const DEFAULTS: [(&str, &str); 22] = [
@@ -41,11 +41,15 @@ pub struct Names(BTreeMap<String, String>);
 
 impl Names {
     /// Collects the names of the inspected networks that the stack has created.
-    pub fn of(networks: &[Json], made: &[&str]) -> Self {
-        let pair =
-            |network: &Json| Some((network.get("Id").text()?.to_owned(), network.get("Name").text()?.to_owned()));
+    pub fn of(networks: &[Value], made: &[&str]) -> Self {
+        let pair = |network: &Value| Some((network["Id"].as_str()?.to_owned(), network["Name"].as_str()?.to_owned()));
         Self(networks.iter().filter_map(pair).filter(|(_, name)| made.contains(&name.as_str())).collect())
     }
+}
+
+/// Returns the items of a list. Docker writes an empty list as `null`, or leaves it out.
+pub fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Removes the parts of an image name that are the default.
@@ -59,29 +63,29 @@ fn short_image(image: &str) -> &str {
 pub type Meaning = BTreeSet<String>;
 
 /// Returns the meaning of a service's spec.
-pub fn service_meaning(spec: &Json, names: &Names) -> Meaning {
+pub fn service_meaning(spec: &Value, names: &Names) -> Meaning {
     let mut lines = Meaning::new();
     collect("", spec, names, &mut lines);
     lines
 }
 
 /// Returns the meaning of a network. Includes only the options and subnets that `wanted` contains.
-pub fn network_meaning(network: &Json, wanted: &Json) -> Meaning {
+pub fn network_meaning(network: &Value, wanted: &Value) -> Meaning {
     let mut lines = Meaning::new();
     let names = Names(BTreeMap::new());
     for key in ["Driver", "Internal", "Attachable", "Labels"] {
-        collect(&format!(".{key}"), network.get(key), &names, &mut lines);
+        collect(&format!(".{key}"), &network[key], &names, &mut lines);
     }
     // The cluster adds its own options and addresses, which are not compared.
-    if let Json::Object(options) = wanted.get("Options") {
-        for (key, _) in options {
-            let value = network.get("Options").get(key).text().unwrap_or("missing");
+    if let Value::Object(options) = &wanted["Options"] {
+        for key in options.keys() {
+            let value = network["Options"][key].as_str().unwrap_or("missing");
             lines.insert(format!(".Options.{key} = {}", if matches!(value, "" | "true") { "on" } else { value }));
         }
     }
-    for (place, _) in wanted.get("IPAM").get("Config").items().iter().enumerate() {
-        let subnet = network.get("IPAM").get("Config").items().get(place).map(|block| block.get("Subnet"));
-        lines.insert(format!(".IPAM.Subnet = {}", subnet.and_then(Json::text).unwrap_or("missing")));
+    for place in 0..items(&wanted["IPAM"]["Config"]).len() {
+        let subnet = network["IPAM"]["Config"][place]["Subnet"].as_str();
+        lines.insert(format!(".IPAM.Subnet = {}", subnet.unwrap_or("missing")));
     }
     lines
 }
@@ -92,26 +96,26 @@ pub fn difference(found: &Meaning, wanted: &Meaning) -> Vec<String> {
     more.chain(wanted.difference(found).map(|line| format!("lacks {line}"))).collect()
 }
 
-fn collect(path: &str, value: &Json, names: &Names, lines: &mut Meaning) {
+fn collect(path: &str, value: &Value, names: &Names, lines: &mut Meaning) {
     if IDS.iter().any(|id| path.ends_with(id)) {
         return;
     }
     let text = match value {
-        Json::Null | Json::Bool(false) => return,
-        Json::Bool(true) => "true".to_owned(),
-        Json::Number(number) if number == "0" => return,
-        Json::Number(number) => number.clone(),
-        Json::Text(text) if text.is_empty() => return,
-        Json::Text(text) if path.ends_with(".Networks.Target") => quote(names.0.get(text).map_or("external", |n| n)),
-        Json::Text(text) if path.ends_with(".ContainerSpec.Image") => quote(short_image(text)),
-        Json::Text(text) => quote(text),
-        Json::Object(members) => {
+        Value::Null | Value::Bool(false) => return,
+        Value::Number(_) if value == 0 => return,
+        Value::String(text) if text.is_empty() => return,
+        Value::String(text) if path.ends_with(".Networks.Target") => {
+            json!(names.0.get(text).map_or("external", |n| n)).to_string()
+        }
+        Value::String(text) if path.ends_with(".ContainerSpec.Image") => json!(short_image(text)).to_string(),
+        Value::Bool(true) | Value::Number(_) | Value::String(_) => value.to_string(),
+        Value::Object(members) => {
             for (key, value) in members {
                 collect(&format!("{path}.{key}"), value, names, lines);
             }
             return;
         }
-        Json::List(items) => {
+        Value::Array(items) => {
             let is_ordered = ORDERED.iter().any(|name| path.ends_with(name));
             for (place, item) in items.iter().enumerate() {
                 let mut inner = Meaning::new();
@@ -137,9 +141,8 @@ mod tests {
 
     #[test]
     fn defaults_order_and_ids_make_no_difference() {
-        let names =
-            |id: &str| Names::of(&[Json::parse(&format!(r#"{{"Id": "{id}", "Name": "front"}}"#)).unwrap()], &["front"]);
-        let read = |text: &str, id: &str| service_meaning(&Json::parse(text).unwrap(), &names(id));
+        let names = |id: &str| Names::of(&[json!({"Id": id, "Name": "front"})], &["front"]);
+        let read = |text: &str, id: &str| service_meaning(&serde_json::from_str(text).unwrap(), &names(id));
         let ours = read(
             r#"{"Name": "web", "EndpointSpec": {"Mode": "vip"}, "TaskTemplate": {"Networks": [{"Target": "a1"}],
                 "ContainerSpec": {"Env": ["A=1", "B=2"], "Args": ["x", "y"], "Image": "nginx:latest"}}}"#,

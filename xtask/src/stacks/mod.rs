@@ -9,10 +9,11 @@ mod meaning;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 
-use crate::json::Json;
+use serde_json::Value;
+
 use crate::rights::Rights;
 use crate::{Result, lab, sh};
-use meaning::{Names, difference, network_meaning, service_meaning};
+use meaning::{Names, difference, items, network_meaning, service_meaning};
 
 const LAB: &str = "stacks";
 /// Folder with the project's own stacks.
@@ -158,7 +159,7 @@ fn try_all(stacks: &[PathBuf], client: Client) -> Result<ExitCode> {
 
 fn try_one(path: &Path, name: &str, client: Client) -> Result<Outcome> {
     let reference = std::fs::read_to_string(path.join("reference.json"))?;
-    let reference = Json::parse(&reference.replace(FOLDER_MARK, &path.display().to_string()))?;
+    let reference = serde_json::from_str(&reference.replace(FOLDER_MARK, &path.display().to_string()))?;
     let digits: String = name.chars().take_while(char::is_ascii_digit).collect();
     let stack = format!("s{digits}");
     let others = Others::make(&reference, &stack)?;
@@ -167,7 +168,7 @@ fn try_one(path: &Path, name: &str, client: Client) -> Result<Outcome> {
     outcome
 }
 
-fn deploy_and_remove(path: &Path, stack: &str, reference: &Json, client: Client) -> Result<Outcome> {
+fn deploy_and_remove(path: &Path, stack: &str, reference: &Value, client: Client) -> Result<Outcome> {
     let variables: Vec<String> = std::fs::read_to_string(path.join("vars.env"))?
         .lines()
         .filter(|line| line.contains('=') && !line.starts_with('#'))
@@ -190,7 +191,7 @@ fn deploy_and_remove(path: &Path, stack: &str, reference: &Json, client: Client)
     if first.code != 0 {
         let errors: Vec<String> =
             first.stderr.lines().filter(|line| line.starts_with("error: ")).map(str::to_owned).collect();
-        return Ok(match reference.get("golden").get("services").items().is_empty() {
+        return Ok(match items(&reference["golden"]["services"]).is_empty() {
             true => Outcome::Faulty(errors.join("; ")),
             false if !errors.is_empty() && errors.iter().all(|error| has_place(error, &file)) => Outcome::Named(errors),
             false => Outcome::Wrong(vec![format!("deploy ended with {}: {}", first.code, first.stderr.trim())]),
@@ -228,18 +229,18 @@ fn has_place(error: &str, file: &str) -> bool {
 struct Others(Vec<(&'static str, String)>);
 
 impl Others {
-    fn make(reference: &Json, stack: &str) -> Result<Self> {
+    fn make(reference: &Value, stack: &str) -> Result<Self> {
         let mut made = Vec::new();
-        let requests = reference.get("requests").items().iter();
-        let asked = requests.filter(|request| request.get("method").text() == Some("GET"));
-        for path in asked.filter_map(|request| request.get("path").text()) {
+        let requests = items(&reference["requests"]).iter();
+        let asked = requests.filter(|request| request["method"].as_str() == Some("GET"));
+        for path in asked.filter_map(|request| request["path"].as_str()) {
             if let Some((_, name)) = path.split_once("/networks/") {
                 made.push(("network", name.to_owned()));
             }
             for (kind, part) in [("secret", "/secrets?filters="), ("config", "/configs?filters=")] {
                 let Some((_, filters)) = path.split_once(part) else { continue };
-                if let Json::Object(names) = Json::parse(filters)?.get("name") {
-                    made.extend(names.iter().map(|(name, _)| (kind, name.clone())));
+                if let Value::Object(names) = &serde_json::from_str::<Value>(filters)?["name"] {
+                    made.extend(names.keys().map(|name| (kind, name.clone())));
                 }
             }
         }
@@ -261,59 +262,58 @@ impl Others {
     }
 }
 
-fn services(stack: &str) -> Result<Vec<Json>> {
+fn services(stack: &str) -> Result<Vec<Value>> {
     let ids = rswarm(&["stack", "services", "--quiet", stack])?.good("stack services")?;
     let ids: Vec<&str> = ids.split_whitespace().collect();
     let text = rswarm(&[&["service", "inspect"], ids.as_slice()].concat())?.good("service inspect")?;
-    Ok(Json::parse(&text)?.items().to_vec())
+    Ok(serde_json::from_str(&text)?)
 }
 
-fn networks() -> Result<Vec<Json>> {
+fn networks() -> Result<Vec<Value>> {
     let ids = rswarm(&["network", "ls", "--quiet", "--no-trunc", "--filter", "driver=overlay"])?.good("network ls")?;
     let ids: Vec<&str> = ids.split_whitespace().collect();
     let text = rswarm(&[&["network", "inspect"], ids.as_slice()].concat())?.good("network inspect")?;
-    Ok(Json::parse(&text)?.items().to_vec())
+    Ok(serde_json::from_str(&text)?)
 }
 
 /// Returns the revision of each service. The version is not suitable, because Docker's clients cause a new version even
 /// if nothing changes.
-fn revisions(stack: &str) -> Result<Vec<(String, Json)>> {
-    let of =
-        |service: &Json| (service.get("ID").text().unwrap_or_default().to_owned(), service.get("Revision").clone());
+fn revisions(stack: &str) -> Result<Vec<(String, Value)>> {
+    let of = |service: &Value| (service["ID"].as_str().unwrap_or_default().to_owned(), service["Revision"].clone());
     let mut all: Vec<_> = services(stack)?.iter().map(of).collect();
     all.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(all)
 }
 
 /// Returns the differences in meaning between the objects stored here and in Docker.
-fn compare(stack: &str, reference: &Json) -> Result<Vec<String>> {
+fn compare(stack: &str, reference: &Value) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     let (ours, our_networks) = (services(stack)?, networks()?);
-    let golden = reference.get("golden");
-    let requests = reference.get("requests").items();
-    let is_made = |request: &&Json| request.get("path").text().is_some_and(|path| path.ends_with("/networks/create"));
-    let asked: Vec<&Json> = requests.iter().filter(is_made).map(|request| request.get("body")).collect();
-    let made: Vec<&str> = asked.iter().filter_map(|wanted| wanted.get("Name").text()).collect();
+    let golden = &reference["golden"];
+    let requests = items(&reference["requests"]);
+    let is_made = |request: &&Value| request["path"].as_str().is_some_and(|path| path.ends_with("/networks/create"));
+    let asked: Vec<&Value> = requests.iter().filter(is_made).map(|request| &request["body"]).collect();
+    let made: Vec<&str> = asked.iter().filter_map(|wanted| wanted["Name"].as_str()).collect();
     let our_names = Names::of(&our_networks, &made);
-    let golden_names = Names::of(golden.get("networks").items(), &made);
-    let name_of = |service: &Json| service.get("Spec").get("Name").text().unwrap_or_default().to_owned();
-    for wanted in golden.get("services").items() {
+    let golden_names = Names::of(items(&golden["networks"]), &made);
+    let name_of = |service: &Value| service["Spec"]["Name"].as_str().unwrap_or_default().to_owned();
+    for wanted in items(&golden["services"]) {
         let name = name_of(wanted);
         match ours.iter().find(|service| name_of(service) == name) {
             Some(found) => {
-                let found = service_meaning(found.get("Spec"), &our_names);
-                let wanted = service_meaning(wanted.get("Spec"), &golden_names);
+                let found = service_meaning(&found["Spec"], &our_names);
+                let wanted = service_meaning(&wanted["Spec"], &golden_names);
                 wrong.extend(difference(&found, &wanted).into_iter().map(|line| format!("service {name}: {line}")));
             }
             None => wrong.push(format!("there is no service {name}")),
         }
     }
-    if ours.len() != golden.get("services").items().len() {
+    if ours.len() != items(&golden["services"]).len() {
         wrong.push(format!("there are {} services", ours.len()));
     }
     for wanted in asked {
-        let name = wanted.get("Name").text().unwrap_or_default();
-        match our_networks.iter().find(|network| network.get("Name").text() == Some(name)) {
+        let name = wanted["Name"].as_str().unwrap_or_default();
+        match our_networks.iter().find(|network| network["Name"].as_str() == Some(name)) {
             Some(found) => {
                 let lines = difference(&network_meaning(found, wanted), &network_meaning(wanted, wanted));
                 wrong.extend(lines.into_iter().map(|line| format!("network {name}: {line}")));
@@ -342,8 +342,9 @@ mod tests {
     #[test]
     fn every_own_stack_has_a_reference_with_services() {
         for stack in stacks_in(&sh::root().join(OWN)).unwrap() {
-            let reference = Json::parse(&std::fs::read_to_string(stack.join("reference.json")).unwrap()).unwrap();
-            assert!(!reference.get("golden").get("services").items().is_empty(), "{}", stack.display());
+            let reference: Value =
+                serde_json::from_str(&std::fs::read_to_string(stack.join("reference.json")).unwrap()).unwrap();
+            assert!(!items(&reference["golden"]["services"]).is_empty(), "{}", stack.display());
         }
     }
 

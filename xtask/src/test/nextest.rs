@@ -4,7 +4,8 @@ use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::json::Json;
+use serde_json::Value;
+
 use crate::{Result, host, images, sh};
 
 const NEXTEST: &str = "cargo-nextest@0.9.143";
@@ -67,7 +68,7 @@ impl Catalog {
         if !output.status.success() {
             return Err("cannot build the tests: see above".into());
         }
-        Ok(Catalog { tests: listed(&Json::parse(&String::from_utf8_lossy(&output.stdout))?), nextest, targets })
+        Ok(Catalog { tests: listed(&serde_json::from_slice(&output.stdout)?), nextest, targets })
     }
 
     /// Returns the command that runs exactly these tests. `wrapper` is a command that runs another one, or empty.
@@ -95,12 +96,11 @@ fn program() -> Result<PathBuf> {
     Ok(program)
 }
 
-fn listed(list: &Json) -> Vec<Test> {
+fn listed(list: &Value) -> Vec<Test> {
     let mut tests = Vec::new();
-    for (program, suite) in list.get("rust-suites").members() {
-        for (path, case) in suite.get("testcases").members() {
-            tests
-                .push(Test { name: format!("{program} {path}"), is_ignored: *case.get("ignored") == Json::Bool(true) });
+    for (program, suite) in list["rust-suites"].as_object().into_iter().flatten() {
+        for (path, case) in suite["testcases"].as_object().into_iter().flatten() {
+            tests.push(Test { name: format!("{program} {path}"), is_ignored: case["ignored"] == true });
         }
     }
     tests
@@ -222,7 +222,8 @@ mod tests {
     fn filters_select_a_test_only_in_its_own_program() {
         let cases = r#"{"testcases": {"x": {"ignored": false}, "y": {"ignored": false}, "z": {"ignored": true}}}"#;
         let all = listed(
-            &Json::parse(&format!(r#"{{"rust-suites": {{"a": {cases}, "a::b": {cases}, "c": {cases}}}}}"#)).unwrap(),
+            &serde_json::from_str(&format!(r#"{{"rust-suites": {{"a": {cases}, "a::b": {cases}, "c": {cases}}}}}"#))
+                .unwrap(),
         );
         assert!(all[2].is_ignored && !all[1].is_ignored && all[2].is_unit() && !all[3].is_unit());
         let expected =

@@ -156,7 +156,7 @@ mod tests {
     fn a_test_gets_the_tier_of_its_first_list() {
         for (name, is_ignored, tier) in [
             ("rswarm-types id::tests::new", false, Tier::Unit),
-            ("xtask::bin/xtask json::tests::new", false, Tier::Unit),
+            ("xtask::bin/xtask manifest::tests::new", false, Tier::Unit),
             ("rswarm-cluster-tests::bin/bench http::tests::new", false, Tier::WithoutRights),
             ("rswarm-store::store node::new", false, Tier::WithoutRights),
             ("rswarm-overlay net::around::tests::new", false, Tier::WithRights),

@@ -9,6 +9,9 @@ const FEATURES: &str = "rswarm-features";
 /// Libraries that [`FEATURES`] leaves out, because the demo would download and compile them in vain.
 const PROTOBUF_COMPILER: [&str; 2] = ["prost-build", "protox"];
 
+/// The only libraries that xtask may use. None of them needs a procedural macro or a C compiler.
+const OF_XTASK: [&str; 4] = ["memchr", "serde_core", "serde_json", "toml"];
+
 /// All crates of the workspace with their layer.
 const LAYERS: &[(&str, u8)] = &[
     ("base2histogram", 1),
@@ -89,7 +92,11 @@ pub fn check(manifests: &[Manifest]) -> Vec<Finding> {
         for dependency in manifest.dependencies.iter().filter(|dependency| !is_features_for_tests(dependency)) {
             let name = dependency.name.as_str();
             if manifest.package == "xtask" {
-                found.push(finding(dependency.line, format!("xtask uses only the standard library, not {name}")));
+                if !OF_XTASK.contains(&name) {
+                    let reason =
+                        format!("xtask must not import {name}: a fresh machine builds xtask before anything else");
+                    found.push(finding(dependency.line, reason));
+                }
                 continue;
             }
             let is_ours = name == "rswarm" || name.starts_with("rswarm-") || name == "xtask";
@@ -155,7 +162,7 @@ mod tests {
 
     fn reasons(package: &str, dependencies: &str) -> Vec<String> {
         let text = format!("[package]\nname = \"{package}\"\n[lints]\nworkspace = true\n{dependencies}");
-        let manifest = Manifest::parse(Path::new("x/Cargo.toml"), &text);
+        let manifest = Manifest::parse(Path::new("x/Cargo.toml"), &text).unwrap();
         check(&[manifest]).into_iter().map(|f| format!("{}: {}", f.line, f.reason)).collect()
     }
 
@@ -175,6 +182,7 @@ mod tests {
             ("rswarm-cluster-tests", "rswarm-manager", 0),
             ("rswarm-store", "serde", 0),
             ("rswarm-store", "rswarm-nobody", 1),
+            ("xtask", "serde_json", 0),
             ("xtask", "serde", 1),
             ("rswarm-raft", "openraft", 0),
             ("rswarm-manager", "openraft", 1),
@@ -190,7 +198,7 @@ mod tests {
     fn a_library_that_the_features_crate_lacks_is_reported() {
         let manifest = |package: &str, dependencies: &str| {
             let text = format!("[package]\nname = \"{package}\"\n[dependencies]\n{dependencies}");
-            Manifest::parse(Path::new("x/Cargo.toml"), &text)
+            Manifest::parse(Path::new("x/Cargo.toml"), &text).unwrap()
         };
         let store = manifest("rswarm-store", "rswarm-types.workspace = true\nimbl.workspace = true\ntar = \"1\"\n");
         let found = missing_features(&[manifest(FEATURES, "imbl.workspace = true\n"), store]);
@@ -206,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_crate_without_layer_or_lints_is_named() {
-        let manifest = Manifest::parse(Path::new("x/Cargo.toml"), "[package]\nname = \"rswarm-new\"\n");
+        let manifest = Manifest::parse(Path::new("x/Cargo.toml"), "[package]\nname = \"rswarm-new\"\n").unwrap();
         let found: Vec<String> = check(&[manifest]).into_iter().map(|f| f.reason).collect();
         assert_eq!(found, ["no `[lints] workspace = true`", "crate rswarm-new has no layer in xtask's table"]);
     }

@@ -6,7 +6,6 @@ use super::emulator::Emulator;
 use super::lan::Lan;
 use super::machine::{Machine, Size};
 use super::steps::step;
-use crate::json::Json;
 use crate::{Result, sh};
 
 /// With two emulated CPUs, one can run into a stale breakpoint after the kernel has patched its code, and the kernel panics.
@@ -98,9 +97,9 @@ pub fn run(lan: &mut Lan, emulator: &Emulator, programs: &[PathBuf]) -> Result<(
 
 /// Returns the path of a program from cargo's message about it.
 fn executable_of(message: &str, program: &str) -> Option<String> {
-    let message = Json::parse(message).ok()?;
-    let is_it = message.get("target").get("name").text() == Some(program);
-    if is_it { Some(message.get("executable").text()?.to_owned()) } else { None }
+    let message: serde_json::Value = serde_json::from_str(message).ok()?;
+    let is_it = message["target"]["name"] == program;
+    if is_it { Some(message["executable"].as_str()?.to_owned()) } else { None }
 }
 
 #[cfg(test)]
