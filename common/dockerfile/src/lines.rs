@@ -63,10 +63,7 @@ pub(crate) fn split(text: &str) -> Result<Document, Error> {
         let message = format!("the Dockerfile is too large: at most {} KiB", limits::FILE_BYTES >> 10);
         return Err(Lines::default().error(message));
     }
-    if text.starts_with("\u{fffd}\u{fffd}") && text.contains('\0') {
-        return Err(Lines::default().error("the Dockerfile is encoded as UTF-16: save it as UTF-8"));
-    }
-    let text = with_line_feeds(text.strip_prefix('\u{feff}').unwrap_or(text));
+    let text = with_line_feeds(text);
     let mut rest = (1..).zip(text.split_inclusive('\n')).peekable();
     // The number of the last line with each content that could end a heredoc.
     let last_numbers: LazyCell<BTreeMap<&str, u32>, _> =

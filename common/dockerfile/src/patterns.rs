@@ -25,7 +25,7 @@ impl Patterns {
             let is_in_class = std::mem::replace(&mut previous, letter) == '[';
             letter == '\n' || letter == '\r' && !is_in_class
         };
-        let lines = file_text.strip_prefix('\u{feff}').unwrap_or(file_text).split(is_break);
+        let lines = file_text.split(is_break);
         let cleaned = |line: &str| {
             let (mark, path) = line.strip_prefix('!').map_or(("", line), |path| ("!", path.trim()));
             let path = if path.is_empty() { String::new() } else { names::clean(path) };

@@ -118,8 +118,7 @@ impl Build {
         let mut images = Images::new();
         loop {
             let configs = images.iter().map(|(name, image)| (name.clone(), image.document.clone())).collect();
-            let (text, options) =
-                (String::from_utf8_lossy(&dockerfile.text).into_owned(), self.settings.options.clone());
+            let (text, options) = (rswarm_stack::decode_lossy(&dockerfile.text), self.settings.options.clone());
             let mut missing = match blocking(move || Ok(rswarm_dockerfile::plan(&text, &options, &configs)?)).await? {
                 Planned::Ready(plan) => return Ok((plan, images)),
                 Planned::NeedsImages(missing) => missing,

@@ -6,7 +6,7 @@ fn patterns(lines: &str) -> Patterns {
 
 #[test]
 fn ignore_files_are_cleaned() {
-    let text = "\u{feff}# comment\r\n/a/\r\n\r\n  ! /b/../c \r\n./d//e\n #f\n/";
+    let text = "# comment\r\n/a/\r\n\r\n  ! /b/../c \r\n./d//e\n #f\n/";
     assert_eq!(Patterns::lines(text), ["a", "!c", "d/e", "#f", "/"]);
     assert_eq!(Patterns::lines("# comment\r.env\r*.key\rIcon[\r]\nlog\r"), [".env", "*.key", "Icon[\r]", "log"]);
     for invalid in ["!", "[", "[]a]", "a\\"] {

@@ -53,9 +53,7 @@ fn instructions_set_the_config() {
     let path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     let labels = Options { labels: [("a".into(), "given".into())].into(), ..options() };
     assert_eq!(
-        Value::from(
-            rounds("\u{feff}# escape=`\nFROM scratch\nMAINTAINER me\nLABEL a=b `\n c=\\d", &labels).unwrap().0.config
-        ),
+        Value::from(rounds("# escape=`\nFROM scratch\nMAINTAINER me\nLABEL a=b `\n c=\\d", &labels).unwrap().0.config),
         json!({"architecture": "amd64", "os": "linux", "author": "me",
             "config": {"Env": [path], "WorkingDir": "/", "Labels": {"a": "given", "c": "\\d"}}})
     );

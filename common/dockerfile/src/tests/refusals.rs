@@ -9,7 +9,6 @@ fn refusal(text: &str) -> Error {
 fn invalid_files_name_the_problem_and_its_line() {
     for (text, line, words) in [
         ("# only a comment", 0, "cannot be empty"),
-        ("\u{fffd}\u{fffd}F\0R\0", 0, "UTF-16"),
         ("FROM a\r\rRUNN x\r", 3, "unknown instruction"),
         ("ARG A", 0, "no FROM"),
         ("RUN x", 1, "start with FROM"),

@@ -137,7 +137,7 @@ async fn ignore_file(folder: &Path, paths: &[String]) -> Result<Bytes> {
 
 fn patterns(bytes: &[u8]) -> Result<Vec<String>> {
     let text = decode_lossy(bytes);
-    // The patterns of a damaged file in UTF-16, or of one in UTF-32, would match nothing.
+    // The patterns of a file in UTF-32, or in UTF-16 with damage or without a mark, would match nothing.
     if text.contains('\0') {
         return Err(Failure::invalid(format!("{IGNORE_FILE} is not a text file: save it as UTF-8")));
     }
