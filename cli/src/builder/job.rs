@@ -130,7 +130,7 @@ impl Job {
         // The node keeps the files under this key, so it must differ between machines and users.
         let (host, user) = (rustix::system::uname(), rustix::process::geteuid().as_raw().to_be_bytes());
         let identity = [host.nodename().to_bytes_with_nul(), &user, path.as_os_str().as_bytes()].concat();
-        let key = digest(&SHA256, &identity).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let key = hex::encode(digest(&SHA256, &identity));
         self.offer.folders.insert(name.to_owned(), path);
         Ok(Source::Folder(Folder { name: name.to_owned(), key }))
     }

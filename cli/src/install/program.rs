@@ -1,6 +1,5 @@
 //! The programs that can be installed, one for each processor.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -85,11 +84,7 @@ fn read(path: &Path) -> std::result::Result<Program, String> {
     let processor = processor(&bytes)
         .ok_or("must be the Linux program rswarm for x86_64 or aarch64; if this is a package, unpack it first")?;
     file.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    let mut checksum = String::new();
-    for byte in digest(&SHA256, &bytes).as_ref() {
-        // Writing to a string cannot fail.
-        let _ = write!(checksum, "{byte:02x}");
-    }
+    let checksum = hex::encode(digest(&SHA256, &bytes));
     Ok(Program { processor, bytes, checksum })
 }
 

@@ -126,7 +126,7 @@ fn credentials(state: &State, name: &str) -> Result<Vec<String>, String> {
 /// takes it.
 fn password(recovery_key: &[u8], name: &str) -> String {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, recovery_key), name.as_bytes());
-    tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+    hex::encode(tag)
 }
 
 #[cfg(test)]

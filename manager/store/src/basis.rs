@@ -41,6 +41,6 @@ impl State {
         {
             policy.write(&mut bytes);
         }
-        Sha256::digest(&bytes).iter().take(16).fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
+        hex::encode(&Sha256::digest(&bytes)[..16])
     }
 }

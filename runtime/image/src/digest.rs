@@ -26,13 +26,7 @@ impl Digest {
     /// Returns the 64 hex digits without the prefix, as used in file names.
     #[must_use]
     pub fn hex(&self) -> String {
-        let mut hex = String::with_capacity(64);
-        for byte in self.0 {
-            for nibble in [byte >> 4, byte & 15] {
-                hex.push(char::from(b"0123456789abcdef"[usize::from(nibble)]));
-            }
-        }
-        hex
+        hex::encode(self.0)
     }
 
     #[must_use]
@@ -43,28 +37,15 @@ impl Digest {
     /// Parses 64 hex digits without a prefix.
     #[must_use]
     pub fn from_hex(hex: &str) -> Option<Self> {
-        if hex.len() != 64 {
-            return None;
-        }
-        let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(hex.as_bytes().chunks_exact(2)) {
-            *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
-        }
-        Some(Self(bytes))
+        // The OCI image specification allows only lower case.
+        let is_lower_case = !hex.bytes().any(|digit| digit.is_ascii_uppercase());
+        hex::FromHex::from_hex(hex).ok().filter(|_| is_lower_case).map(Self)
     }
 
     /// Returns the first 12 hex digits, the short form for users.
     #[must_use]
     pub fn short(&self) -> String {
         self.hex()[..12].to_owned()
-    }
-}
-
-fn nibble(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
     }
 }
 

@@ -72,7 +72,7 @@ fn hashes(json: &str, keys: BTreeSet<&String>) -> Result<String> {
     project.sort_all_objects();
     let line = |key: &String| {
         let hash = ring::digest::digest(&ring::digest::SHA256, project["services"][key].to_string().as_bytes());
-        format!("{key} {}\n", hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        format!("{key} {}\n", hex::encode(hash))
     };
     Ok(keys.into_iter().map(line).collect())
 }

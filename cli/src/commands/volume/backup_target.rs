@@ -92,7 +92,7 @@ async fn create(client: &Client, args: Create) -> Result<()> {
 fn new_key() -> Result<String> {
     let mut bytes = [0_u8; RECOVERY_KEY_DIGITS / 2];
     getrandom::fill(&mut bytes).map_err(|error| Error::Failed(format!("cannot create a recovery key: {error}")))?;
-    Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
+    Ok(hex::encode(bytes))
 }
 
 pub fn read_key(path: &Path) -> Result<String> {

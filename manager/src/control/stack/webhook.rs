@@ -12,7 +12,7 @@ const AGE_MAX_S: u64 = 300;
 
 pub(in crate::control) fn is_signed(hook: &pb::Webhook, secret: &[u8], wall: TimestampMs) -> bool {
     let signs = |content: &[u8]| {
-        let expected: String = sign(secret, content).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let expected = hex::encode(sign(secret, content));
         is_equal(expected.as_bytes(), hook.signature.trim_start_matches("sha256="))
     };
     // Gitea signs only this field of a form.

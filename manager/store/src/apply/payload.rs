@@ -71,7 +71,7 @@ fn is_replaced_deploy(payload: &Payload, content: &Content) -> bool {
 /// Includes the id, so that equal passwords have different digests.
 fn digest(id: PayloadId, content: &Content) -> String {
     let hash = Sha256::new().chain_update(id.0.to_be_bytes()).chain_update([u8::from(content.is_template)]);
-    hash.chain_update(&content.bytes).finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(hash.chain_update(&content.bytes).finalize())
 }
 
 /// Returns [`Payload::replaced_deploy`] after the payload gets this content.

@@ -30,8 +30,7 @@ pub fn of_image(id: &str) -> Definition {
 }
 
 fn digest(operation: &[u8]) -> String {
-    let digits: String = Sha256::digest(operation).iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("sha256:{digits}")
+    format!("sha256:{}", hex::encode(Sha256::digest(operation)))
 }
 
 /// Returns the context for which a graph stands: the result of another build, a git repository or a download.
