@@ -10,7 +10,7 @@ const FEATURES: &str = "rswarm-features";
 const PROTOBUF_COMPILER: [&str; 2] = ["prost-build", "protox"];
 
 /// The only libraries that xtask may use. None of them needs a procedural macro or a C compiler.
-const OF_XTASK: [&str; 4] = ["memchr", "serde_core", "serde_json", "toml"];
+const OF_XTASK: [&str; 5] = ["indexmap", "memchr", "serde_core", "serde_json", "toml"];
 
 /// All crates of the workspace with their layer.
 const LAYERS: &[(&str, u8)] = &[
