@@ -15,7 +15,9 @@ use crate::limits::SNAPSHOT_AFTER_BYTES;
 use crate::log::WriterMode;
 use crate::machine::{Halt, SnapshotSource, StateMachine};
 use crate::snapshot::{SnapshotFile, SnapshotStore};
-use crate::types::{Answer, Committed, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, membership, position};
+use crate::types::{
+    Answer, Committed, EngineMembership, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, membership, position,
+};
 
 /// The file to which a snapshot of openraft refers.
 pub(crate) enum SnapshotData {
@@ -25,7 +27,7 @@ pub(crate) enum SnapshotData {
     Fresh(Box<SnapshotFile>),
 }
 
-pub(crate) type EngineSnapshot = Snapshot<Committed, u64, openraft::BasicNode, SnapshotData>;
+pub(crate) type EngineSnapshot = Snapshot<Committed, EngineMembership, SnapshotData>;
 
 /// The reason why the state machine has stopped, if it has.
 pub(crate) type Halted = Arc<Mutex<Option<String>>>;

@@ -197,6 +197,9 @@ impl Decoder {
             for _ in 0..self.count(8, FIELD)? {
                 config.insert(self.u64(FIELD)?);
             }
+            if config.is_empty() {
+                return Err(Malformed { field: FIELD });
+            }
             configs.push(config);
         }
         let mut nodes = BTreeMap::new();
@@ -302,6 +305,14 @@ pub(crate) mod tests {
                 assert!(Decoder::new(whole.slice(..len)).entry().is_err(), "{len} of {} bytes", whole.len());
             }
         }
+    }
+
+    #[test]
+    fn a_membership_with_an_empty_set_of_voters_is_malformed() {
+        let mut encoder = Encoder::default();
+        // One set of voters, no voter in it, and no addresses.
+        [1, 0, 0].into_iter().for_each(|count| encoder.count(count));
+        assert_eq!(Decoder::new(encoder.finish()).membership(), Err(Malformed { field: "membership" }));
     }
 
     #[test]

@@ -110,20 +110,19 @@ impl Config {
             // The timeout for a whole snapshot. Each chunk also has its own.
             install_snapshot_timeout: SNAPSHOT_TRANSFER_MS,
             max_payload_entries: self.append_entries,
-            // A member that lacks more entries than this gets a snapshot instead. There is always one, because
-            // snapshots are taken twice as often.
-            replication_lag_threshold: self.snapshot_every.saturating_mul(2),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: self.keep_entries,
+            // `pulse::keep` starts the heartbeats.
+            enable_tick: false,
             // Without the pre-vote, a member that was cut off could depose a leader that the others still follow.
             enable_pre_vote: Some(true),
-            // After a restart, a former leader must be elected again, because there may be a new leader by now.
+            // After a restart, a former leader must not skip the pre-vote, because there may be a new leader by now.
             enable_leader_restore: Some(false),
             // If a member's disk is restored to an older state, the member lacks entries that it had acknowledged. Let
             // the leader send them again; otherwise, the leader would stop.
             allow_log_reversion: Some(true),
             // Reconnect soon to a member that has come back. The engine's default waits up to a second.
-            backoff: "20ms 40ms ...200ms".to_owned(),
+            backoff: Some("20ms 40ms ...200ms".to_owned()),
             ..openraft::Config::default()
         }))
     }

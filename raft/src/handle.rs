@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::error::{ClientWriteError, Fatal, ForwardToLeader, InitializeError, LinearizableReadError, RaftError};
-use openraft::type_config::alias::{InstantOf, JoinHandleOf};
+use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, InitializeError, LinearizableReadError, RaftError};
+use openraft::type_config::alias::JoinHandleOf;
 use openraft::{AsyncRuntime, BasicNode, RaftMetrics, ReadPolicy, ServerState};
 use tokio::sync::Semaphore;
 
@@ -23,11 +23,13 @@ use crate::member::{LogPosition, MemberId};
 use crate::moved::Moved;
 use crate::network::Network;
 use crate::pace::Runtime;
-use crate::pulse::{self, Heard};
+use crate::pulse;
 use crate::snapshot::{Receiver, SnapshotError, SnapshotStore};
 use crate::status::Status;
 use crate::transport::Transport;
 use crate::types::{Command, TypeConfig, position};
+
+const PANICKED: &str = "the consensus engine panicked; see the daemon's log";
 
 /// A running member of a raft cluster. Clones refer to the same member.
 pub struct Raft {
@@ -53,7 +55,6 @@ pub(crate) struct Inner {
     halted: Halted,
     pub moved: Arc<Moved>,
     proposals: Semaphore,
-    heard: Heard,
     /// The task that installs the latest snapshot from a leader.
     pub installation: Mutex<Option<JoinHandleOf<TypeConfig, ()>>>,
     /// Background tasks. They stop the engine after a write error, start snapshots of a large log, and send heartbeats.
@@ -185,7 +186,8 @@ impl Raft {
             let moved = Arc::new(Moved::default());
             let network = Network { config: Arc::clone(&config), transport, moved: Arc::clone(&moved) };
             let engine = Engine::new(config.member.0, settings, network, log.clone(), applier).await;
-            let engine = engine.map_err(|error| StartError::Engine(reason(&halted, &log, &error)))?;
+            let engine = engine
+                .map_err(|error| StartError::Engine(failure(&halted, &log).unwrap_or_else(|| error.to_string())))?;
 
             let mut failed = log.failed();
             let stops = engine.clone();
@@ -206,12 +208,10 @@ impl Raft {
                     let _ = stops.shutdown().await;
                 }
             })];
-            let heard = Heard::default();
-            let (beats, ended) = (pulse::keep(engine.clone(), Arc::clone(&config), Arc::clone(&heard)), engine.clone());
-            let why = Arc::clone(&halted);
+            let (beats, why) = (engine.clone(), Arc::clone(&halted));
             tasks.push(Runtime::spawn(async move {
-                beats.await;
-                note_end(&ended, &why);
+                pulse::keep(beats.clone()).await;
+                note_end(&beats, &why);
             }));
             if mode == WriterMode::Inline {
                 let (marks, engine) = (log.clone(), engine.clone());
@@ -230,7 +230,6 @@ impl Raft {
                 halted,
                 moved,
                 proposals: Semaphore::new(PROPOSALS),
-                heard,
                 installation: Mutex::new(None),
                 tasks: Mutex::new(tasks),
             };
@@ -253,6 +252,9 @@ impl Raft {
                 Ok(()) => Ok(()),
                 Err(RaftError::APIError(InitializeError::NotAllowed(_) | InitializeError::NotInMembers(_))) => {
                     Err(BootstrapError::InUse)
+                }
+                Err(RaftError::APIError(InitializeError::InvalidMembership(error))) => {
+                    unreachable!("one voter with an address is a valid membership: {error}")
                 }
                 Err(RaftError::Fatal(fatal)) => Err(BootstrapError::Stopped(self.reason(&fatal))),
             }
@@ -401,28 +403,22 @@ impl Raft {
 
     /// Returns the reason why the engine has stopped.
     pub(crate) fn reason(&self, fatal: &Fatal<TypeConfig>) -> String {
-        reason(&self.inner.halted, &self.inner.log, fatal)
+        self.fatal(Some(fatal)).unwrap_or_else(|| fatal.to_string())
     }
 
     /// Returns the error that stopped the member. A normal shutdown is not an error.
     pub(crate) fn fatal(&self, ended: Option<&Fatal<TypeConfig>>) -> Option<String> {
         let known = failure(&self.inner.halted, &self.inner.log);
-        known.or_else(|| ended.filter(|fatal| !matches!(fatal, Fatal::Stopped)).map(ToString::to_string))
+        known.or_else(|| match ended? {
+            // The engine also stops without an error when the task of its state machine has panicked.
+            Fatal::Stopped => (!self.inner.proposals.is_closed()).then(|| PANICKED.to_owned()),
+            fatal => Some(fatal.to_string()),
+        })
     }
 
     /// Records that the engine has ended.
     pub(crate) fn has_ended(&self) {
         note_end(&self.inner.engine, &self.inner.halted);
-    }
-
-    /// Records the time of a message from the leader.
-    pub(crate) fn heard_leader(&self) {
-        let now = <InstantOf<TypeConfig> as openraft::Instant>::now();
-        *lock(&self.inner.heard) = Some(now);
-    }
-
-    pub(crate) fn last_heard(&self) -> Option<InstantOf<TypeConfig>> {
-        *lock(&self.inner.heard)
     }
 }
 
@@ -434,15 +430,11 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Records a failure if the engine ended without giving a reason, because it then panicked.
 fn note_end(engine: &Engine, halted: &Halted) {
     if engine.metrics().borrow_watched().running_state.is_ok() {
-        lock(halted).get_or_insert_with(|| "the consensus engine panicked; see the daemon's log".into());
+        lock(halted).get_or_insert_with(|| PANICKED.to_owned());
     }
 }
 
 /// Returns the error of the log or the state machine. It says more than the engine's own error.
 fn failure(halted: &Halted, log: &LogStore) -> Option<String> {
     log.failure().or_else(|| lock(halted).clone())
-}
-
-fn reason(halted: &Halted, log: &LogStore, fatal: &Fatal<TypeConfig>) -> String {
-    failure(halted, log).unwrap_or_else(|| fatal.to_string())
 }

@@ -9,17 +9,16 @@ use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::async_runtime::Select2;
-use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
-use openraft::storage::Snapshot;
 use openraft::{AsyncRuntime, BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 
 use crate::Runtime;
-use crate::applier::SnapshotData;
+use crate::applier::{EngineSnapshot, SnapshotData};
 use crate::config::Config;
 use crate::limits::{SLOWEST_BYTES_PER_MS, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_POLL_MS};
 use crate::member::MemberId;
@@ -28,8 +27,8 @@ use crate::moved::Moved;
 use crate::pace::stretch;
 use crate::snapshot::Chunk;
 use crate::transport::{Transport, TransportError};
-use crate::types::{Committed, TypeConfig, Vote};
-use crate::wire::{Answer, Request};
+use crate::types::{TypeConfig, Vote};
+use crate::wire::{Answer, Appended, Request};
 
 /// Creates the links to peers.
 pub(crate) struct Network {
@@ -48,7 +47,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             peer: MemberId(target),
             listed: node.addr.clone(),
             moved: Arc::clone(&self.moved),
+            sends_heartbeats: false,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Link {
+        Link { sends_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -60,6 +64,7 @@ pub(crate) struct Link {
     /// The peer's address in the membership.
     listed: String,
     moved: Arc<Moved>,
+    sends_heartbeats: bool,
 }
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
@@ -71,11 +76,10 @@ impl Link {
         // Free the memory of a large request while waiting for the answer.
         drop(request);
         let ttl = ttl + transfer_time(message.len());
-        let late = || RPCError::Timeout(Timeout { action, id: here.member.0, target: self.peer.0, timeout: ttl });
         let address = self.moved.address(self.peer, &self.listed);
         let call = self.transport.call(self.peer, &address, message, stretch(ttl));
         let answer = match Runtime::timeout(ttl, call).await {
-            Err(_) | Ok(Err(TransportError::Timeout { .. })) => return Err(late()),
+            Err(_) | Ok(Err(TransportError::Timeout { .. })) => return Err(self.late(action, ttl)),
             Ok(Err(error @ TransportError::Unreachable { .. })) => {
                 return Err(RPCError::Unreachable(Unreachable::new(&error)));
             }
@@ -85,6 +89,10 @@ impl Link {
             Ok(Answer::Refused(refusal)) | Err(refusal) => Err(RPCError::Unreachable(Unreachable::new(&refusal))),
             Ok(answer) => Ok(answer),
         }
+    }
+
+    fn late(&self, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
+        RPCError::Timeout(Timeout { action, id: self.config.member.0, target: self.peer.0, timeout })
     }
 
     /// Returns the error for an answer of the wrong kind.
@@ -131,13 +139,23 @@ impl RaftNetworkV2<TypeConfig> for Link {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        _: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+        option: RPCOption,
+    ) -> Rpc<AppendResult<TypeConfig>> {
+        let (before, last) = (rpc.prev_log_id, rpc.last_log_id());
         // Do not use the engine's timeout, which is as short as a heartbeat. Peers answer only when the entries are
         // durable, and a peer with a busy processor must not count as unreachable.
-        let ttl = self.config.append_timeout();
-        match self.call(Request::Append(rpc), RPCTypes::AppendEntries, ttl).await? {
-            Answer::Append(response) => Ok(response),
+        let call = self.call(Request::Append(rpc), RPCTypes::AppendEntries, self.config.append_timeout());
+        let answer = if self.sends_heartbeats {
+            // The engine sends no heartbeat while one is unanswered, so a long wait for a lost one would end the lease.
+            let ttl = option.hard_ttl();
+            Runtime::timeout(ttl, call).await.map_err(|_| self.late(RPCTypes::AppendEntries, ttl))??
+        } else {
+            call.await?
+        };
+        match (answer, before) {
+            (Answer::Append(Appended::All), _) => Ok(Ok(last)),
+            (Answer::Append(Appended::Conflict), Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (Answer::Append(Appended::HigherVote(vote)), _) => Ok(Err(AppendError::HigherVote(vote))),
             _ => self.unexpected(),
         }
     }
@@ -146,7 +164,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &'s mut self,
         requests: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -154,14 +172,14 @@ impl RaftNetworkV2<TypeConfig> for Link {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
-        match self.call(Request::Vote(rpc), RPCTypes::Vote, option.hard_ttl()).await? {
+        match self.call(Request::Vote(rpc.into()), RPCTypes::Vote, option.hard_ttl()).await? {
             Answer::Vote(response) => Ok(response),
             _ => self.unexpected(),
         }
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
-        match self.call(Request::PreVote(rpc), RPCTypes::Vote, option.hard_ttl()).await? {
+        match self.call(Request::PreVote(rpc.into()), RPCTypes::PreVote, option.hard_ttl()).await? {
             Answer::Vote(response) => Ok(response),
             _ => self.unexpected(),
         }
@@ -170,7 +188,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<Committed, u64, BasicNode, SnapshotData>,
+        snapshot: EngineSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {

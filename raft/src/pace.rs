@@ -82,6 +82,14 @@ impl openraft::Instant for PacedInstant {
     fn now() -> Self {
         Self(now())
     }
+
+    fn checked_add(&self, by: Duration) -> Option<Self> {
+        self.0.checked_add(by).map(Self)
+    }
+
+    fn checked_sub(&self, by: Duration) -> Option<Self> {
+        self.0.checked_sub(by).map(Self)
+    }
 }
 
 impl Add<Duration> for PacedInstant {

@@ -7,8 +7,8 @@ use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::error::{Fatal, RaftError};
-use openraft::raft::AppendEntriesResponse;
+use openraft::errors::{Fatal, RaftError};
+use openraft::raft::{AppendError, VoteRequest};
 use openraft::storage::Snapshot;
 
 use crate::Runtime;
@@ -17,7 +17,7 @@ use crate::handle::{Raft, lock};
 use crate::member::MemberId;
 use crate::snapshot::{Chunk, Received};
 use crate::types::{TypeConfig, Vote};
-use crate::wire::{Answer, Refusal, Request};
+use crate::wire::{Answer, Appended, Ballot, Refusal, Request};
 
 impl Raft {
     /// Handles a peer's message, and returns the answer to send back. There is always an answer, even if it is only a
@@ -32,7 +32,7 @@ impl Raft {
             let here = self.inner.config.identity();
             match Request::decode(message, here) {
                 Ok((from, request)) => {
-                    let answer = self.answer(from, request).await;
+                    let answer = self.answer(request).await;
                     answer.unwrap_or_else(Answer::Refused).encode(here, from)
                 }
                 Err(refusal) => Answer::Refused(refusal).encode(here, MemberId(0)),
@@ -40,24 +40,25 @@ impl Raft {
         })
     }
 
-    async fn answer(&self, from: MemberId, request: Request) -> Result<Answer, Refusal> {
+    async fn answer(&self, request: Request) -> Result<Answer, Refusal> {
         if let Some(reason) = self.stopped() {
             return Err(Refusal::Stopped(reason));
         }
         let engine = &self.inner.engine;
         match request {
             Request::Append(request) => {
-                let vote = request.vote;
-                let response = engine.append_entries(request).await.map_err(|error| self.refusal(error))?;
-                let led = vote.committed && vote.leader_id.voted_for == from.0;
-                if led && !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                    self.heard_leader();
-                }
-                Ok(Answer::Append(response))
+                let result = engine.append_entries(request).await.map_err(|error| self.refusal(error))?;
+                Ok(Answer::Append(match result {
+                    Ok(_) => Appended::All,
+                    Err(AppendError::Conflict { .. }) => Appended::Conflict,
+                    Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
+                }))
             }
-            Request::Vote(request) => engine.vote(request).await.map(Answer::Vote).map_err(|error| self.refusal(error)),
-            Request::PreVote(request) => {
-                engine.pre_vote(request).await.map(Answer::Vote).map_err(|error| self.refusal(error))
+            Request::Vote(ballot) => {
+                engine.vote(self.vote_request(ballot)).await.map(Answer::Vote).map_err(|error| self.refusal(error))
+            }
+            Request::PreVote(ballot) => {
+                engine.pre_vote(self.vote_request(ballot)).await.map(Answer::Vote).map_err(|error| self.refusal(error))
             }
             Request::Snapshot { vote, chunk } => self.take_chunk(vote, chunk).await,
             Request::TransferLeader(request) => {
@@ -65,6 +66,17 @@ impl Raft {
                 response.map(Answer::TransferLeader).map_err(|fatal| self.fatal_refusal(&fatal))
             }
         }
+    }
+
+    /// Converts a ballot for the engine, which ignores a leader's lease only if that leader has asked for the election.
+    ///
+    /// The ballot does not name the leader. It is the leader of the term before the candidate's, and a term has only one.
+    fn vote_request(&self, ballot: Ballot) -> VoteRequest<TypeConfig> {
+        let Ballot { vote, last_log_id, is_transfer } = ballot;
+        let ours = self.inner.engine.metrics().borrow_watched().vote;
+        let has_asked =
+            is_transfer && ours.committed && vote.leader_id.term.checked_sub(1) == Some(ours.leader_id.term);
+        VoteRequest { vote, last_log_id, leadership_transfer_from: has_asked.then_some(ours) }
     }
 
     async fn take_chunk(&self, vote: Vote, chunk: Chunk) -> Result<Answer, Refusal> {
@@ -106,10 +118,7 @@ impl Raft {
         });
         lock(&self.inner.installation).replace(task);
         match installed.await {
-            Ok(Ok(response)) => {
-                self.heard_leader();
-                Ok(response.vote)
-            }
+            Ok(Ok(response)) => Ok(response.vote),
             Ok(Err(fatal)) => Err(self.fatal_refusal(&fatal)),
             Err(_) => Err(Refusal::Stopped("the installation of the snapshot was interrupted".to_owned())),
         }

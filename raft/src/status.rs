@@ -9,7 +9,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant, RaftMetrics, ServerState};
 
-use crate::handle::Raft;
+use crate::handle::{Engine, Raft};
 use crate::limits::{PROMOTION_CONTACT_MS, PROMOTION_LAG};
 use crate::member::{LogPosition, MemberId, keeps_quorum_without};
 use crate::pace::stretch;
@@ -158,13 +158,16 @@ impl Raft {
     /// forever.
     pub fn turned(&self, known: Option<u64>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            // Watch only the server metrics, which change seldom. The full metrics change with every heartbeat.
+            // Watch only the server metrics. The leader's full metrics change with every heartbeat.
             let mut server = self.inner.engine.server_metrics();
             let leads = |now: &RaftServerMetrics<TypeConfig>| {
-                // An engine that has failed keeps its last state in the server metrics.
+                // An engine that has panicked keeps its last state in the server metrics.
                 (now.state == ServerState::Leader && self.stopped().is_none()).then_some(now.vote.leader_id.term)
             };
             while leads(&server.borrow_watched()) == known {
+                if known.is_none() {
+                    until_own_vote(&self.inner.engine).await;
+                }
                 if server.changed().await.is_err() {
                     self.has_ended();
                     if known.is_none() {
@@ -201,7 +204,7 @@ impl Raft {
         let elapsed = |elapsed: std::time::Duration| u64::try_from(stretch(elapsed).as_millis()).unwrap_or(u64::MAX);
         let contact_ms = match role {
             Role::Leader => metrics.last_quorum_acked.as_ref().map(|acked| elapsed(acked.elapsed())),
-            _ => self.last_heard().map(|heard| elapsed(heard.elapsed())),
+            _ => metrics.last_leader_contact.as_ref().map(|heard| elapsed(heard.elapsed())),
         };
         let mut progress = BTreeMap::new();
         for (id, matched) in metrics.replication.iter().flatten().filter(|_| role == Role::Leader) {
@@ -230,6 +233,16 @@ impl Raft {
             learners: members.learners,
         }
     }
+}
+
+/// Waits until this member has voted for itself, or until the engine has ended.
+///
+/// No member becomes the leader without this vote. Waiting for the server metrics instead would wake up a follower for
+/// each message from its leader.
+pub(crate) async fn until_own_vote(engine: &Engine) {
+    let (id, mut votes) = (*engine.node_id(), engine.watch_vote_progress());
+    // An error means that the engine has ended.
+    let _ = votes.wait_until(|vote| vote.is_some_and(|vote| vote.leader_id.voted_for == id)).await;
 }
 
 /// Waits for changes of a [`Status`].

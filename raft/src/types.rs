@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use openraft::impls::{BasicNode, BoxedErrorSource, InlineBatch, OneshotResponder};
-use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
+use openraft::{ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig};
 
 use crate::Runtime;
 use crate::member::{LogPosition, MemberId, Membership};
@@ -33,11 +33,11 @@ pub(crate) type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
 pub(crate) type Committed = <LeaderId as openraft::vote::RaftLeaderId>::Committed;
 pub(crate) type LogId = openraft::LogId<Committed>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = EntryPayload<Command, u64, BasicNode>;
+pub(crate) type Payload = EntryPayload<Command, EngineMembership>;
 pub(crate) type Entry = openraft::Entry<Committed, Payload>;
 pub(crate) type EngineMembership = openraft::Membership<u64, BasicNode>;
-pub(crate) type StoredMembership = openraft::StoredMembership<Committed, u64, BasicNode>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Committed, u64, BasicNode>;
+pub(crate) type StoredMembership = openraft::StoredMembership<Committed, EngineMembership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Committed, EngineMembership>;
 
 /// Selects the types that openraft uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +51,8 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = EngineMembership;
+    type MembershipEdit = ChangeMembers<u64, BasicNode>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = Runtime;

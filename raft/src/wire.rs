@@ -8,30 +8,55 @@
 use bytes::Bytes;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use crate::codec::{Decoder, Encoder, Malformed};
 use crate::log::Identity;
 use crate::member::{ClusterTag, MemberId};
 use crate::snapshot::{Chunk, TransferId};
-use crate::types::{TypeConfig, Vote};
+use crate::types::{LogId, TypeConfig, Vote};
 
 const VERSION: u8 = 1;
 
 /// A request from one member to another.
 pub(crate) enum Request {
     Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
+    Vote(Ballot),
+    PreVote(Ballot),
     Snapshot { vote: Vote, chunk: Chunk },
     TransferLeader(TransferLeaderRequest<TypeConfig>),
 }
 
+/// A candidate's request for a vote.
+#[derive(Clone, Copy)]
+pub(crate) struct Ballot {
+    pub vote: Vote,
+    pub last_log_id: Option<LogId>,
+    /// Whether the leader has asked the candidate to take over.
+    pub is_transfer: bool,
+}
+
+impl From<VoteRequest<TypeConfig>> for Ballot {
+    fn from(request: VoteRequest<TypeConfig>) -> Self {
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        Self { vote, last_log_id, is_transfer: leadership_transfer_from.is_some() }
+    }
+}
+
+/// The outcome of a request to append entries.
+pub(crate) enum Appended {
+    /// All entries of the request are durable.
+    All,
+    /// The receiver's log lacks the entry before the request's entries.
+    Conflict,
+    /// The receiver has this vote, which is newer than the sender's.
+    HigherVote(Vote),
+}
+
 /// The answer to a [`Request`].
 pub(crate) enum Answer {
-    Append(AppendEntriesResponse<TypeConfig>),
+    Append(Appended),
     Vote(VoteResponse<TypeConfig>),
     /// The receiver's vote, and the offset of the next chunk; `None` once the snapshot is installed.
     Snapshot {
@@ -139,11 +164,11 @@ impl Request {
         }
     }
 
-    fn encode_vote(kind: u8, request: &VoteRequest<TypeConfig>, from: Identity, to: MemberId) -> Bytes {
+    fn encode_vote(kind: u8, request: &Ballot, from: Identity, to: MemberId) -> Bytes {
         let mut out = header(kind, from, to, 64);
         out.vote(&request.vote);
         out.optional_log_id(request.last_log_id.as_ref());
-        out.flag(request.leadership_transfer);
+        out.flag(request.is_transfer);
         out.finish()
     }
 
@@ -161,8 +186,8 @@ impl Request {
                 Self::Append(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
             }
             kind::VOTE | kind::PRE_VOTE => {
-                let mut request = VoteRequest::new(input.vote()?, input.optional_log_id()?);
-                request.leadership_transfer = input.flag("leadership transfer")?;
+                let (vote, last_log_id) = (input.vote()?, input.optional_log_id()?);
+                let request = Ballot { vote, last_log_id, is_transfer: input.flag("leadership transfer")? };
                 if kind == kind::VOTE { Self::Vote(request) } else { Self::PreVote(request) }
             }
             kind::SNAPSHOT => {
@@ -190,13 +215,9 @@ impl Answer {
             Self::Append(response) => {
                 let mut out = answer(kind::APPEND);
                 match response {
-                    AppendEntriesResponse::Success => out.u8(0),
-                    AppendEntriesResponse::PartialSuccess(id) => {
-                        out.u8(1);
-                        out.optional_log_id(id.as_ref());
-                    }
-                    AppendEntriesResponse::Conflict => out.u8(2),
-                    AppendEntriesResponse::HigherVote(vote) => {
+                    Appended::All => out.u8(0),
+                    Appended::Conflict => out.u8(2),
+                    Appended::HigherVote(vote) => {
                         out.u8(3);
                         out.vote(vote);
                     }
@@ -281,10 +302,9 @@ impl Answer {
         }
         let answer = match kind & !kind::ANSWER {
             kind::APPEND => Self::Append(match input.u8("answer")? {
-                0 => AppendEntriesResponse::Success,
-                1 => AppendEntriesResponse::PartialSuccess(input.optional_log_id()?),
-                2 => AppendEntriesResponse::Conflict,
-                3 => AppendEntriesResponse::HigherVote(input.vote()?),
+                0 => Appended::All,
+                2 => Appended::Conflict,
+                3 => Appended::HigherVote(input.vote()?),
                 other => return Err(Refusal::Malformed(format!("answer is {other}"))),
             }),
             kind::VOTE => {
@@ -328,4 +348,48 @@ fn refusal(input: &mut Decoder) -> Result<Refusal, Malformed> {
         5 => Refusal::NotStored(input.string("refusal")?),
         _ => return Err(Malformed { field: "refusal" }),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::log_id;
+
+    const FIRST: Identity = Identity { cluster: ClusterTag([7; 16]), member: MemberId(1) };
+    const SECOND: Identity = Identity { cluster: ClusterTag([7; 16]), member: MemberId(2) };
+
+    /// Returns a message from the first member to the second.
+    fn message(kind: u8, body: &[&[u8]]) -> Bytes {
+        [&[1, kind][..], &[7; 16], &1_u64.to_le_bytes(), &2_u64.to_le_bytes(), &body.concat()].concat().into()
+    }
+
+    #[test]
+    fn ballots_keep_their_bytes() {
+        let [term, candidate, last_term, last_index] = [5_u64, 1, 4, 9].map(u64::to_le_bytes);
+        for is_transfer in [false, true] {
+            let ballot = Ballot { vote: Vote::new(5, 1), last_log_id: Some(log_id(4, 9)), is_transfer };
+            for (kind, request) in [(2, Request::Vote(ballot)), (3, Request::PreVote(ballot))] {
+                let bytes =
+                    message(kind, &[&term, &candidate, &[0, 1], &last_term, &last_index, &[is_transfer.into()]]);
+                assert_eq!(request.encode(FIRST, SECOND.member), bytes);
+                let (_, decoded) = Request::decode(bytes.clone(), SECOND).unwrap();
+                assert_eq!(decoded.encode(FIRST, SECOND.member), bytes);
+            }
+        }
+    }
+
+    #[test]
+    fn answers_to_entries_keep_their_bytes() {
+        let higher = [&[3][..], &5_u64.to_le_bytes(), &3_u64.to_le_bytes(), &[1]].concat();
+        for (appended, body) in [
+            (Appended::All, vec![0]),
+            (Appended::Conflict, vec![2]),
+            (Appended::HigherVote(Vote::new_committed(5, 3)), higher),
+        ] {
+            let bytes = message(0x81, &[&body]);
+            assert_eq!(Answer::Append(appended).encode(FIRST, SECOND.member), bytes);
+            let decoded = Answer::decode(bytes.clone(), SECOND, FIRST.member).unwrap();
+            assert_eq!(decoded.encode(FIRST, SECOND.member), bytes);
+        }
+    }
 }

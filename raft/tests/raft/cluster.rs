@@ -288,6 +288,18 @@ async fn a_command_that_cannot_be_applied_stops_the_member_with_its_reason() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_panic_at_the_start_of_a_snapshot_is_reported_as_a_failure() {
+    let member = Setup::default().start(&Net::new(), 1, Arc::new(MemoryDisk::new())).await.unwrap();
+    form(&[&member]).await;
+    write(&[&member], "no snapshot").await;
+    member.raft.snapshot_now(Duration::from_millis(500)).await.unwrap_err();
+    member.raft.propose(Bytes::from_static(b"more")).await.unwrap_err();
+    let status = eventually("it stops", || Some(member.raft.status()).filter(|s| s.role == Role::Stopped)).await;
+    assert_eq!(status.fatal.unwrap(), "the consensus engine panicked; see the daemon's log");
+    stop(vec![member]).await;
+}
+
 /// A transport that reaches nobody.
 struct Nowhere;
 

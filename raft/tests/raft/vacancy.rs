@@ -1,4 +1,4 @@
-//! Tests the replacement of a leader whose process is known to have ended, in virtual time.
+//! Tests when a leader is replaced and when it stays, in virtual time.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::{Member, Net, Setup, form, leader, write};
-use rswarm_raft::{ELECTION_MIN_MS, MemoryDisk, WriterMode};
-use tokio::time::{Instant, sleep};
+use rswarm_raft::{ELECTION_MAX_MS, ELECTION_MIN_MS, MemoryDisk, WriterMode};
+use tokio::time::{Instant, sleep, timeout};
 
 async fn cluster(size: u64) -> (Arc<Net>, Vec<Member>) {
     let (net, setup) = (Net::new(), Setup { writer: WriterMode::Inline, ..Setup::default() });
@@ -70,6 +70,42 @@ fn a_leader_that_the_others_can_reach_stays_leader() {
         }
         for member in all {
             assert_eq!((member.raft.status().term, member.raft.status().leader), (before.term, before.leader.clone()));
+        }
+    });
+}
+
+#[test]
+fn a_lost_heartbeat_does_not_delay_the_next_ones() {
+    in_virtual_time(async {
+        let (net, members) = cluster(3).await;
+        sleep(Duration::from_secs(1)).await;
+        // Lose one heartbeat to each follower.
+        let mut delays = [None, None].into_iter();
+        net.set_delay(move || delays.next().unwrap_or(Some(Duration::from_millis(1))));
+        for _ in 0..100 {
+            sleep(Duration::from_millis(10)).await;
+            for member in &members {
+                let silent_ms = member.raft.status().contact_ms.unwrap();
+                assert!(silent_ms < ELECTION_MAX_MS, "member {}: {silent_ms} ms", member.raft.member());
+            }
+        }
+    });
+}
+
+#[test]
+fn a_member_notices_when_it_becomes_the_leader_and_when_it_is_replaced() {
+    in_virtual_time(async {
+        let (_net, members) = cluster(3).await;
+        let within = Duration::from_millis(ELECTION_MIN_MS) / 2;
+        for (from, to) in [(0, 1), (1, 2), (2, 0)] {
+            sleep(Duration::from_secs(1)).await;
+            let (from, to) = (&members[from].raft, &members[to].raft);
+            let term = from.leads_in().unwrap();
+            let turned = async { tokio::join!(from.turned(Some(term)), to.turned(None)) };
+            let (turned, moved) = tokio::join!(timeout(within, turned), from.transfer_leader(to.member(), within));
+            turned.unwrap();
+            moved.unwrap();
+            assert_eq!((from.leads_in(), to.leads_in()), (None, Some(term + 1)));
         }
     });
 }

@@ -14,8 +14,6 @@ const OF_XTASK: [&str; 5] = ["indexmap", "memchr", "serde_core", "serde_json", "
 
 /// All crates of the workspace with their layer.
 const LAYERS: &[(&str, u8)] = &[
-    ("base2histogram", 1),
-    ("display-more", 1),
     (FEATURES, 0),
     ("rswarm-types", 0),
     ("rswarm-files", 0),

@@ -56,7 +56,9 @@ impl StateMachine for Journal {
     }
 
     fn snapshot(&self) -> Box<dyn SnapshotSource> {
-        Box::new(View(self.0.lock().unwrap().clone()))
+        let state = self.0.lock().unwrap().clone();
+        assert!(state.commands.last().is_none_or(|last| last != b"no snapshot"), "asked to panic");
+        Box::new(View(state))
     }
 
     fn restore(&mut self, at: LogPosition, membership: &Membership, snapshot: &mut dyn Read) -> io::Result<()> {
