@@ -37,6 +37,9 @@ use crate::volume::VolumeChange;
 const VERSIONS: [&str; FEATURE_LEVEL as usize] =
     ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 
+/// The previous release's level, and the lowest one at which a cluster works. Managers raise stored data from below it.
+pub const FLOOR: u32 = FEATURE_LEVEL - 1;
+
 /// Feature level from which fixed rules keep data with its task, ports narrow and values private.
 pub const SAFE_DEFAULTS_LEVEL: u32 = 8;
 /// Feature level of a booting cluster that waits for its hosts.
