@@ -101,7 +101,6 @@ fn name_caches(
 ) -> Result<()> {
     for (position, export) in caches.iter().enumerate() {
         let problem = match (result.cache_manifests.get(position), offer.cache_targets.get(&position)) {
-            (None, _) => Some("the daemon cannot export caches: upgrade it".to_owned()),
             (Some(manifest), Some((folder, tag))) if !manifest.digest.is_empty() => {
                 let error = cache::set_tag(Path::new(folder), tag, manifest).err();
                 error.map(|error| format!("cannot export the cache to {folder}: {error}"))

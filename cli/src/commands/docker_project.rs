@@ -244,8 +244,8 @@ async fn why_outdated(client: &Client, spec: &ServiceSpec, volume: &str, folder:
     let Some(stack) = spec.stack() else { return Ok(None) };
     let record = match client.daemon().read(reference(stack), |mut c, r| c.get_stack_home(r)).await {
         Ok(home) => home.record.unwrap_or_default(),
-        // Managers before 0.5.0 know no takeover, and a caller without the role cannot deploy at all.
-        Err(error) if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) => return Ok(None),
+        // A caller without the role cannot deploy at all.
+        Err(error) if error.code() == Code::PermissionDenied => return Ok(None),
         Err(error) => return Err(client.explain(error)),
     };
     let Some(copied) = record.copied_volumes.iter().find(|copied| copied.docker_name == volume) else {

@@ -2,7 +2,6 @@
 
 use rswarm_api::{Wire, pb};
 use rswarm_client::lists;
-use rswarm_types::level;
 use rswarm_types::network::Network;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
@@ -262,7 +261,7 @@ async fn default_clients(client: &Client) -> Result<Vec<rswarm_types::spec::Clie
         .port_allow)
 }
 
-/// Returns the nodes that a request selects. Older managers return all nodes.
+/// Returns the nodes that a request selects.
 ///
 /// # Errors
 /// See [`nodes`].
@@ -270,25 +269,14 @@ pub async fn some_nodes(client: &Client, request: pb::ListNodesRequest) -> Resul
     client.read(request, lists::nodes).await
 }
 
-/// Returns the tasks that a request selects. Older managers ignore its `filter`.
+/// Returns the tasks that a request selects.
 async fn list_tasks(client: &Client, request: pb::ListTasksRequest) -> Result<Vec<Task>> {
     client.read(request, lists::tasks).await
 }
 
-/// Checks that all nodes support these specs. Otherwise, returns an error that names an older node. Managers of the
-/// previous release would silently drop the fields that they do not know.
-async fn check_level(client: &Client, specs: impl Iterator<Item = &ServiceSpec>) -> Result<()> {
-    check_nodes(client, specs.map(ServiceSpec::needs_level).max().unwrap_or(1)).await
-}
-
-/// Checks that all nodes support a feature level.
-async fn check_nodes(client: &Client, needed: u32) -> Result<()> {
-    if needed == 1 {
-        return Ok(());
-    }
-    let nodes = some_nodes(client, pb::ListNodesRequest { older_than: needed, ..Default::default() }).await?;
-    let refusal = level::lacking(needed, nodes.iter().map(|view| &view.node));
-    refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+/// Checks that all nodes support these specs.
+async fn check_support(client: &Client, specs: &[ServiceSpec]) -> Result<()> {
+    client.daemon().check_support(specs).await.map_err(|status| client.explain(status))
 }
 
 /// Returns the display name of each node.
@@ -312,16 +300,14 @@ async fn services(client: &Client) -> Result<Vec<ServiceView>> {
     some_services(client, pb::ListServicesRequest::default()).await
 }
 
-/// Returns the services that a request selects. Older managers return all services.
+/// Returns the services that a request selects.
 async fn some_services(client: &Client, request: pb::ListServicesRequest) -> Result<Vec<ServiceView>> {
     client.read(request, lists::services).await
 }
 
 /// Returns the services of a stack.
 async fn services_of_stack(client: &Client, stack: &str) -> Result<Vec<ServiceView>> {
-    let mut all = some_services(client, lists::of_stack(stack)).await?;
-    all.retain(|view| crate::render::stack::of(view) == Some(stack));
-    Ok(all)
+    some_services(client, lists::of_stack(stack)).await
 }
 
 /// Returns the service with this name or id.

@@ -9,9 +9,9 @@ use rswarm_types::PayloadId;
 use rswarm_types::command::NewPayload;
 use rswarm_types::payload::{Content, Payload, PayloadKind, PayloadSpec};
 use rswarm_types::spec::OnUpdate;
-use rswarm_types::{level, validate};
+use rswarm_types::validate;
 
-use super::{check_nodes, services};
+use super::services;
 use crate::args::payload::{Config, Create, Inspect, Ls, Rm, Secret, Update};
 use crate::client::{Client, retry_stale};
 use crate::errors::{Error, Result};
@@ -78,11 +78,6 @@ fn is_template(driver: &str) -> Result<bool> {
     }
 }
 
-/// Checks that all nodes support secrets and configs. Otherwise, returns an error that names an older node.
-pub async fn check_level(client: &Client) -> Result<()> {
-    check_nodes(client, level::PAYLOADS_LEVEL).await
-}
-
 async fn create(client: &Client, kind: PayloadKind, args: Create) -> Result<()> {
     args.later.refuse()?;
     let mut problems = Problems::default();
@@ -92,7 +87,6 @@ async fn create(client: &Client, kind: PayloadKind, args: Create) -> Result<()> 
     let content = Content { bytes: read(kind, &args.file)?.into(), is_template };
     problems.broken(validate::payload(&spec, &content));
     problems.finish()?;
-    check_level(client).await?;
     let new = NewPayload { id: PayloadId::default(), spec, content }.to_pb();
     let made = client.change(new, async |mut c, r| c.create_payload(r).await).await?;
     let id: PayloadId = Wire::from_pb(made.id)?;

@@ -24,7 +24,7 @@ pub fn preview(groups: &[pb::DrainedVolumes], node: &str) -> String {
     format!("{}Data to move: {at_least}{}\n", table::align(&lines), size(moved().filter_map(|group| group.size).sum()))
 }
 
-/// Returns what becomes of each task. The text is empty if the plan has no tasks, as with older managers.
+/// Returns what becomes of each task. The text is empty if the plan has no tasks.
 pub fn tasks(tasks: &[pb::DrainedTask]) -> String {
     if tasks.is_empty() {
         return String::new();

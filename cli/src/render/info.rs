@@ -21,8 +21,6 @@ fn indented(text: &str) -> String {
 /// Returns the cluster's feature level, and the nodes that must be upgraded before it can rise.
 fn feature_level(info: &pb::NodeInfo) -> String {
     match (info.feature_level, info.older_nodes.as_slice()) {
-        // Daemons of the first release do not report a feature level.
-        (0, _) => String::new(),
         (level, []) => level.to_string(),
         (level, older) => format!("{level}, until all nodes are upgraded: {}", older.join(", ")),
     }

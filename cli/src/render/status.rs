@@ -78,7 +78,7 @@ pub fn history(list: &pb::IncidentList, now: &jiff::Zoned) -> String {
         out += "no node has reported a crash, a kill or a shortage that you may see\n";
     }
     if !list.missing.is_empty() {
-        out += &format!("unknown, because they are down, silent or older than 0.6.0: {}\n", list.missing.join(", "));
+        out += &format!("unknown, because they are down or silent: {}\n", list.missing.join(", "));
     }
     out
 }

@@ -46,11 +46,6 @@ fn driver(volume: &pb::Volume) -> &str {
     if volume.driver.is_empty() { "local" } else { &volume.driver }
 }
 
-/// Returns the scope of a volume. Daemons of earlier releases do not report it.
-fn scope(volume: &pb::Volume) -> &str {
-    if volume.scope.is_empty() { "local" } else { &volume.scope }
-}
-
 fn labels(volume: &pb::Volume) -> std::collections::BTreeMap<String, String> {
     volume.labels.clone().into_iter().collect()
 }
@@ -59,7 +54,7 @@ fn record(volume: &pb::Volume) -> Object {
     Object::new()
         .with("Driver", driver(volume))
         .with("Name", &volume.name)
-        .with("Scope", scope(volume))
+        .with("Scope", &volume.scope)
         .with("Mountpoint", &volume.mountpoint)
         .with("Labels", labels_text(&labels(volume)))
         .with(LABELS, &labels(volume))

@@ -7,7 +7,7 @@ use rswarm_api::pb::node_api_client::NodeApiClient;
 use rswarm_api::{caller, pb};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::behalf::Behalf;
 use crate::connection::ANSWER_BYTES_MAX;
@@ -149,15 +149,7 @@ impl Daemon {
     /// If the manager that answers has not applied the setting to its own disk.
     pub async fn apply_autolock(&self) -> Result<Vec<pb::PendingManager>, Status> {
         let request = pb::ApplyAutolockRequest::default();
-        match self.read(request, |mut c, r| async move { c.apply_autolock(r).await }).await {
-            Ok(reply) => Ok(reply.pending),
-            // A worker forwards the call to a manager, which may run an older version.
-            Err(status) if status.code() == Code::Unimplemented => Ok(vec![pb::PendingManager {
-                name: "the manager that answered".into(),
-                reason: "runs an older version, which needs a few seconds".into(),
-            }]),
-            Err(status) => Err(status),
-        }
+        Ok(self.read(request, |mut c, r| async move { c.apply_autolock(r).await }).await?.pending)
     }
 
     /// Returns information about this node.

@@ -167,7 +167,7 @@ impl Connection {
                     // Until the cluster answers, only show the events of this node. The cluster may lack a leader, or
                     // the node may not be in a cluster yet. A worker without permission does not ask again.
                     Err(error) if self.scope == Scope::Cluster && !self.has_begun => {
-                        if self.is_over() || matches!(error.code(), Code::PermissionDenied | Code::Unimplemented) {
+                        if self.is_over() || error.code() == Code::PermissionDenied {
                             return Ok(None);
                         }
                         self.continue_from_start();

@@ -30,7 +30,7 @@ impl Daemon {
     /// Returns the history of a stack.
     ///
     /// # Errors
-    /// If the stack does not exist, a node is too old, or the managers do not answer.
+    /// If the stack does not exist, or the managers do not answer.
     pub async fn stack_history(&self, stack: &str) -> Result<History, Status> {
         let answer = self.read(reference(stack), |mut c, r| async move { c.get_stack_history(r).await }).await?;
         Ok(History { deploys: Wire::from_pb(answer.deploys).map_err(unreadable)?, previous: answer.previous })

@@ -1,7 +1,6 @@
 //! Reads lists page by page, and builds the requests that select only what a command needs.
 //!
-//! Managers of version 0.3.0 return everything instead, so callers must still check their conditions. The functions
-//! that read are the `call` of [`crate::Daemon::read`].
+//! The functions that read are the `call` of [`crate::Daemon::read`].
 
 use std::collections::BTreeSet;
 

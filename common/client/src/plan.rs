@@ -19,8 +19,7 @@ pub struct Entry {
     /// `service`, `network`, `secret`, `config`, `settings of volume` or `settings of stack`.
     pub kind: &'static str,
     pub name: String,
-    /// Effect on a service's tasks: `Replaces 6 tasks, one at a time`. Empty for other objects, and if the
-    /// manager is too old to tell.
+    /// Effect on a service's tasks: `Replaces 6 tasks, one at a time`. Empty for other objects.
     pub effect: String,
     pub differences: Vec<Difference>,
     /// Sentences about tasks that would wait or lose their data.

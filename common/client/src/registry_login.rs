@@ -1,8 +1,7 @@
 //! Stores and uses the registry logins of the cluster.
 
-use rswarm_api::{Wire, pb, status};
+use rswarm_api::{Wire, pb};
 use rswarm_types::command::NewPayload;
-use rswarm_types::level::{self, SOURCES_LEVEL};
 use rswarm_types::payload::Content;
 use rswarm_types::registry_login::RegistryLogin;
 use rswarm_types::validate;
@@ -20,10 +19,6 @@ impl Daemon {
     pub async fn store_login(&self, login: RegistryLogin<'_>, auth: String, adds: bool) -> Result<String, Status> {
         if let Some(violation) = login.stacks.split(',').filter(|name| *name != "*").find_map(validate::stack_name) {
             return Err(Status::invalid_argument(violation.to_string()));
-        }
-        let nodes = self.nodes(pb::ListNodesRequest { older_than: SOURCES_LEVEL, ..Default::default() }).await?;
-        if let Some(refusal) = level::lacking(SOURCES_LEVEL, nodes.iter().map(|view| &view.node)) {
-            return Err(status::from_refusal(&refusal));
         }
         let (spec, content) = (login.spec(), Content { bytes: auth.as_bytes().into(), is_template: false });
         self.node(pb::LoginRequest { registry: login.registry.into(), registry_auth: auth }, |mut c, r| {
@@ -89,7 +84,7 @@ impl Daemon {
                 }
                 _ => notes.push(format!("warning: the cluster's login for {image} does not help: {}", answer.warning)),
             },
-            Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::PermissionDenied) => {}
+            Err(error) if matches!(error.code(), Code::NotFound | Code::PermissionDenied) => {}
             Err(error) => return Err(error),
         }
         Ok((found, notes))

@@ -1,7 +1,6 @@
 //! Stops, starts and restarts the services of a stack, and tells when they have done so.
 
 use rswarm_api::{Wire, pb};
-use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::stack::{ProjectOrigin, StackEdit, StackVerb};
 use rswarm_types::standalone::StopOrder;
@@ -31,7 +30,6 @@ impl Daemon {
     /// # Errors
     /// If the managers refuse it, or do not answer.
     pub async fn switch_from(&self, origin: Option<ProjectOrigin>, edit: &StackEdit) -> Result<Vec<String>, Status> {
-        self.check_levels(&[COMMANDS_LEVEL]).await?;
         let request = pb::StackEdit { origin: origin.to_pb(), ..edit.to_pb() };
         self.change(request, |mut c, r| c.edit_stack(r)).await.map(|answer| answer.warnings)
     }

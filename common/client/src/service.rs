@@ -149,7 +149,7 @@ impl Daemon {
         self.read(pb::ListServicesRequest::default(), lists::services).await
     }
 
-    /// Returns the services with a stack's label. Older managers return all services.
+    /// Returns the services with a stack's label.
     ///
     /// # Errors
     /// If the managers do not answer.
@@ -157,7 +157,7 @@ impl Daemon {
         self.read(lists::of_stack(stack), lists::services).await
     }
 
-    /// Returns the nodes that a request selects, without their images. Older managers return all nodes.
+    /// Returns the nodes that a request selects, without their images.
     ///
     /// # Errors
     /// If the managers do not answer.
@@ -165,7 +165,7 @@ impl Daemon {
         self.read(request, lists::nodes).await
     }
 
-    /// Returns the tasks that a request selects. Older managers ignore its `filter`.
+    /// Returns the tasks that a request selects.
     ///
     /// # Errors
     /// If the request names an object that does not exist, or the managers do not answer.

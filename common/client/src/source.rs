@@ -3,7 +3,6 @@
 use rswarm_api::{Wire, pb};
 use rswarm_stack::Home;
 use rswarm_types::follow::{Follow, FollowChange, FollowVerb, GitOption};
-use rswarm_types::level::{FILES_OF_UP_LEVEL, lacking};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::source::StackSource;
 use rswarm_types::stack::{FolderState, StackRecord};
@@ -60,10 +59,8 @@ impl Daemon {
     /// Like [`Self::stack_source`], for callers that can do without the files.
     pub async fn kept_source(&self, name: &str, number: u64) -> Result<Option<Opened>, Status> {
         match self.stack_source(name, number, false).await {
-            // Managers before 0.5.0 keep no files, and a Compose project's files may have been too large.
-            Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::FailedPrecondition) => {
-                Ok(None)
-            }
+            // A Compose project's files may have been too large.
+            Err(error) if matches!(error.code(), Code::NotFound | Code::FailedPrecondition) => Ok(None),
             // The deploy itself explains a lack of rights.
             Err(error) if error.code() == Code::PermissionDenied => Ok(None),
             answer => answer.map(Some),
@@ -130,11 +127,7 @@ impl Daemon {
     /// If the caller may not deploy the stack.
     pub async fn follows_files_of_up(&self, stack: &str) -> Result<bool, Status> {
         let old = self.follow_of(stack).await?.map(|old| old.record.spec);
-        if old.is_some_and(|old| old.files.is_empty() && !old.flags.contains(&GitOption::FilesOfUp)) {
-            return Ok(false);
-        }
-        let nodes = self.nodes(pb::ListNodesRequest { older_than: FILES_OF_UP_LEVEL, ..Default::default() }).await?;
-        Ok(lacking(FILES_OF_UP_LEVEL, nodes.iter().map(|view| &view.node)).is_none())
+        Ok(old.is_none_or(|old| !old.files.is_empty() || old.flags.contains(&GitOption::FilesOfUp)))
     }
 
     /// Continues or stops following a repository.

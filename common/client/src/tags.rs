@@ -14,8 +14,8 @@ impl Daemon {
     pub async fn tags(&self, stack: &str, names: Vec<String>) -> Result<Vec<TagRecord>, Status> {
         match self.read(pb::TagsRequest { stack: stack.to_owned(), names }, |mut c, r| c.get_tags(r)).await {
             Ok(list) => Wire::from_pb(list.records).map_err(unreadable),
-            // Managers before 0.6.0 keep no records, and the deploy itself explains a lack of rights.
-            Err(error) if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) => Ok(Vec::new()),
+            // The deploy itself explains a lack of rights.
+            Err(error) if error.code() == Code::PermissionDenied => Ok(Vec::new()),
             Err(error) => Err(error),
         }
     }

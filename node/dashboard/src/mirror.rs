@@ -18,7 +18,6 @@ use rswarm_types::{Bytes, NanoCpus, NetworkId, NodeId, PayloadId, ServiceId, Tas
 #[derive(Clone, Default)]
 pub struct Mirror {
     pub cluster: Arc<ClusterSpec>,
-    pub feature_level: u32,
     pub nodes: BTreeMap<NodeId, Arc<NodeRow>>,
     /// Services have no `revisions`; `calls::SERVICE` has them.
     pub services: BTreeMap<ServiceId, Arc<ServiceView>>,
@@ -151,12 +150,11 @@ impl Mirror {
     pub fn apply(&mut self, rows: pb::ClusterRows) -> Result<(), WireError> {
         if rows.is_whole {
             let (cluster, troubles, domains) = (self.cluster.clone(), self.troubles.clone(), self.domains.clone());
-            let (caller, rights, feature_level) = (self.caller.clone(), self.rights.clone(), self.feature_level);
-            *self = Self { cluster, feature_level, troubles, domains, caller, rights, ..Self::default() };
+            let (caller, rights) = (self.caller.clone(), self.rights.clone());
+            *self = Self { cluster, troubles, domains, caller, rights, ..Self::default() };
         }
         self.no_leader = rows.no_leader;
         if let Some(cluster) = rows.cluster {
-            self.feature_level = cluster.feature_level;
             self.cluster = Wire::from_pb(cluster.spec.ok_or(WireError::Missing("Cluster.spec"))?)?;
         }
         if let Some(troubles) = rows.troubles {

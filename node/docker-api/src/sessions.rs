@@ -1,6 +1,6 @@
 //! State between the requests of one command: clients that wait to be attached, and commands in containers.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,8 +15,6 @@ pub type Attaching = mpsc::Sender<()>;
 const EXECS_MAX: usize = 4_096;
 /// Maximum number of stored commands for each token, whose holder must not be able to use up the daemon's memory.
 const TOKEN_EXECS_MAX: usize = 128;
-/// Maximum number of containers that are remembered for closing their input. The oldest one is forgotten first.
-const CLOSING_MAX: usize = 4_096;
 /// Time after its last use for which the state of a token is kept.
 const TOKEN_IDLE_MAX: Duration = Duration::from_secs(3_600);
 
@@ -41,9 +39,6 @@ pub struct Exec {
 struct Known {
     /// Containers that a client is starting. The sender is dropped when the start has ended.
     starting: BTreeMap<String, watch::Receiver<()>>,
-    /// Containers whose input is closed when the first attached client disconnects, oldest first. A daemon that is held
-    /// below feature level 6 does not store this in their records.
-    closing: VecDeque<String>,
     /// Clients that attached to a container before its start.
     waiting: BTreeMap<String, Vec<oneshot::Sender<Attaching>>>,
     execs: BTreeMap<String, Exec>,
@@ -102,19 +97,6 @@ impl Sessions {
         let _ = start.changed().await;
     }
 
-    pub fn closes_input(&self, container: &str) {
-        let mut known = self.lock();
-        // Nobody calls `forget` for a container that removes itself.
-        if known.closing.len() >= CLOSING_MAX {
-            known.closing.pop_front();
-        }
-        known.closing.push_back(container.to_owned());
-    }
-
-    pub fn is_input_closed(&self, container: &str) -> bool {
-        self.lock().closing.iter().any(|id| id == container)
-    }
-
     /// Returns a receiver that is notified when the container was started. The sender is dropped if the start fails.
     pub fn wait(&self, container: &str) -> oneshot::Receiver<Attaching> {
         let (sender, receiver) = oneshot::channel();
@@ -135,9 +117,7 @@ impl Sessions {
 
     /// Removes all state of a container.
     pub fn forget(&self, container: &str) {
-        let mut known = self.lock();
-        known.closing.retain(|id| id != container);
-        known.waiting.remove(container);
+        self.lock().waiting.remove(container);
     }
 
     pub fn add(&self, id: String, exec: Exec) {

@@ -14,11 +14,10 @@ use std::time::Duration;
 use rswarm_api::{Wire, pb};
 use rswarm_types::NodeId;
 use rswarm_types::access::ui::callback_url;
-use rswarm_types::level::ALERTS_LEVEL;
+use rswarm_types::level::FLOOR;
 use rswarm_types::spec::{Availability, ClusterSpec, PortRule, Role, STACK_LABEL};
 use tokio::time::sleep;
 
-use super::check_nodes;
 use super::service::change::surroundings;
 use crate::args::cluster::{Addresses, Init, Join, JoinToken, Leave, Update};
 use crate::client::Client;
@@ -171,9 +170,6 @@ pub async fn join_token(client: &Client, args: JoinToken) -> Result<()> {
 pub async fn update(client: &Client, args: Update) -> Result<()> {
     let (version, mut spec) = settings(client).await?;
     let was_locked = spec.autolock;
-    if args.encrypted_port.is_some() {
-        check_nodes(client, rswarm_types::level::SITES_LEVEL).await?;
-    }
     if !specs::change_cluster(&args, &mut spec, &surroundings())? {
         return test_alerts(client).await;
     }
@@ -216,7 +212,6 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
 }
 
 async fn test_alerts(client: &Client) -> Result<()> {
-    check_nodes(client, ALERTS_LEVEL).await?;
     line(&client.daemon().test_alerts().await.map_err(|status| client.explain(status))?)
 }
 
@@ -228,15 +223,9 @@ pub async fn settings(client: &Client) -> Result<(u64, ClusterSpec)> {
 
 /// Replaces the settings of the cluster, unless they have changed since `version`.
 pub async fn send_settings(client: &Client, version: u64, spec: &ClusterSpec) -> Result<()> {
-    let newer = ClusterSpec {
-        edge: spec.edge.clone(),
-        ui: spec.ui.clone(),
-        notify: spec.notify.clone(),
-        traffic: spec.traffic.clone(),
-        cleanup: spec.cleanup,
-        ..ClusterSpec::default()
-    };
-    check_nodes(client, newer.needs_level()).await?;
+    if spec.needs_level() > FLOOR {
+        client.daemon().check_upgraded().await.map_err(|status| client.explain(status))?;
+    }
     let mut spec = spec.to_pb();
     // Without these fields, managers keep the current settings.
     spec.edge.get_or_insert_default();

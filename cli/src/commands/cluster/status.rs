@@ -7,7 +7,6 @@ use rswarm_api::pb;
 use rswarm_types::access::AccessRole;
 use rswarm_types::node::NodeState;
 use tokio::time::timeout;
-use tonic::Code;
 
 use super::doctor;
 use crate::args::Status;
@@ -47,12 +46,7 @@ async fn present(client: &Client) -> Result<()> {
         let tasks = list_tasks(client, of).await?;
         reasons.extend(status::reason(&tasks).map(|reason| (name.clone(), reason)));
     }
-    let found = match client.daemon().read(pb::TroublesRequest::default(), |mut c, r| c.list_troubles(r)).await {
-        Ok(list) => list,
-        // Managers of earlier releases do not look for these problems.
-        Err(status) if status.code() == Code::Unimplemented => pb::TroubleList::default(),
-        Err(status) => return Err(client.explain(status)),
-    };
+    let found = client.read(pb::TroublesRequest::default(), async |mut c, r| c.list_troubles(r).await).await?;
     let (of_volumes, troubles): (Vec<_>, Vec<_>) = found.troubles.into_iter().partition(|one| one.check == "volumes");
     let (of_alerts, troubles): (Vec<_>, Vec<_>) = troubles.into_iter().partition(|one| one.code == "notify-failed");
     out(&status::text(&nodes, &services, &reasons, &troubles, is_coloured()))?;

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use rswarm_client::deploy::with_dependencies;
 use rswarm_stack::{OutlinedService, SERVICE_CONTEXT};
 use rswarm_types::TimestampMs;
-use rswarm_types::level::{self, TAGS_LEVEL};
 use rswarm_types::parse::{parse_env, with_tag};
 
 use super::list::show_as_array;
@@ -67,14 +66,6 @@ pub async fn pull(client: &Client, project: &Project, args: &Pull) -> Result<()>
                 Err(error) => failed.push(error),
             }
         }
-    }
-    let older = rswarm_api::pb::ListNodesRequest { older_than: TAGS_LEVEL, ..Default::default() };
-    // Without managers, the pull has already warned.
-    let nodes = if seen.is_empty() { Vec::new() } else { client.daemon().nodes(older).await.unwrap_or_default() };
-    if level::lacking(TAGS_LEVEL, nodes.iter().map(|view| &view.node)).is_some() {
-        note(
-            "warning: some nodes are older than 0.6.0, so up keeps the running images\n         to run the new ones: rswarm compose up --pull always\n",
-        );
     }
     Error::gather(failed)
 }

@@ -6,7 +6,6 @@ use futures::StreamExt as _;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::{Wire, pb};
 use rswarm_client::deploy::listed;
-use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{MountKind, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
@@ -20,7 +19,7 @@ use crate::args::service_flags::WaitFlags;
 use crate::args::up::{DeployFlags, ProjectFlags};
 use crate::client::Client;
 use crate::commands::stack::home::local_node;
-use crate::commands::{check_nodes, list_tasks, service_named, stack};
+use crate::commands::{list_tasks, service_named, stack};
 use crate::enter::{AttachEnd, AttachOptions, ContainerCall, Signals, attach_terminal, result, window};
 use crate::errors::{Error, Result};
 use crate::files;
@@ -33,7 +32,6 @@ pub async fn run(client: &Client, project: &Project, args: &Run, progress: Progr
     if !project.has_files() || project.services(client).await?.iter().any(|service| !service.spec.is_compose()) {
         return run_in_stack(client, &project.name, args).await;
     }
-    check_nodes(client, COMMANDS_LEVEL).await?;
     let flags = DeployFlags {
         flags: ProjectFlags { pull: args.pull.clone(), ..ProjectFlags::default() },
         consent: args.consent.clone(),
@@ -95,7 +93,6 @@ pub async fn run_in_stack(client: &Client, stack: &str, args: &Run) -> Result<()
     if args.build || args.pull.is_some() || args.remove_orphans {
         return Err(Error::Usage("--build, --pull and --remove-orphans need the files of a compose project".into()));
     }
-    check_nodes(client, COMMANDS_LEVEL).await?;
     let project = Project::named(stack);
     let all = project.services(client).await?;
     let found = project.select(&all, &[args.service().to_owned()])?.into_iter().find(|own| !own.spec.is_one_off());

@@ -8,7 +8,6 @@ use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_api::{Wire, pb};
 use rswarm_stack::OutlinedService;
 use rswarm_types::NodeId;
-use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{BUILT_LABEL, IMAGE_LABEL, ServiceSpec, unnamed_volume_owner};
@@ -22,7 +21,7 @@ use crate::args::compose::Rm;
 use crate::args::up::DownFlags;
 use crate::client::{Client, reference};
 use crate::commands::volume::cluster_volume;
-use crate::commands::{access, check_nodes, stack};
+use crate::commands::{access, stack};
 use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
@@ -92,12 +91,9 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
 /// The time limit covers only this step, so a command that has given up has removed nothing, and can be repeated.
 async fn stop_in_order(client: &Client, project: &Project, services: &[&Service], args: &DownFlags) -> Result<()> {
     let order = args.timeout.order();
-    if order.grace.is_none() && args.limit.wait_timeout.is_none() {
-        let has_order = services.iter().any(|service| !service.spec.depends_on.is_empty());
-        // Older clusters stop all services at once.
-        if !has_order || check_nodes(client, COMMANDS_LEVEL).await.is_err() {
-            return Ok(());
-        }
+    let has_order = services.iter().any(|service| !service.spec.depends_on.is_empty());
+    if !has_order && order.grace.is_none() && args.limit.wait_timeout.is_none() {
+        return Ok(());
     }
     switch(client, project, StackVerb::Stop, services, &order).await?;
     match watch::within(args.limit.wait_timeout, until_stopped(client, services)).await {
@@ -210,10 +206,9 @@ pub async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services:
             }
         }
         // The next `up` would take a copy on another node for the volume's data.
-        let own = (group.is_none() && !view.node.is_empty()).then_some((view.node_id, view.node));
-        for (id, name) in own.into_iter().chain(view.leftovers.into_iter().map(|copy| (copy.node_id, copy.node))) {
-            // Older managers send only the name.
-            let node = Option::<NodeId>::from_pb(id)?.map_or(name, |id| id.to_string());
+        let own = view.node_id.filter(|_| group.is_none() && !view.node.is_empty());
+        for id in own.into_iter().chain(view.leftovers.into_iter().filter_map(|copy| copy.node_id)) {
+            let node = NodeId::from_pb(id)?.to_string();
             let order = pb::UpkeepOrder {
                 node,
                 verb: Verb::RemoveVolume.into(),

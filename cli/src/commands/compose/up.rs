@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use rswarm_client::deploy::with_dependencies;
 use rswarm_client::service::Action;
 use rswarm_types::TaskId;
-use rswarm_types::level::REPLACE_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{StackVerb, Starting};
@@ -21,7 +20,6 @@ use crate::args::compose::{Create, Logs, Scale, Up};
 use crate::args::service_flags::WaitFlags;
 use crate::args::up::DeployFlags;
 use crate::client::Client;
-use crate::commands::check_nodes;
 use crate::commands::service::change::act;
 use crate::commands::stack::{self, Deployment};
 use crate::enter::Signals;
@@ -157,9 +155,6 @@ pub async fn up(client: &Client, project: &Project, args: &Up, progress: Progres
         Deployment { is_start_enough, is_dry_run: dry_run, ..deployment(project, &args.create, progress, wait)? };
     deployment.options.prune = project.removes_orphans(flags.remove_orphans);
     deployment.options.stop_grace = args.timeout.grace();
-    if args.timeout.timeout.is_some() && !is_attached {
-        check_nodes(client, REPLACE_LEVEL).await?;
-    }
     if !is_attached {
         return deploy(client, project, flags, deployment).await;
     }

@@ -9,7 +9,6 @@ use rswarm_api::Wire;
 use rswarm_api::pb::enter_message::Message;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::pb::{self, ContainerUsage, ProcessesOrder, UsageOrder};
-use rswarm_types::message::Cause;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PortConfig, Protocol};
 use rswarm_types::task::Task;
@@ -192,19 +191,6 @@ pub async fn rename(client: &Client, args: Rename) -> Result<()> {
 pub async fn update(client: &Client, args: Update) -> Result<()> {
     let change = container_update(&args)?;
     super::warn_of_reservation(client, change.memory_reservation.unwrap_or_default()).await?;
-    each(client, &args.containers, TASKS, async |name| update_one(client, name, change.clone()).await).await
-}
-
-async fn update_one(client: &Client, container: &str, change: pb::UpdateContainerRequest) -> Result<()> {
-    // The container's node may still run rswarm 0.2.0. That version would silently ignore the new fields of `Update`,
-    // but it rejects unknown orders. Requests with new fields therefore use `NewUpdate`.
-    let is_new = change.cpus.is_some() || change.memory_nodes.is_some();
-    let order = if is_new { What::NewUpdate(change) } else { What::Update(change) };
-    match ask(client, container, order).await {
-        Err(Error::Usage(text)) if is_new && Cause::UnknownOrder.is_in(&text) => Err(Error::Failed(format!(
-            "{container}: its node runs rswarm 0.2.0, which cannot change --cpuset-cpus and --cpuset-mems\n       \
-             upgrade rswarm on that node"
-        ))),
-        done => done.map(drop),
-    }
+    let update = async |name: &str| ask(client, name, What::Update(change.clone())).await.map(drop);
+    each(client, &args.containers, TASKS, update).await
 }

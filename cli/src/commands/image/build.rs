@@ -4,7 +4,6 @@ use std::path::Path;
 
 use rswarm_api::pb;
 use rswarm_types::parse::parse_bytes;
-use tonic::{Code, Status};
 
 use crate::args::build::{Build, Builder, Prune};
 use crate::builder::{self, Progress, Style};
@@ -49,18 +48,9 @@ pub async fn build(client: &Client, args: &Build) -> Result<()> {
         return if has_warnings { Err(Error::Ended { code: 1, why: String::new() }) } else { Ok(()) };
     }
     note(&progress.borrow().warnings());
-    let mut result = built?;
-    let (is_pushed, is_quiet) = (result.pushed.is_some(), style == Style::Quiet);
-    for name in &request.pushes {
-        // The daemon of an earlier release does not push as a part of the build.
-        if !is_pushed && request.pushes_by_digest {
-            return Err(Error::Failed("the daemon cannot push by digest: upgrade it".into()));
-        } else if !is_pushed {
-            result.digest = until(&mut signals, super::push_one(client, name.clone(), is_quiet)).await?;
-        }
-        if !is_quiet {
-            note(&format!("{name}: digest: {}\n", result.pushed.as_ref().map_or(&result.digest, |it| &it.digest)));
-        }
+    let result = built?;
+    if let Some(pushed) = result.pushed.as_ref().filter(|_| style != Style::Quiet) {
+        request.pushes.iter().for_each(|name| note(&format!("{name}: digest: {}\n", pushed.digest)));
     }
     for (path, text) in
         [(&args.iidfile, result.id.clone()), (&args.metadata_file, builder::metadata(&request, &result))]
@@ -96,26 +86,14 @@ async fn until<T>(signals: &mut Signals, work: impl Future<Output = Result<T>>) 
 
 /// Returns the records of this node's build cache.
 pub async fn cache(client: &Client) -> Result<Vec<pb::BuildCacheRecord>> {
-    records(client, client.daemon().node(pb::Empty {}, async |mut c, r| c.list_build_cache(r).await).await)
+    Ok(client.node(pb::Empty {}, async |mut c, r| c.list_build_cache(r).await).await?.records)
 }
 
 /// Removes records from this node's build cache, and returns their ids and the bytes that this has freed.
 pub async fn remove_cache(client: &Client, request: pb::PruneBuildCacheRequest) -> Result<(Vec<String>, u64)> {
-    let removed = records(client, client.daemon().node(request, async |mut c, r| c.prune_build_cache(r).await).await)?;
+    let removed = client.node(request, async |mut c, r| c.prune_build_cache(r).await).await?.records;
     let bytes = removed.iter().filter(|record| !record.is_shared).map(|record| record.size).sum();
     Ok((removed.into_iter().map(|record| record.id).collect(), bytes))
-}
-
-/// Returns the records of an answer. The daemon of an earlier release has no build cache.
-fn records(
-    client: &Client,
-    answer: std::result::Result<pb::BuildCacheList, Status>,
-) -> Result<Vec<pb::BuildCacheRecord>> {
-    match answer {
-        Ok(list) => Ok(list.records),
-        Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
-        Err(status) => Err(client.explain(status)),
-    }
 }
 
 async fn prune(client: &Client, args: &Prune) -> Result<()> {

@@ -60,7 +60,6 @@ async fn update(client: &Client, Update { subnet, network }: Update) -> Result<(
             "invalid --subnet {subnet:?}: must be a CIDR such as 10.200.0.0/24, or auto"
         )));
     }
-    super::check_nodes(client, rswarm_types::level::PORTS_LEVEL).await?;
     let request =
         pb::UpdateNetworkRequest { name: network.clone(), subnet: Some(subnet).filter(|text| text != "auto") };
     let subnet = client.change(request, async |mut c, r| c.update_network(r).await).await?.name;

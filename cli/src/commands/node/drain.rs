@@ -12,7 +12,6 @@ use rswarm_types::spec::Availability;
 use rswarm_types::task::{Slot, Task, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::VolumeGroup;
-use tonic::{Code, Response};
 
 use super::node_named;
 use crate::client::Client;
@@ -36,12 +35,7 @@ pub struct Outlook {
 /// Asks what a drain would do. `is_full`: also measure the volumes and place the tasks, which takes longer.
 async fn plan(client: &Client, node: &str, is_full: bool) -> Result<pb::DrainPlan> {
     let request = pb::DrainRequest { node: node.to_owned(), measures: is_full, places_tasks: is_full };
-    let asked = client.read(request, async |mut c, r| match c.plan_drain(r).await {
-        // Managers of earlier releases move no volumes.
-        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(pb::DrainPlan::default())),
-        answer => answer,
-    });
-    asked.await
+    client.read(request, async |mut c, r| c.plan_drain(r).await).await
 }
 
 fn moving_in(plan: &pb::DrainPlan) -> impl Iterator<Item = &String> {

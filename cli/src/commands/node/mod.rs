@@ -14,7 +14,7 @@ use rswarm_types::spec::{NodeSpec, Role};
 use tokio::time::Instant;
 
 use super::service::placement;
-use super::{check_nodes, list_tasks, names_for, nodes};
+use super::{list_tasks, names_for, nodes};
 use crate::args::node::{Inspect, Ls, Node, Ps, Rm, Update};
 use crate::client::{Client, reference, retry_stale};
 use crate::docker_json;
@@ -122,7 +122,6 @@ async fn change_site(client: &Client, args: &Update) -> Result<()> {
     // A mistake in another flag must change nothing.
     let mut node = node_named(client, &args.node).await?.node;
     specs::change_node(args, &mut node.spec)?;
-    check_nodes(client, rswarm_types::level::SITES_LEVEL).await?;
     let site = Some(SiteChange { site: args.site.clone(), public_address, ..SiteChange::default() }.to_pb());
     let request = pb::UpdateNodeRequest { name: args.node.clone(), site, ..Default::default() };
     client.change(request, async |mut c, r| c.update_node(r).await).await?;

@@ -19,7 +19,7 @@ use crate::client::{Client, reference, retry_stale};
 use crate::commands::image::{credentials, resolve};
 use crate::commands::network::edge;
 use crate::commands::volume::data_checks::{confirm_writers, warn_of_lost_data};
-use crate::commands::{check_level, networks, service_named};
+use crate::commands::{check_support, networks, service_named};
 use crate::errors::{Error, Result};
 use crate::files;
 use crate::output::{line, note};
@@ -56,7 +56,7 @@ pub async fn create(client: &Client, mut args: Create) -> Result<()> {
         Ok(spec) => spec,
         Err(error) => return Err(with_unknown_networks(client, error, &args.network).await),
     };
-    check_level(client, std::iter::once(&spec)).await?;
+    check_support(client, std::slice::from_ref(&spec)).await?;
     confirm_writers(client, std::slice::from_ref(&spec)).await?;
     let image = spec.task.container.image.clone();
     if !args.flags.no_resolve_image {
@@ -158,7 +158,7 @@ async fn send(
     auth: Option<String>,
     accept_data: &[String],
 ) -> Result<u64> {
-    check_level(client, std::iter::once(spec)).await?;
+    check_support(client, std::slice::from_ref(spec)).await?;
     confirm_writers(client, std::slice::from_ref(spec)).await?;
     let mut spec = spec.to_pb();
     // Without this field, managers keep the present lists of ports.

@@ -40,8 +40,9 @@ pub async fn run(client: &Client, args: Logs) -> Result<()> {
     };
     let (tail, since_ns, until_ns) = (tail(&args.tail)?, read("--since", &args.since)?, read("--until", &args.until)?);
     let grep = args.grep.clone().unwrap_or_default();
-    let matches =
-        rswarm_types::log::filter(&grep).map_err(|why| Error::Usage(format!("invalid --grep \"{grep}\": {why}")))?;
+    rswarm_types::log::filter(&grep)
+        .map(drop)
+        .map_err(|why| Error::Usage(format!("invalid --grep \"{grep}\": {why}")))?;
     let request = pb::LogsRequest {
         name: args.target.clone(),
         follow: args.follow,
@@ -69,8 +70,8 @@ pub async fn run(client: &Client, args: Logs) -> Result<()> {
     hush();
     while let Some(mut data) = stream.message().await.map_err(|status| client.explain(status))? {
         printer.learn_former(service.as_ref(), &data.former).await?;
-        // Older nodes and managers send all lines.
-        data.lines.retain(|line| matches(&line.text) && until_ns.is_none_or(|until| line.at_ns <= until));
+        // The nodes do not apply `--until` while the command follows the logs.
+        data.lines.retain(|line| until_ns.is_none_or(|until| line.at_ns <= until));
         printer.print(data).await?;
     }
     if printer.problems.is_empty() { Ok(()) } else { Err(Error::Failed("the logs are incomplete".into())) }

@@ -3,10 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
+use rswarm_api::pb::change_volume_request::{Action, Plain};
 use rswarm_api::{Wire, pb};
-use rswarm_types::NodeId;
-use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::spec::{Mount, ServiceSpec};
 use rswarm_types::stack::{FolderState, StackEdit, StackRecord, StackVerb};
 use tonic::Code;
@@ -16,8 +14,8 @@ use crate::args::cluster_volume::Waiting;
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack_data::{Backup, Data, Move};
 use crate::client::{Client, reference};
+use crate::commands::access;
 use crate::commands::volume::cluster_volume;
-use crate::commands::{access, check_nodes};
 use crate::errors::{Error, Result};
 use crate::human::size;
 use crate::listing::ListArgs;
@@ -39,8 +37,6 @@ pub struct StackData {
     pub has_lost_home: bool,
     /// One volume of each deleted group that a restore brings back.
     pub removed: Vec<String>,
-    /// The managers back up, restore and move whole stacks. Otherwise, this client does that group by group.
-    pub has_operations: bool,
     pub round: Vec<pb::RoundProgress>,
     /// Why a move does not change the stack's home; empty = it does.
     why_home_stays: String,
@@ -48,7 +44,6 @@ pub struct StackData {
 
 impl StackData {
     pub async fn read(client: &Client, stack: &str) -> Result<Self> {
-        check_nodes(client, RECORD_LEVEL).await?;
         Self::of(client.read(reference(stack), async |mut c, r| c.get_stack_data(r).await).await?)
     }
 
@@ -59,8 +54,8 @@ impl StackData {
         let removed = view.removed.iter().filter(|group| !group.volumes.iter().any(has_row));
         let removed = removed.filter_map(|group| group.volumes.first().cloned()).collect();
         let has_lost_home = record.home.is_some() && view.home.is_empty();
-        let pb::StackDataView { rows, has_operations, round, why_home_stays, .. } = view;
-        Ok(Self { record, rows, has_lost_home, removed, has_operations, round, why_home_stays })
+        let pb::StackDataView { rows, round, why_home_stays, .. } = view;
+        Ok(Self { record, rows, has_lost_home, removed, round, why_home_stays })
     }
 
     /// Returns one row of each group that has a backup target.
@@ -98,19 +93,7 @@ impl StackData {
 }
 
 pub async fn edit(client: &Client, stack: &str, verb: StackVerb, names: Vec<String>) -> Result<()> {
-    send(client, StackEdit { stack: stack.to_owned(), verb, names, ..StackEdit::default() }).await
-}
-
-pub async fn set_home(client: &Client, stack: &str, node: NodeId) -> Result<()> {
-    send(
-        client,
-        StackEdit { stack: stack.to_owned(), verb: StackVerb::SetHome, node: Some(node), ..StackEdit::default() },
-    )
-    .await
-}
-
-async fn send(client: &Client, edit: StackEdit) -> Result<()> {
-    check_nodes(client, RECORD_LEVEL).await?;
+    let edit = StackEdit { stack: stack.to_owned(), verb, names, ..StackEdit::default() };
     client.change(edit.to_pb(), async |mut c, r| c.edit_stack(r).await).await.map(drop)
 }
 
@@ -175,14 +158,13 @@ async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Resul
             note(&format!("Backing up {}\n", row.name));
         }
         // Only admins start backups. The leader makes the first ones in any case.
-        let result = match (is_admin, data.has_operations) {
-            (true, true) => await_running_backup(client, &row.volume, &wait).await,
-            (true, false) => first_backup(client, &row.volume, &wait).await,
-            (false, _) => await_first_backup(client, &row.volume, &wait).await,
+        let result = match is_admin {
+            true => await_running_backup(client, &row.volume, &wait).await,
+            false => await_first_backup(client, &row.volume, &wait).await,
         };
         failed.extend(result.err());
     }
-    if is_admin && data.has_operations && failed.is_empty() && !unsaved.is_empty() {
+    if is_admin && failed.is_empty() && !unsaved.is_empty() {
         let now = StackData::read(client, stack).await?;
         if !now.unsaved().is_empty() {
             let round = operation::back_up(client, &now, u64::MAX, (&wait, Until::Stored));
@@ -229,7 +211,7 @@ pub async fn after_deploy(
         }
         // The leader may have asked for this round already.
         let after = if data.round.iter().any(|own| own.is_due) { 0 } else { u64::MAX };
-        if data.has_operations && is_for_person() {
+        if is_for_person() {
             let round = operation::back_up(client, &data, after, (&wait, Until::Paused));
             return patiently(round, wait.timeout, ROUND_CONTINUES).await;
         }
@@ -272,11 +254,9 @@ async fn readable_data(client: &Client, stack: &str, specs: &[ServiceSpec]) -> R
         return Ok(None);
     }
     let data = match client.daemon().read(reference(stack), |mut c, r| c.get_stack_data(r)).await {
-        // Managers before 0.6.0 have no records, and deny or do not know this call.
-        Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented | Code::PermissionDenied) => {
-            if error.code() == Code::PermissionDenied && check_nodes(client, RECORD_LEVEL).await.is_ok() {
-                note(&format!("warning: cannot wait for the first backups of stack {stack}: {}\n", error.message()));
-            }
+        Err(error) if error.code() == Code::NotFound => return Ok(None),
+        Err(error) if error.code() == Code::PermissionDenied => {
+            note(&format!("warning: cannot wait for the first backups of stack {stack}: {}\n", error.message()));
             return Ok(None);
         }
         answer => StackData::of(answer.map_err(|status| client.explain(status))?)?,
@@ -288,15 +268,6 @@ async fn await_running_backup(client: &Client, volume: &str, wait: &Waiting) -> 
     let before = cluster_volume::record(client, volume).await?;
     let idle = until(client, volume, &Goal::NoBackup, &before, wait.quiet);
     patiently(idle, wait.timeout, "the backup continues; watch it: rswarm volume ls --cluster").await.map(drop)
-}
-
-async fn first_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<()> {
-    await_running_backup(client, volume, wait).await?;
-    let group = cluster_volume::record(client, volume).await?;
-    if group.backup.last_success.is_some_and(|last| last.entry >= group.extended) {
-        return Ok(());
-    }
-    cluster_volume::back_up(client, volume, wait).await
 }
 
 async fn await_first_backup(client: &Client, volume: &str, wait: &Waiting) -> Result<()> {
@@ -349,12 +320,10 @@ async fn back_up_until(client: &Client, stack: &str, after: u64, (wait, until): 
     let (data, mut failed) = (patiently(managed(client, stack), wait.timeout, ROUND_CONTINUES).await?, Vec::new());
     data.check_protected()?;
     let saving = async {
-        if data.has_operations {
-            failed.extend(operation::back_up(client, &data, after, (wait, until)).await.err());
-        }
+        failed.extend(operation::back_up(client, &data, after, (wait, until)).await.err());
         // A backup finds the disks inside its folders, and each of these gets a group.
         let mut known = data.rows.iter().map(|row| row.volume.clone()).collect::<Vec<_>>();
-        while data.has_operations && !wait.detach && failed.is_empty() {
+        while !wait.detach && failed.is_empty() {
             let now = managed(client, stack).await?;
             if now.protected().iter().all(|row| !row.is_host_path || known.contains(&row.volume)) {
                 break;
@@ -362,16 +331,12 @@ async fn back_up_until(client: &Client, stack: &str, after: u64, (wait, until): 
             failed.extend(operation::back_up(client, &now, u64::MAX, (wait, until)).await.err());
             known.extend(now.rows.into_iter().map(|row| row.volume));
         }
-        for row in data.protected().into_iter().filter(|_| !data.has_operations) {
-            failed.extend(cluster_volume::back_up(client, &row.volume, wait).await.err());
-        }
         if !wait.detach {
             save_cluster(client, &data.record.backup, wait.quiet).await;
         }
         Ok(())
     };
-    // Below level 7, each backup has the whole limit.
-    patiently(saving, wait.timeout.filter(|_| data.has_operations), ROUND_CONTINUES).await?;
+    patiently(saving, wait.timeout, ROUND_CONTINUES).await?;
     show(client, stack, &ListArgs::default()).await?;
     Error::gather(failed)
 }
@@ -394,55 +359,15 @@ pub async fn move_to(client: &Client, args: &Move) -> Result<()> {
     if !volumes.is_empty() {
         edit(client, stack, StackVerb::ManageFolders, Vec::new()).await?;
     }
-    if data.has_operations {
-        let moving =
-            pb::stack_data_request::Move { node: node.id.to_string(), volumes: volumes.into_iter().cloned().collect() };
-        let answer = operation::request(client, stack, pb::stack_data_request::Action::MoveTo(moving)).await?;
-        operation::finish(client, stack, answer.version, &args.wait).await?;
-        let now = StackData::read(client, stack).await?;
-        if !args.wait.detach && now.record.home != Some(node.id) && !now.why_home_stays.is_empty() {
-            note(&format!("note: {}\n", now.why_home_stays));
-        }
-        return show(client, stack, &ListArgs::default()).await;
+    let moving =
+        pb::stack_data_request::Move { node: node.id.to_string(), volumes: volumes.into_iter().cloned().collect() };
+    let answer = operation::request(client, stack, pb::stack_data_request::Action::MoveTo(moving)).await?;
+    operation::finish(client, stack, answer.version, &args.wait).await?;
+    let now = StackData::read(client, stack).await?;
+    if !args.wait.detach && now.record.home != Some(node.id) && !now.why_home_stays.is_empty() {
+        note(&format!("note: {}\n", now.why_home_stays));
     }
-    // Nothing moves unless everything can.
-    let action = Action::BeginMove(request::Move { node: node.id.to_string(), limit: 0 });
-    for volume in &volumes {
-        cluster_volume::try_out(client, volume, action.clone()).await?;
-    }
-    for volume in volumes {
-        let before = cluster_volume::record(client, volume).await?;
-        if before.owner != Some(node.id) && !cluster_volume::begin(client, volume, action.clone()).await?.is_unchanged {
-            cluster_volume::finish(client, volume, Goal::Move, &before, &args.wait).await?;
-        }
-    }
-    move_home(client, stack, node.id).await?;
     show(client, stack, &ListArgs::default()).await
-}
-
-/// Lets the home follow the data. Host paths and devices are not the same on another node, so their users keep it.
-async fn move_home(client: &Client, stack: &str, node: NodeId) -> Result<()> {
-    let data = StackData::read(client, stack).await?;
-    if data.record.home.is_none_or(|home| home == node) {
-        return Ok(());
-    }
-    let services = crate::commands::services_of_stack(client, stack).await?;
-    // A restored cluster has chosen a new home, but the old host may have returned with its folders.
-    let has_folders_there =
-        data.record.folders.iter().any(|folder| folder.state == FolderState::Plain && folder.is_written);
-    let staying = services.iter().find(|view| view.service.spec.is_at_home() && !has_folders_there);
-    let has_folders = data.record.folders.iter().any(|folder| folder.state == FolderState::InPlace);
-    match staying {
-        _ if data.has_lost_home => return set_home(client, stack, node).await,
-        Some(view) => {
-            note(&format!("note: {} stays on the stack's home, because it uses that host\n", view.service.spec.name))
-        }
-        None if has_folders => {
-            note("note: the stack keeps its home; repeat this command when its folders have moved\n")
-        }
-        None => return set_home(client, stack, node).await,
-    }
-    Ok(())
 }
 
 /// Carries out `--to-volume` for a path in the project.

@@ -168,7 +168,7 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
     let specs = specs_of(&change)?;
     let mut plan = None;
     if can_ask() || summary::is_wanted(wait) || networks::has_changed_network(client, &change).await? {
-        // Old managers have no plans, and a deploy that fails by itself is recorded.
+        // If the plan fails, the deploy itself fails too, and is recorded.
         plan = client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await.ok();
     }
     let summary =

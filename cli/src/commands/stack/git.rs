@@ -5,14 +5,12 @@ use std::path::PathBuf;
 use rswarm_api::Wire as _;
 use rswarm_client::source::Following;
 use rswarm_types::follow::{EVERY_DEFAULT, FollowChange, FollowVerb, GitOption, GitSpec, OneDeploy, short_commit};
-use rswarm_types::level::{RECORD_LEVEL, SOURCES_LEVEL};
 use rswarm_types::parse::format_duration;
 
 use super::history::{Watch, present};
 use crate::args::service_flags::WaitFlags;
 use crate::args::stack::{Deploy, SyncStack, Wanted};
 use crate::client::Client;
-use crate::commands::check_nodes;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
 use crate::visible::visible_lines;
@@ -20,7 +18,6 @@ use crate::watch::{self, Look};
 
 pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
     let Wanted { files, no_build, prune, resolve_image, project, stack, .. } = &args.wanted;
-    check_nodes(client, SOURCES_LEVEL).await?;
     let (resolve, pull) = (resolve_image.as_deref(), project.pull.as_deref());
     let files_of_up = client.daemon().follows_files_of_up(stack).await.map_err(|status| client.explain(status))?;
     let options = [
@@ -113,9 +110,6 @@ async fn deploy(client: &Client, stack: &str, spec: Option<GitSpec>, once: OneDe
     let protects = !["", rswarm_types::stack::NO_BACKUP].contains(&once.backup.as_str());
     let (is_dry_run, sets_variables) = (once.is_dry_run, once.changes_variables());
     let once = (once != OneDeploy::default()).then_some(once);
-    if once.is_some() {
-        check_nodes(client, RECORD_LEVEL).await?;
-    }
     let daemon = client.daemon();
     let known = daemon.follow_of(stack).await.map_err(|status| client.explain(status))?;
     let is_new = known.is_none_or(|known| known.record.is_only_tried());

@@ -3,7 +3,7 @@
 use rswarm_api::Wire;
 use rswarm_client::restore::Answers;
 use rswarm_types::history::{Deploy, DeployState, StackRollback};
-use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use tokio::time::Instant;
 
@@ -63,12 +63,12 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         note(&format!("Stack {} would return to deploy {}\n", args.stack, plan.restores));
         return diff::print(client, plan).await.map(drop);
     }
-    if let Some(restores) = restores.as_ref().filter(|own| own.data.has_operations) {
+    if let Some(restores) = &restores {
         return roll_back_with_data(client, restores, &request, &args.wait).await;
     }
     let mut summary = None;
-    if !args.with_data && (can_ask() || summary::is_wanted(&args.wait)) {
-        // Old managers have no plans. After any other failure, the rollback itself fails too.
+    if can_ask() || summary::is_wanted(&args.wait) {
+        // If the plan fails, the rollback itself fails too.
         if let Ok(plan) = client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await {
             if summary::is_wanted(&args.wait) {
                 let mut specs = present(client, &args.stack).await?.1;
@@ -79,44 +79,24 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
             confirm_left_data(async { Ok(plan.services) }, &request.accept_data).await?;
         }
     }
-    // Neither version may start on the data of the other one, so all tasks wait from before the rollback.
-    if let Some(restores) = &restores {
-        restores.hold_tasks(client).await?;
-    }
-    let answer = client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await;
-    let answer = match &restores {
-        Some(restores) => restores.with_advice(client, answer).await?,
-        None => answer?,
-    };
+    let answer = client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await?;
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     if answer.restores > 0 {
         line(&format!("Rolling back stack {} to deploy {}", args.stack, answer.restores))?;
     }
     let awaited = if summary.is_some() { awaited(&answer)? } else { tell(&answer)? };
-    let WaitFlags { detach, quiet, timeout, .. } = args.wait;
-    let wait = crate::args::cluster_volume::Waiting { detach, quiet, timeout };
-    let mut errors = Vec::new();
-    if let Some(restores) = &restores {
-        let before = restores.with_advice(client, updates(client, &args.stack).await).await?.0;
-        restores.run(client, &wait).await?;
-        errors.extend(resume_updates(client, &request, &before).await.err());
-    }
     if args.wait.detach {
-        errors.extend(summary.and_then(|summary| summary.print_unfinished().err()));
-        return Error::gather(errors);
+        return summary.map_or(Ok(()), |summary| summary.print_unfinished());
     }
     let deploy = Deployed { stack: args.stack.clone(), files: String::new(), suggests_rollback: false, is_brief: true };
     let flags = WaitFlags { deploy: summary.is_some().then_some(deploy), ..args.wait.clone() };
     let running =
         async { edge::converge(client, &awaited, &present(client, &args.stack).await?.1, &flags).await }.await;
+    let mut errors = Vec::new();
     if let Some(summary) = summary {
         errors.extend(summary.print_after(client, &args.stack, &running).await.err());
     }
     errors.extend(running.err());
-    // The latest backups may have the rejected data, also if a service has failed.
-    if restores.is_some_and(|restores| restores.has_target()) {
-        errors.extend(super::data::back_up_all(client, &args.stack, u64::MAX, &wait).await.err());
-    }
     Error::gather(errors)
 }
 
@@ -150,24 +130,6 @@ async fn roll_back_with_data(
     Error::gather(errors)
 }
 
-/// Repeats a rollback if a task that failed on the rejected data has paused its update. `versions` are those of the
-/// rollback's specs; a later change stays.
-async fn resume_updates(client: &Client, request: &StackRollback, versions: &[u64]) -> Result<()> {
-    let (now, is_paused) = updates(client, &request.name).await?;
-    if is_paused && now == versions {
-        client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await?;
-    }
-    Ok(())
-}
-
-/// Returns the versions of a stack's specs, and whether the update of a service is paused.
-async fn updates(client: &Client, stack: &str) -> Result<(Vec<u64>, bool)> {
-    let all = services_of_stack(client, stack).await?;
-    let mut states = all.iter().filter_map(|view| view.service.update.as_ref()).map(|update| update.state);
-    let is_paused = states.any(|state| matches!(state, UpdateState::Paused | UpdateState::RollbackPaused));
-    Ok((all.iter().map(|view| view.service.spec_version).collect(), is_paused))
-}
-
 pub async fn deploys(client: &Client, stack: &str) -> Result<Vec<Deploy>> {
     let history = client.read(reference(stack), async |mut c, r| c.get_stack_history(r).await).await?;
     Ok(Wire::from_pb(history.deploys)?)
@@ -199,7 +161,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Reads the history before the deploy. This fails with older managers, which would silently drop the flag.
+    /// Reads the history before the deploy.
     pub async fn prepare(client: &Client, stack: &str) -> Result<Self> {
         let earlier = match deploys(client, stack).await {
             Err(Error::NotFound(_)) => Vec::new(),

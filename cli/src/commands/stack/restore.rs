@@ -1,11 +1,9 @@
 //! The command `stack restore`, and the data of `stack rollback --with-data`.
 //!
-//! This client chooses the backups. From feature level 7 on, the managers do the rest. Below it, the client holds the
-//! stack's tasks until all its restores have ended, so that no program sees old and new data together.
+//! This client chooses the backups, and the managers do the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::try_join_all;
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
@@ -31,12 +29,11 @@ use crate::errors::{Error, Result};
 use crate::human::size;
 use crate::logs;
 use crate::output::{line, note};
-use crate::progress::volume::Goal;
 use crate::volume_wait::{patiently, volume_named};
 
 /// The restores that bring a stack's data back.
 pub struct Restores {
-    pub data: StackData,
+    data: StackData,
     /// The save point with the backups; empty = the user has chosen them by time.
     pub point: SavePoint,
     /// One volume of each group, with its backup.
@@ -60,18 +57,8 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
     if args.dry_run {
         return Ok(());
     }
-    if restores.data.has_operations {
-        let answer = restores.begin(client, None).await.inspect_err(|_| name_removed(&restores.data))?;
-        operation::finish(client, &args.stack, answer.version, &args.wait).await?;
-        return line(&args.stack);
-    }
-    restores.hold_tasks(client).await?;
-    let result = restores.begin_and_wait(client, &args.wait).await;
-    // While all data is as before, a failure is no reason to hold the tasks.
-    if matches!(result, Err(Error::Failed(_) | Error::Conflict(_))) && restores.has_changed_nothing(client).await? {
-        give_up(client, &restores.data).await?;
-    }
-    restores.with_advice(client, result).await?;
+    let answer = restores.begin(client, None).await.inspect_err(|_| name_removed(&restores.data))?;
+    operation::finish(client, &args.stack, answer.version, &args.wait).await?;
     line(&args.stack)
 }
 
@@ -92,12 +79,6 @@ async fn cancel(client: &Client, stack: &str) -> Result<()> {
             cluster_volume::begin(client, volume, Action::Cancel(Plain {})).await?;
         }
     }
-    give_up(client, &data).await?;
-    line(stack)
-}
-
-/// Lets the stack's tasks start without the restores that are still missing.
-async fn give_up(client: &Client, data: &StackData) -> Result<()> {
     for volume in &data.removed {
         // The next deploy would wait for the data of a record that a restore has created.
         let known = volume_named(client, volume).await?;
@@ -107,7 +88,9 @@ async fn give_up(client: &Client, data: &StackData) -> Result<()> {
             cluster_volume::remove(client, volume, &group.volumes).await?;
         }
     }
-    data::edit(client, &data.record.name, StackVerb::AwaitRestores, Vec::new()).await
+    // The stack's tasks start without the restores that are still missing.
+    data::edit(client, &data.record.name, StackVerb::AwaitRestores, Vec::new()).await?;
+    line(stack)
 }
 
 impl Restores {
@@ -239,10 +222,7 @@ impl Restores {
                 "That was before the first step of the upgrade, such as a one-off job. For the data from after it: rswarm stack restore --at {time} {stack}\n"
             ));
         }
-        let wanted = match data.has_operations {
-            true => rswarm_client::restore::of_save_point(&point, skipped),
-            false => restores_of(client, &point).await?,
-        };
+        let wanted = rswarm_client::restore::of_save_point(&point, skipped);
         Ok(Self { data, point, wanted, home: None, answers: Answers::default() })
     }
 
@@ -250,19 +230,9 @@ impl Restores {
     pub async fn check(&mut self, client: &Client, prints_plan: bool) -> Result<()> {
         self.home = self.secure_home(client, prints_plan).await?;
         let client = &client.waiting_for("looking for the data to restore".into());
-        let (mut arriving, mut refusals) = (BTreeMap::new(), Vec::new());
+        let mut arriving = BTreeMap::new();
         for (volume, wanted) in &mut self.wanted {
             wanted.keeps_node = true;
-            // The managers check an operation as a whole.
-            if !self.data.has_operations {
-                match cluster_volume::try_out(client, volume, Action::Restore(wanted.clone())).await {
-                    Err(refusal @ Error::Conflict(_)) => {
-                        refusals.push(refusal);
-                        continue;
-                    }
-                    notes => notes?.iter().filter(|_| prints_plan).try_for_each(|text| line(text))?,
-                }
-            }
             // The user may keep a host path, and its node checks the room anyway.
             if !self.data.rows.iter().any(|row| row.is_host_path && row.volume == *volume)
                 && is_backed_up_elsewhere(client, volume, &wanted.target).await?
@@ -271,9 +241,8 @@ impl Restores {
                 *arriving.entry(owner).or_insert(0) += size_of_backup(client, volume, wanted).await?;
             }
         }
-        Error::gather(refusals)?;
         let has_host_path = self.data.rows.iter().any(|row| row.is_host_path && row.no_backup.is_empty());
-        if self.data.has_operations && (prints_plan || has_host_path && can_ask()) {
+        if prints_plan || has_host_path && can_ask() {
             let plan = operation::try_out(client, &self.data.record.name, self.action(None)).await?;
             plan.notes.iter().filter(|_| prints_plan).try_for_each(|text| line(text))?;
             for path in plan.occupied {
@@ -326,9 +295,6 @@ impl Restores {
             // A restore leaves data on the node that has it, so its service needs the home there.
             let place = tied.map(|row| row.node.as_str()).filter(|node| !node.is_empty()).unwrap_or("self");
             let node = crate::commands::node::node_named(client, place).await?.node;
-            if !is_dry_run && !self.data.has_operations {
-                data::set_home(client, stack, node.id).await?;
-            }
             let verb = if is_dry_run { "would be" } else { "is" };
             note(&format!("{} {verb} the new home of stack {stack}\n", node.display_name()));
             return Ok(Some(node.id));
@@ -348,58 +314,6 @@ impl Restores {
 
     pub fn has_target(&self) -> bool {
         !self.data.protected().is_empty()
-    }
-
-    pub async fn hold_tasks(&self, client: &Client) -> Result<()> {
-        let volumes = self.wanted.iter().map(|(volume, _)| volume.clone()).collect();
-        data::edit(client, &self.data.record.name, StackVerb::AwaitRestores, volumes).await
-    }
-
-    /// Begins all restores, and waits for them. Call [`Self::hold_tasks`] first.
-    pub async fn run(&self, client: &Client, wait: &Waiting) -> Result<()> {
-        self.with_advice(client, self.begin_and_wait(client, wait).await).await
-    }
-
-    /// After an error, tells the user that the stack's tasks are still held.
-    pub async fn with_advice<T>(&self, client: &Client, result: Result<T>) -> Result<T> {
-        if result.is_err()
-            && StackData::read(client, &self.data.record.name).await.is_ok_and(|now| !now.record.restoring.is_empty())
-        {
-            note(&format!(
-                "No task of stack {0} starts until its data is restored. If the restore fails, repeat this command, or: rswarm stack restore --cancel {0}\n",
-                self.data.record.name
-            ));
-        }
-        result
-    }
-
-    async fn has_changed_nothing(&self, client: &Client) -> Result<bool> {
-        for (volume, _) in &self.wanted {
-            if matches!(cluster_volume::record(client, volume).await?.phase, Phase::Restoring(_)) {
-                return Ok(false);
-            }
-        }
-        let now = StackData::read(client, &self.data.record.name).await?.record;
-        Ok(self.data.record.restoring.is_empty() && now.restoring.len() == self.wanted.len())
-    }
-
-    async fn begin_and_wait(&self, client: &Client, wait: &Waiting) -> Result<()> {
-        let mut begun = Vec::new();
-        for (at, (volume, wanted)) in self.wanted.iter().enumerate() {
-            let group = cluster_volume::record(client, volume).await?;
-            // A rollback may have merged two groups again, so that one restore covers both.
-            let is_same = |other: &request::Restore| (other.at, &other.snapshot) == (wanted.at, &wanted.snapshot);
-            if self.wanted[..at].iter().any(|(earlier, same)| is_same(same) && group.volumes.contains(earlier)) {
-                continue;
-            }
-            begun.push((volume, group));
-            cluster_volume::begin_restore(client, volume, wanted.clone(), false).await?;
-        }
-        // Each wait includes the start of the tasks, which needs all restores. So the first failure must end them all.
-        let wait = &Waiting { quiet: wait.quiet || begun.len() > 1, ..*wait };
-        let finishing =
-            begun.iter().map(|(volume, before)| cluster_volume::finish(client, volume, Goal::Restore, before, wait));
-        try_join_all(finishing).await.map(drop)
     }
 }
 
@@ -537,29 +451,6 @@ async fn volume_saved_at(client: &Client, data: &StackData, row: &pb::StackDataR
         )));
     }
     Ok(chosen.into_values().next())
-}
-
-/// Returns a restore for each group that has volumes of a save point now, also if no service mounts them any more.
-async fn restores_of(client: &Client, point: &SavePoint) -> Result<Vec<(String, request::Restore)>> {
-    let (mut wanted, mut snapshots) = (Vec::new(), BTreeMap::new());
-    for SavedGroup { volumes, target, snapshot, .. } in &point.backups {
-        for volume in volumes {
-            let group = cluster_volume::record(client, volume).await?;
-            match snapshots.insert(group.volumes.first().unwrap_or(volume).clone(), snapshot) {
-                None => wanted.push((
-                    volume.clone(),
-                    request::Restore { target: target.clone(), snapshot: snapshot.clone(), ..Default::default() },
-                )),
-                Some(other) if other == snapshot => {}
-                Some(_) => {
-                    return Err(Error::Conflict(format!(
-                        "{volume} shares a task with other volumes now; restore them one by one: rswarm volume restore --snapshot {snapshot} {volume}"
-                    )));
-                }
-            }
-        }
-    }
-    Ok(wanted)
 }
 
 /// Fails if the last upgrade took several attempts. Only the user knows whether the first one has damaged the data.

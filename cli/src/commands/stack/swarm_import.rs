@@ -14,7 +14,7 @@ use super::diff;
 use crate::client::Client;
 use crate::commands::docker_call::get;
 use crate::commands::docker_project::Arrival;
-use crate::commands::{check_level, docker_project, networks, payload, services};
+use crate::commands::{check_support, docker_project, networks, services};
 use crate::errors::{Error, Result};
 use crate::host::{Host, Proofs};
 use crate::output::{line, note, out};
@@ -159,10 +159,7 @@ pub async fn import(client: &Client, from: &str, is_dry: bool) -> Result<()> {
     if plan.networks.is_empty() && plan.configs.is_empty() && plan.services.is_empty() {
         return line("Nothing to import");
     }
-    check_level(client, plan.services.iter()).await?;
-    if !plan.configs.is_empty() {
-        payload::check_level(client).await?;
-    }
+    check_support(client, &plan.services).await?;
     let answer = client.change(change_of(&plan)?, async |mut c, r| c.deploy_stack(r).await).await?;
     super::tell(&answer).map(drop)
 }

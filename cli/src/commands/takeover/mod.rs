@@ -28,7 +28,6 @@ use rswarm_api::{Wire as _, pb};
 use rswarm_client::deploy::Arriving;
 use rswarm_client::human::duration;
 use rswarm_client::shell;
-use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::spec::ClusterSpec;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -36,10 +35,10 @@ use self::docker::Docker;
 use self::plan::Plan;
 use self::record::{Record, Records, Step};
 pub use self::volumes::last_change_ns;
+use super::compose;
 use super::docker_project::docker_at;
 use super::docker_state::{self, State};
 use super::stack::home::{PROJECT_LABEL, local_node};
-use super::{check_nodes, compose};
 use crate::args::service_flags::WaitFlags;
 use crate::args::takeover::Takeover;
 use crate::client::Client;
@@ -319,7 +318,7 @@ async fn init(client: &Client, address: &str) -> Result<()> {
             client.waiting_for("creating the cluster".into()).node(request, async |mut c, r| c.init(r).await).await?;
         reply.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     }
-    check_nodes(client, COMMANDS_LEVEL).await
+    Ok(())
 }
 
 /// Waits until the services are healthy and their ports answer, which completes the takeover.

@@ -5,12 +5,10 @@ use std::path::Path;
 
 use rswarm_api::pb;
 use rswarm_types::Refusal;
-use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::volume::RECOVERY_KEY_DIGITS;
 
 use crate::args::backup_target::{BackupTarget, Backups, Create, Inspect, Rm, TargetFlags, Update};
 use crate::client::{Client, reference};
-use crate::commands::check_nodes;
 use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::human::now;
@@ -22,7 +20,6 @@ use crate::{inspect, render};
 const KEY_FILE_BYTES_MAX: u64 = 1_024;
 
 pub async fn run(client: &Client, command: BackupTarget) -> Result<()> {
-    check_nodes(client, VOLUMES_LEVEL).await?;
     match command {
         BackupTarget::Create(args) => create(client, args).await,
         BackupTarget::Ls(args) => out(&render::backup_target::targets(&targets(client).await?).show(&args)?),
@@ -57,9 +54,6 @@ fn request(name: &str, url: Option<String>, flags: TargetFlags) -> pb::SetBackup
 }
 
 async fn set(client: &Client, request: pb::SetBackupTargetRequest) -> Result<()> {
-    if request.is_default.is_some() {
-        check_nodes(client, rswarm_types::level::RECORD_LEVEL).await?;
-    }
     let client = client.waiting_for("restic is testing the backup target".into());
     client.change(request, async |mut c, r| c.set_backup_target(r).await).await.map(drop)
 }
@@ -189,7 +183,6 @@ async fn rm(client: &Client, args: Rm) -> Result<()> {
 }
 
 pub async fn backups(client: &Client, args: Backups) -> Result<()> {
-    check_nodes(client, VOLUMES_LEVEL).await?;
     let Backups { list, target, verify, volume } = args;
     let doing = if verify { "restic is reading all data of the backups" } else { "restic is listing the backups" };
     let request = pb::ListBackupsRequest { volume, target: target.unwrap_or_default(), verifies: verify };

@@ -5,14 +5,12 @@ use std::time::Duration;
 use jiff::Timestamp;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
 use rswarm_api::{Wire, pb};
-use rswarm_types::level::{DATA_LEVEL, SEPARATE_LEVEL, VOLUMES_LEVEL};
 use rswarm_types::parse::parse_bytes;
 use rswarm_types::volume::{Phase, VolumeGroup, VolumeSettings};
 
 use crate::args::cluster_volume::{Backup, Failover, Move, Restore, SettingFlags, Update, Waiting};
 use crate::args::volume::Ls;
 use crate::client::{Client, reference, retry_stale};
-use crate::commands::check_nodes;
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
 use crate::output::{line, note, out};
@@ -44,7 +42,6 @@ pub async fn warn_if_elsewhere(client: &Client, names: &[String]) {
 }
 
 pub async fn all(client: &Client, skips_nodes: bool) -> Result<Vec<ClusterVolume>> {
-    check_nodes(client, VOLUMES_LEVEL).await?;
     let question = pb::ListClusterVolumesRequest { skips_nodes };
     let list = client.read(question, async |mut c, r| c.list_cluster_volumes(r).await).await?;
     list.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
@@ -58,7 +55,6 @@ pub async fn ls(client: &Client, args: Ls) -> Result<()> {
 
 /// Returns a volume's record before a change. The record of an unmanaged volume is empty.
 pub async fn record(client: &Client, name: &str) -> Result<VolumeGroup> {
-    check_nodes(client, VOLUMES_LEVEL).await?;
     Ok(volume_named(client, name).await?.group.unwrap_or_default())
 }
 
@@ -87,7 +83,7 @@ pub async fn try_out(client: &Client, name: &str, action: Action) -> Result<Vec<
 }
 
 /// Returns whether a restore has begun.
-pub async fn begin_restore(client: &Client, name: &str, wanted: request::Restore, is_dry_run: bool) -> Result<bool> {
+async fn begin_restore(client: &Client, name: &str, wanted: request::Restore, is_dry_run: bool) -> Result<bool> {
     let (client, action) = (client.waiting_for("looking for the data to restore".into()), Action::Restore(wanted));
     if is_dry_run {
         return preview(&client, name, action).await.map(|()| false);
@@ -210,7 +206,7 @@ pub async fn backup(client: &Client, args: Backup) -> Result<()> {
     line(&args.volume)
 }
 
-pub async fn back_up(client: &Client, name: &str, flags: &Waiting) -> Result<()> {
+async fn back_up(client: &Client, name: &str, flags: &Waiting) -> Result<()> {
     let start = async || {
         // A backup that already runs may lack the latest writes, so another one follows it.
         until(client, name, &Goal::NoBackup, &record(client, name).await?, flags.quiet).await?;
@@ -238,10 +234,6 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
     // An unset variable in a script must not turn a trial into a restore of the original.
     if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
         return Err(Error::Usage(format!("invalid {flag} \"\": a value is required")));
-    }
-    // An older manager would ignore these flags, and restore something else.
-    if args.snapshot.is_some() || !args.path.is_empty() {
-        check_nodes(client, DATA_LEVEL).await?;
     }
     let wanted = request::Restore {
         snapshot: args.snapshot.unwrap_or_default(),
@@ -365,7 +357,6 @@ async fn separate(client: &Client, name: &str, named: &[String]) -> Result<()> {
     if group.volumes.iter().all(|volume| named.contains(volume)) {
         return Ok(());
     }
-    check_nodes(client, SEPARATE_LEVEL).await?;
     begin(client, name, Action::Separate(request::Remove { named: named.to_vec() })).await?;
     until(client, name, &Goal::Owned, &group, false).await.map(drop)
 }
@@ -378,7 +369,6 @@ pub async fn unmanage(client: &Client, group: &VolumeGroup) -> Result<()> {
 
 /// Deletes a kept copy.
 pub async fn remove_kept(client: &Client, id: &str) -> Result<()> {
-    check_nodes(client, VOLUMES_LEVEL).await?;
     let volume = begin(client, id, Action::RemoveKept(Plain {})).await?.volume;
     until(client, &volume, &Goal::KeptRemoved(id.to_owned()), &VolumeGroup::default(), false).await.map(drop)
 }

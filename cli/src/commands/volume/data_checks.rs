@@ -31,7 +31,7 @@ pub async fn confirm_left_data(
     if !can_ask() {
         return Ok(answers);
     }
-    // Old managers have no plans. After any other failure, the change itself fails too, and is recorded.
+    // If the plan fails, the change itself fails too, and is recorded.
     for service in
         Box::pin(plan).await.unwrap_or_default().into_iter().filter(|service| !service.left_databases.is_empty())
     {
@@ -72,19 +72,18 @@ pub fn ask(questions: &[Question]) -> Result<()> {
 /// Names the data that these services lack, or will lose with their tasks. Only nodes know, so
 /// call this after the tasks have started.
 pub async fn warn_of_lost_data(client: &Client, specs: &[ServiceSpec]) {
-    let names: Vec<&str> =
-        specs.iter().filter(|spec| spec.writes_data() || spec.is_compose()).map(|spec| spec.name.as_str()).collect();
-    if names.is_empty() {
+    let services: Vec<String> =
+        specs.iter().filter(|spec| spec.writes_data() || spec.is_compose()).map(|spec| spec.name.clone()).collect();
+    if services.is_empty() {
         return;
     }
-    let request = pb::TroublesRequest { services: names.iter().map(|name| (*name).to_owned()).collect() };
+    let request = pb::TroublesRequest { services };
     match client.read(request, async |mut c, r| c.list_troubles(r).await).await {
         Ok(list) => {
             let lasting = list.troubles.iter().filter(|finding| {
                 ["volume-unnamed", "volume-unmanageable", "data-left-behind"].contains(&&*finding.code)
             });
-            let is_ours = |object: &str| names.iter().any(|name| object == format!("service {name}"));
-            for finding in lasting.filter(|finding| is_ours(&finding.object)) {
+            for finding in lasting {
                 note(&format!("warning: {}\n         {}\n", finding.problem, finding.advice));
             }
         }

@@ -3,7 +3,7 @@
 use rswarm_api::Wire as _;
 use rswarm_api::{pb, status};
 use rswarm_stack::{Stack, StackNetwork};
-use rswarm_types::level::{self, PAYLOADS_LEVEL, VOLUMES_LEVEL};
+use rswarm_types::level::{self, FLOOR, SAFE_DEFAULTS_LEVEL};
 use rswarm_types::network::{DEFAULT_BRIDGE, HOME_BRIDGE_PREFIX};
 use rswarm_types::spec::NetworkDriver;
 use rswarm_types::spec::ServiceSpec;
@@ -59,7 +59,6 @@ impl Daemon {
                     problems.push(local_network(name));
                 }
                 Err(error) if error.code() == Code::NotFound => {
-                    // Managers before 0.4.0 have neither roles nor this call.
                     let caller = self.read(pb::Empty {}, |mut c, r| c.get_caller(r)).await;
                     let is_admin = caller.ok().is_none_or(|caller| caller.grants.iter().any(|grant| grant == "admin"));
                     problems.push(missing_network(name, &stack.name, is_admin));
@@ -87,7 +86,7 @@ impl Daemon {
         stack.networks = others;
     }
 
-    /// Returns whether this node has a bridge network with this name, the cluster has none, and all nodes support it.
+    /// Returns whether this node has a bridge network with this name, and the cluster has none.
     async fn is_own_bridge(&self, name: &str) -> bool {
         let own = self.node(reference(name), |mut c, r| async move { c.get_network(r).await }).await;
         let own = own.ok().and_then(|own| rswarm_types::network::LocalNetwork::from_pb(own).ok());
@@ -97,7 +96,6 @@ impl Daemon {
                 .read(reference(name), |mut c, r| c.get_network(r))
                 .await
                 .is_err_and(|it| it.code() == Code::NotFound)
-            && self.check_levels(&[level::HOME_LEVEL]).await.is_ok()
     }
 
     /// Returns `false` also if the caller may not see this node's networks.
@@ -105,27 +103,26 @@ impl Daemon {
         self.node(reference(name), |mut c, r| async move { c.get_network(r).await }).await.is_ok()
     }
 
-    /// Refuses the first feature level that a node lacks. Older managers would drop the fields that they do not know.
-    pub(crate) async fn check_levels(&self, levels: &[u32]) -> Result<(), Status> {
-        let older_than = levels.iter().copied().max().unwrap_or(1);
-        if older_than == 1 {
-            return Ok(());
-        }
-        let nodes = self.nodes(pb::ListNodesRequest { older_than, ..Default::default() }).await?;
-        let lacking = levels.iter().find_map(|needed| level::lacking(*needed, nodes.iter().map(|view| &view.node)));
-        lacking.map_or(Ok(()), |refusal| Err(status::from_refusal(&refusal)))
+    /// Checks that no node runs 0.7.0, whose managers would drop the fields that they do not know.
+    ///
+    /// # Errors
+    /// Names the nodes that need an upgrade. Also fails if the managers do not answer.
+    pub async fn check_upgraded(&self) -> Result<(), Status> {
+        let nodes = self.nodes(pb::ListNodesRequest { older_than: SAFE_DEFAULTS_LEVEL, ..Default::default() }).await?;
+        // A node below the floor cannot connect, so it holds nothing back.
+        let nodes = nodes.iter().map(|view| &view.node).filter(|node| !level::is_older(node, FLOOR));
+        level::lacking(SAFE_DEFAULTS_LEVEL, nodes).map_or(Ok(()), |refusal| Err(status::from_refusal(&refusal)))
     }
-}
 
-/// Returns the feature levels that the parts of a stack need.
-pub(super) fn levels(stack: &Stack) -> [u32; 3] {
-    // Older clusters do without Compose's names.
-    let level_of = |spec: &ServiceSpec| ServiceSpec { compose: None, ..spec.clone() }.needs_level();
-    [
-        stack.services.iter().map(level_of).max().unwrap_or(1),
-        if stack.payloads.is_empty() { 1 } else { PAYLOADS_LEVEL },
-        if stack.volumes.is_empty() { 1 } else { VOLUMES_LEVEL },
-    ]
+    /// Checks that all nodes support these specs.
+    ///
+    /// # Errors
+    /// See [`Self::check_upgraded`].
+    pub async fn check_support(&self, specs: &[ServiceSpec]) -> Result<(), Status> {
+        // A cluster with 0.7.0 does without the new fields of `compose`.
+        let is_new = |spec: &ServiceSpec| ServiceSpec { compose: None, ..spec.clone() }.needs_level() > FLOOR;
+        if specs.iter().any(is_new) { self.check_upgraded().await } else { Ok(()) }
+    }
 }
 
 /// Returns the error for an external network that the caller does not see. Deployers do not see those of other stacks.

@@ -324,7 +324,7 @@ impl<'a> Settling<'a> {
             // Keep the counter of `service update --force`, because any change to it replaces all tasks.
             if let Some(old) = spec_named(self.present, &spec.name) {
                 spec.task.force_update = old.task.force_update;
-                // A stopped service has not started on the accepted folder yet.
+                // A stored spec may have this label. Without it, a deploy of the same files would change the service.
                 if let Some(identity) = old.labels.get(ACCEPTED_FOLDER_LABEL) {
                     spec.labels.insert(ACCEPTED_FOLDER_LABEL.into(), identity.clone());
                 }

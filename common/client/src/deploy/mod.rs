@@ -22,11 +22,9 @@ use std::sync::Arc;
 use rswarm_api::{Wire, pb};
 use rswarm_stack::source::{self, Loaded, Uploads};
 use rswarm_stack::{Compose, Home, Pull, Stack, StackError, StackNetwork};
-use rswarm_types::level::{COMMANDS_LEVEL, COMPOSE_LEVEL, HOME_LEVEL, PREFLIGHT_LEVEL, SAFE_DEFAULTS_LEVEL};
 use rswarm_types::source::StackSource;
 use rswarm_types::spec::{IMAGE_LABEL, ServiceSpec};
-use rswarm_types::stack::TrackedFolder;
-use rswarm_types::stack::{ProjectFacts, Starting};
+use rswarm_types::stack::{ProjectFacts, TrackedFolder};
 use rswarm_types::{NetworkId, ServiceId};
 use tonic::Status;
 
@@ -113,10 +111,8 @@ pub async fn meaning(daemon: &Daemon, options: &Options, present: &[ServiceView]
     }
     match daemon.read(pb::Ref { name: options.stack.clone() }, |mut c, r| c.get_stack_home(r)).await {
         Ok(home) => Wire::from_pb(home.record.unwrap_or_default().meaning).map_err(rswarm_api::status::from_wire),
-        // Managers before 0.5.0 know only Swarm's meaning, and a caller without the role cannot deploy at all.
-        Err(error) if matches!(error.code(), tonic::Code::Unimplemented | tonic::Code::PermissionDenied) => {
-            Ok(Meaning::Swarm)
-        }
+        // A caller without the role cannot deploy at all.
+        Err(error) if error.code() == tonic::Code::PermissionDenied => Ok(Meaning::Swarm),
         Err(error) => Err(error),
     }
 }
@@ -281,10 +277,7 @@ impl<C: Caller> Preparation<'_, C> {
         if !missing.is_empty() {
             return Err(Reason::Cluster(missing));
         }
-        daemon.check_levels(&checks::levels(&stack)).await?;
-        if !others.is_empty() || options.starting == Starting::None {
-            daemon.check_levels(&[COMMANDS_LEVEL]).await?;
-        }
+        daemon.check_support(&stack.services).await?;
         let built = match &options.arriving {
             Some(arriving) => Some(arriving.versions(&stack)),
             None => self.caller.build(&mut stack, &present).await.map_err(Reason::Caller)?,
@@ -300,15 +293,14 @@ impl<C: Caller> Preparation<'_, C> {
         let mut late_tags = Vec::new();
         if let Some(arriving) = &options.arriving {
             arriving.apply(&mut stack);
-        } else if is_on_home && self.caller.pulls() && daemon.check_levels(&[HOME_LEVEL]).await.is_ok() {
+        } else if is_on_home && self.caller.pulls() {
             late_tags =
                 home_images::bring(daemon, self.caller, (&mut stack, &settled), &present, &mut self.notes).await;
         }
         let looked_up = settled.looked_up;
 
         if let Some(own) = &new_folder {
-            let has_old_nodes = daemon.check_levels(&[PREFLIGHT_LEVEL]).await.is_err();
-            origin::accept_new_folder(&mut stack, own, options, has_old_nodes);
+            origin::accept_new_folder(&mut stack, own, options);
         }
         let own_files = if self.origin().is_some() { stack.own_files.clone() } else { Vec::new() };
         let mut change = pb::StackChange {
@@ -356,7 +348,6 @@ impl<C: Caller> Preparation<'_, C> {
         let meaning = meaning(self.daemon, self.options, &present).await?;
         let mut home = None;
         if meaning == Meaning::Compose {
-            self.daemon.check_levels(&[COMPOSE_LEVEL]).await?;
             home = Some(self.daemon.stack_home(&self.options.stack, !self.options.replaces_home).await?);
         }
         self.caller.locate(home.as_mut(), &present).await.map_err(Reason::Caller)?;
@@ -404,7 +395,7 @@ impl<C: Caller> Preparation<'_, C> {
                 self.load_folder(folder, Some(home.clone())).map_err(Reason::Files)?;
         }
         let has_answers = !choices.following.is_empty() || !choices.staying.is_empty();
-        if has_answers && self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await.is_err() {
+        if has_answers && self.daemon.check_upgraded().await.is_err() {
             choices = places::Choices { moved: choices.moved, ..places::Choices::default() };
         }
         Ok(choices)
@@ -421,7 +412,7 @@ impl<C: Caller> Preparation<'_, C> {
         let Some(home) = home.filter(|_| !stack.data_paths.is_empty()) else { return Ok(Vec::new()) };
         let remote = || stack.data_paths.iter().filter(|data| !data.is_own && !self.options.is_run);
         let may_send = stack.data_paths.iter().any(|data| !data.is_own || data.is_away);
-        let level = if may_send { self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await } else { Ok(()) };
+        let level = if may_send { self.daemon.check_upgraded().await } else { Ok(()) };
         let is_older = level.is_err();
         // The changes of a single file would no longer arrive.
         if remote().any(|data| data.found == rswarm_stack::Found::File) {
@@ -501,10 +492,7 @@ impl<C: Caller> Preparation<'_, C> {
             return Err(Status::invalid_argument("the files have no service").into());
         }
         if stack.mount_backups.iter().any(|own| !own.target.is_empty()) {
-            self.daemon.check_levels(&[SAFE_DEFAULTS_LEVEL]).await?;
-        }
-        if self.options.backup.is_some() || !stack.backup.is_empty() {
-            self.daemon.check_levels(&[rswarm_types::level::RECORD_LEVEL]).await?;
+            self.daemon.check_upgraded().await?;
         }
         // With Swarm's meaning, users deploy parts of a stack, and choose its profiles anew in each command.
         let is_whole =

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use rswarm_stack::{Found, Home, Stack};
-use rswarm_types::stack::{ACCEPTED_FOLDER_LABEL, ProjectFacts, ProjectOrigin};
+use rswarm_types::stack::{ProjectFacts, ProjectOrigin};
 
 use super::{Caller, Options};
 
@@ -69,13 +69,12 @@ pub(super) fn is_replaced(own: &ProjectOrigin, stack: &str, home: &Home) -> bool
     })
 }
 
-/// Lets services use the folder that has replaced their project's. A node of 0.6.0 needs a label for that. Running
-/// containers keep the earlier folder, as in Docker, unless `--accept-data` recreates them.
-pub(super) fn accept_new_folder(stack: &mut Stack, own: &ProjectOrigin, options: &Options, has_old_nodes: bool) {
+/// Lets services use the folder that has replaced their project's. Running containers keep the earlier folder, as in
+/// Docker, unless `--accept-data` recreates them.
+pub(super) fn accept_new_folder(stack: &mut Stack, own: &ProjectOrigin, options: &Options) {
     for spec in &mut stack.services {
         if spec.written_folders().any(|path| Path::new(path).starts_with(&own.folder)) {
             spec.task.force_update += u64::from(!options.accept_data.is_empty());
-            spec.labels.extend(has_old_nodes.then(|| (ACCEPTED_FOLDER_LABEL.into(), own.identity.clone())));
         }
     }
 }

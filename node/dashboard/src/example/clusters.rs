@@ -143,7 +143,6 @@ fn new_id(mirror: &Mirror) -> u128 {
 fn empty() -> Mirror {
     let mut mirror = Mirror::default();
     Arc::make_mut(&mut mirror.cluster).name = "production".into();
-    mirror.feature_level = 4;
     mirror.rights = Rights::admin();
     let (name, kind, grants) = ("ops".into(), "user".into(), vec!["admin".into()]);
     mirror.caller = pb::CallerView { name, kind, grants, has_logs: true, ..Default::default() };

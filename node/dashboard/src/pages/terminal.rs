@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use rswarm_client::shell;
 use rswarm_types::TaskId;
-use rswarm_types::level::ACCESS_LEVEL;
 use rswarm_types::task_state::TaskState;
 use serde::Serialize;
 
@@ -107,7 +106,7 @@ fn target(mirror: &Mirror, row: &TaskRow) -> Target {
         node: row.task.node.map(|node| mirror.node_name(node)).unwrap_or_default(),
         command: command(&id),
         logs: Some(href_with("logs", &[("task", &id)])),
-        is_audited: mirror.feature_level >= ACCESS_LEVEL,
+        is_audited: true,
         id,
     }
 }

@@ -267,7 +267,6 @@ async fn tell_incidents(shared: Arc<Shared>) -> Result<(), Status> {
                     shared.tell(Event::incident(format!("{at} {topic}"), at, text + &again));
                 }
             }
-            Err(status) if status.code() == tonic::Code::Unimplemented => {}
             Err(status) => shared.note(Tone::Warning, format!("Cannot read the nodes' history: {}", explain(&status))),
         }
     }

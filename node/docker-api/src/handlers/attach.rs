@@ -100,11 +100,7 @@ pub async fn attach(engine: &Engine, mut asked: Request, name: &str) -> Result<R
         return send_past(engine, &mut asked, tty, past).await;
     }
     let is_once = details.record.as_ref().is_some_and(|record| record.closes_input);
-    let order = pb::AttachOrder {
-        has_input: streams.stdin,
-        window: None,
-        closes_input: streams.stdin && (is_once || engine.sessions.is_input_closed(&id)),
-    };
+    let order = pb::AttachOrder { has_input: streams.stdin, window: None, closes_input: streams.stdin && is_once };
     let what = What::Attach(order);
     let call = match details.state.as_str() {
         "running" => call_to_running(engine, &id, what.clone(), name).await?,

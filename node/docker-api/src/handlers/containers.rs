@@ -267,9 +267,6 @@ pub async fn create(engine: &Engine, mut asked: Request) -> Result<Response, Api
         Some(Progress::Made(made)) => made.id,
         _ => return Err(ApiError::internal("the daemon did not return the id of the new container")),
     };
-    if closes_input {
-        engine.sessions.closes_input(&made);
-    }
     if host.keeps_out_of_memory && engine.daemon.info().await.is_ok_and(|info| info.cgroup_version != "1") {
         warnings.push(Json::from("Your kernel does not support OomKillDisable. OomKillDisable discarded."));
     }

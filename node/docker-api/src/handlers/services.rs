@@ -247,9 +247,5 @@ async fn check_registry(engine: &Engine, now: &ServiceSpec, image: &str, login: 
 /// Returns whether rswarm's own client has deployed a stack. Otherwise, its labels come from the file that Docker's
 /// client reads, and a missing one is meant to go.
 async fn has_history(engine: &Engine, stack: &str) -> Result<bool, ApiError> {
-    match engine.daemon.stack_history(stack).await {
-        Ok(history) => Ok(!history.deploys.is_empty()),
-        Err(error) if error.code() == tonic::Code::Unimplemented => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+    Ok(!engine.daemon.stack_history(stack).await?.deploys.is_empty())
 }

@@ -94,10 +94,6 @@ impl Templates {
 
 struct Listing {
     daemon: Daemon,
-    filters: Filters,
-    /// The objects that the filters `service` and `node` name.
-    services: BTreeSet<ServiceId>,
-    nodes: BTreeSet<NodeId>,
     up_to_date: Option<bool>,
     request: pb::ListTasksRequest,
     versions: BTreeMap<ServiceId, Version>,
@@ -106,18 +102,6 @@ struct Listing {
 }
 
 impl Listing {
-    /// Checks all filters except `_up-to-date`. The manager has done so too, unless it has an older version.
-    fn passes(&self, task: &Task) -> bool {
-        let filters = &self.filters;
-        filters.any("id", |text| task.id.to_string().starts_with(text))
-            && filters.any("name", |text| task.name().starts_with(text))
-            && filters.labels("label", &task.spec.labels)
-            && filters.any("service", |_| self.services.contains(&task.service))
-            && filters.any("node", |_| task.node.is_some_and(|node| self.nodes.contains(&node)))
-            && filters.any("desired-state", |state| task.is_wanted(state))
-            && filters.equals("runtime", "container")
-    }
-
     /// Returns the request for the services whose versions these tasks need and that are not known yet.
     fn unknown_services(&self, tasks: &[Task]) -> Option<pb::ListServicesRequest> {
         let needed = tasks.iter().filter(|task| self.up_to_date.is_some() || task.spec.mode.is_job());
@@ -133,7 +117,6 @@ impl Pages for Listing {
         let mut page = self.daemon.read(self.request.clone(), |mut c, r| async move { c.list_tasks(r).await }).await?;
         let has_more = turn_page(&mut self.request.from, page.next.take())?;
         let mut tasks = self.specs.tasks(page)?;
-        tasks.retain(|task| self.passes(task));
         if let Some(request) = self.unknown_services(&tasks) {
             let views = self.daemon.read(request, lists::services).await?;
             self.versions.extend(views.iter().map(|view| (view.service.id, Version::of(&view.service))));
@@ -155,7 +138,7 @@ impl Pages for Listing {
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = Filters::read(asked.option("filters"), &FILTERS)?;
     let up_to_date = filters.is("_up-to-date")?;
-    // Clients that watch one service send several requests per second. Older managers can also select these tasks.
+    // Clients that watch one service send several requests per second.
     let only = only_service(engine, &filters).await.map(|view| (view.service.id, Version::of(&view.service)));
     let services = match only {
         Some((id, _)) => BTreeSet::from([id]),
@@ -164,7 +147,8 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
     let nodes =
         ids(filters.owned("node"), |name| async move { Ok(super::nodes::named(engine, &name).await?.node.id) }).await?;
     // The manager would take an empty list of ids as no condition.
-    if (filters.has("service") && services.is_empty()) || (filters.has("node") && nodes.is_empty()) {
+    let names_nothing = (filters.has("service") && services.is_empty()) || (filters.has("node") && nodes.is_empty());
+    if names_nothing || !filters.equals("runtime", "container") {
         return Ok(ok(Json::List(Vec::new())));
     }
     let filter = pb::TaskFilter {
@@ -179,9 +163,6 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
     let service = only.map(|(id, _)| id.to_string()).unwrap_or_default();
     let listing = Listing {
         daemon: engine.daemon.clone(),
-        filters,
-        services,
-        nodes,
         up_to_date,
         request: pb::ListTasksRequest { service, filter: Some(filter), from: first_page(), ..Default::default() },
         versions: only.into_iter().collect_tree(),

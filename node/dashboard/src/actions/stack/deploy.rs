@@ -138,13 +138,6 @@ pub async fn planned(
     let Prepared { mut change, mut notes, questions, hidden, .. } = prepared;
     let (mirror, daemon, name) = (context.mirror()?, context.daemon.clone(), change.name.clone());
     notes.extend(questions.iter().map(ToString::to_string));
-    if change.rolls_back_on_failure {
-        // Older managers would drop the flag, but they fail this call.
-        match daemon.stack_history(&name).await {
-            Err(error) if error.code() != tonic::Code::NotFound => return Err(error),
-            _ => {}
-        }
-    }
     let mut plan = daemon.read(change.clone(), |mut c, r| async move { c.plan_stack(r).await }).await?;
     hidden.mask(&mut plan).map_err(status::from_wire)?;
     notes.extend(plan.warnings.clone());

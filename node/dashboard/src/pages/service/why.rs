@@ -206,7 +206,7 @@ pub fn helps(advice: &str) -> Vec<Help> {
         let (words, command, after) = match split.map(|(words, rest)| (words, rest, split_words(rest))) {
             // A quote is open, so the text after the semicolon is a user's constraint, and must not become a command.
             Some((_, _, Err(_))) => (unread, String::new(), ""),
-            // Older managers do not quote constraints, so each word is quoted again. After a comma, prose follows.
+            // A user may have written a word, so each one is quoted again. After a comma, prose follows.
             Some((words, rest, Ok(arguments))) if !rest.contains(", ") => {
                 (words, shell::command(&arguments.iter().map(String::as_str).collect::<Vec<_>>()), after)
             }
