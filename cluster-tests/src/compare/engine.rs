@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use rswarm_lab::{Host, Output, backup, docker, patience, shown, until};
 use serde_json::Value;
 
-use super::{Release, registry};
+use super::{previous_program, registry};
 
 /// Name of the main process in all containers.
 pub const SERVER: &str = "httpd";
@@ -38,7 +38,7 @@ pub enum Dockerd {
 pub enum Program {
     Docker(Dockerd),
     Present,
-    Earlier(Release),
+    Earlier,
 }
 
 pub struct Engine<'a> {
@@ -82,7 +82,7 @@ impl<'a> Engine<'a> {
             Program::Docker(Dockerd::Usual) => return self.host.start_docker().map(drop),
             Program::Docker(Dockerd::Newer) => return self.host.start_newer_docker().map(drop),
             Program::Present => shown(&rswarm_lab::binary()?),
-            Program::Earlier(release) => shown(&release.program()?),
+            Program::Earlier => shown(&previous_program()?),
         };
         self.host.exec(&["ln", "-sf", &program, "/run/lab/bin/rswarm"])?.text()?;
         self.host.spawn("daemon", &[&program, "daemon", "--insecure-registry", registry::ADDRESS])?;
@@ -120,7 +120,7 @@ impl<'a> Engine<'a> {
     pub fn run(&self, line: &str) -> Result<Output> {
         let compose = match self.program {
             Program::Docker(_) => "\"$0\"/usr/libexec/docker/cli-plugins/docker-compose",
-            Program::Present | Program::Earlier(_) => "rswarm compose",
+            Program::Present | Program::Earlier => "rswarm compose",
         };
         let script = format!(
             r#"export REGISTRY={} DOCKER_HOST=unix:///run/rswarm/docker.sock HOME=/run

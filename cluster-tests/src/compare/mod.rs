@@ -16,4 +16,4 @@ mod script;
 pub use engine::Dockerd;
 pub use plan::Plan;
 pub use play::{Failure, Played, play};
-pub use script::{Release, Script, Variant};
+pub use script::{Script, Variant, previous_program};

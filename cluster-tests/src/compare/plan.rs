@@ -119,8 +119,8 @@ impl Plan {
     /// Returns the plan of a seed. Without `has_releases`, it needs no earlier program.
     pub fn of(seed: u64, has_releases: bool) -> Self {
         let dice = Dice::new(seed);
-        let mut variants = [Variant::all(), vec![Variant::OneNode; 4]].concat();
-        variants.retain(|one| has_releases || !matches!(one, Variant::Beside(_) | Variant::UpgradeFrom(_)));
+        let mut variants = [Variant::ALL.to_vec(), vec![Variant::OneNode; 4]].concat();
+        variants.retain(|one| has_releases || !matches!(one, Variant::BesidePrevious | Variant::Upgrade));
         let variant = dice.pick(&variants).copied().unwrap_or(Variant::OneNode);
         let mut opening = vec![
             Edit::WebData(dice.pick(&["./data", "./data", "files", "/srv/disk/data"]).copied()),
@@ -136,7 +136,7 @@ impl Plan {
 
         let mut actions: Vec<Action> = (0..ACTIONS).filter_map(|_| dice.pick(&choices).copied()).collect();
         actions.extend(dice.pick(ENDINGS).filter(|_| dice.chance(40)));
-        if let Variant::UpgradeFrom(_) = variant {
+        if variant == Variant::Upgrade {
             let upgrades = [&["upgrade"][..], &["echo TAG=2 > .env", UP, "upgrade"], &[DOWN, "upgrade", UP]];
             actions.splice(..0, dice.pick(&upgrades).copied().map(Type));
         }

@@ -63,7 +63,7 @@ impl fmt::Display for Failure {
 /// # Errors
 /// If the lab cannot be set up, a step does not end, or Docker does not come to rest.
 pub fn play(script: &Script, dockerd: Dockerd) -> Result<Played> {
-    let third = matches!(script.variant, Variant::SecondNode | Variant::Beside(_)).then_some("other");
+    let third = matches!(script.variant, Variant::SecondNode | Variant::BesidePrevious).then_some("other");
     let lab = Lab::builder().hosts(["home", "docker"].into_iter().chain(third)).build()?;
     let played = Game::set_up(&lab, script, dockerd).and_then(Game::play);
     if !played.as_ref().is_ok_and(|played| played.failure.is_none()) {
@@ -84,8 +84,6 @@ struct Game<'a> {
     of_rswarm: Observer,
     /// rswarm's standard error in the previous step, if that was a successful `up`.
     last_up: Option<String>,
-    /// The differences in the tags of images that an earlier release has left.
-    old_tags: BTreeSet<String>,
     played: Played,
 }
 
@@ -97,13 +95,13 @@ impl<'a> Game<'a> {
             Ok(engine)
         };
         let rswarm = match script.variant {
-            Variant::UpgradeFrom(release) => manager("home", Program::Earlier(release))?,
+            Variant::Upgrade => manager("home", Program::Earlier)?,
             _ => manager("home", Program::Present)?,
         };
         let mut earlier = None;
         match script.variant {
-            Variant::OneNode | Variant::UpgradeFrom(_) => {}
-            Variant::Beside(release) => earlier = Some(manager("other", Program::Earlier(release))?),
+            Variant::OneNode | Variant::Upgrade => {}
+            Variant::BesidePrevious => earlier = Some(manager("other", Program::Earlier)?),
             Variant::BackupTarget => {
                 rswarm.run("rswarm backup-target create --default spare /srv/.backups")?.text()?;
             }
@@ -115,20 +113,8 @@ impl<'a> Game<'a> {
         }
         let (registry, docker) =
             (Registry::create(lab.client())?, Engine::start(lab.host("docker"), Program::Docker(dockerd))?);
-        let (of_docker, of_rswarm, old_tags, played) = Default::default();
-        Ok(Self {
-            lab,
-            script,
-            registry,
-            docker,
-            rswarm,
-            earlier,
-            of_docker,
-            of_rswarm,
-            last_up: None,
-            old_tags,
-            played,
-        })
+        let (of_docker, of_rswarm, played) = Default::default();
+        Ok(Self { lab, script, registry, docker, rswarm, earlier, of_docker, of_rswarm, last_up: None, played })
     }
 
     fn play(mut self) -> Result<Played> {
@@ -250,12 +236,8 @@ impl<'a> Game<'a> {
             ours.extend(problems.map(|line| ((Kind::Finding, String::new()), line.trim().to_owned())).take(1));
         }
         let mut all = differences_of(&theirs, &ours);
-        if self.rswarm.program == Program::Present {
-            // An upgrade adds no tag to the images that the earlier release has pulled by their digests.
-            all.retain(|one| one.kind != Kind::Image || !self.old_tags.contains(&one.text));
-        } else {
+        if self.rswarm.program == Program::Earlier {
             // Before its upgrade, an earlier release only has to run the same containers on the same data.
-            self.old_tags = all.iter().filter(|one| one.kind == Kind::Image).map(|one| one.text.clone()).collect();
             all.retain(|one| [Kind::Process, Kind::MountedRows].contains(&one.kind));
         }
         Ok(all)

@@ -8,31 +8,13 @@ use anyhow::{Context as _, Error, Result};
 
 const VARIANT_PREFIX: &str = "# variant: ";
 
-/// An earlier release of rswarm.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Release {
-    V0_6,
-    V0_7,
-}
-
-impl Release {
-    pub const ALL: [Self; 2] = [Self::V0_6, Self::V0_7];
-
-    /// Returns the release's program.
-    ///
-    /// # Errors
-    /// If its variable is not set.
-    pub fn program(self) -> Result<PathBuf> {
-        let variable = if self == Self::V0_6 { "RSWARM_OLDER" } else { "RSWARM_OLD" };
-        let path = std::env::var_os(variable).with_context(|| format!("{variable} must name the program of {self}"))?;
-        Ok(std::path::absolute(path)?)
-    }
-}
-
-impl fmt::Display for Release {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Self::V0_6 { "0.6.0" } else { "0.7.0" })
-    }
+/// Returns the program of the previous release.
+///
+/// # Errors
+/// If its variable is not set.
+pub fn previous_program() -> Result<PathBuf> {
+    let path = std::env::var_os("RSWARM_OLD").context("RSWARM_OLD must name the program of the previous release")?;
+    Ok(std::path::absolute(path)?)
 }
 
 /// The set-up of rswarm's side.
@@ -43,17 +25,15 @@ pub enum Variant {
     SecondNode,
     /// Every stack gets backups.
     BackupTarget,
-    /// A third host plays the script with this release. A step that succeeds there must still succeed.
-    Beside(Release),
-    /// The host runs this release until the step `upgrade`.
-    UpgradeFrom(Release),
+    /// A third host plays the script with the previous release. A step that succeeds there must still succeed.
+    BesidePrevious,
+    /// The host runs the previous release until the step `upgrade`.
+    Upgrade,
 }
 
 impl Variant {
-    pub(super) fn all() -> Vec<Self> {
-        let with_releases = Release::ALL.into_iter().flat_map(|old| [Self::Beside(old), Self::UpgradeFrom(old)]);
-        [Self::OneNode, Self::SecondNode, Self::BackupTarget].into_iter().chain(with_releases).collect()
-    }
+    pub(super) const ALL: [Self; 5] =
+        [Self::OneNode, Self::SecondNode, Self::BackupTarget, Self::BesidePrevious, Self::Upgrade];
 }
 
 impl fmt::Display for Variant {
@@ -62,8 +42,8 @@ impl fmt::Display for Variant {
             Self::OneNode => f.write_str("one node"),
             Self::SecondNode => f.write_str("second node"),
             Self::BackupTarget => f.write_str("backup target"),
-            Self::Beside(release) => write!(f, "beside {release}"),
-            Self::UpgradeFrom(release) => write!(f, "upgrade from {release}"),
+            Self::BesidePrevious => f.write_str("beside the previous release"),
+            Self::Upgrade => f.write_str("upgrade"),
         }
     }
 }
@@ -88,7 +68,7 @@ impl FromStr for Script {
     fn from_str(text: &str) -> Result<Self> {
         let name = text.lines().find_map(|line| line.strip_prefix(VARIANT_PREFIX));
         let name = name.with_context(|| format!("the script needs a line such as: {VARIANT_PREFIX}one node"))?;
-        let variant = Variant::all().into_iter().find(|variant| variant.to_string() == name.trim());
+        let variant = Variant::ALL.into_iter().find(|variant| variant.to_string() == name.trim());
         let steps = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         Ok(Self {
             variant: variant.with_context(|| format!("unknown variant {name:?}"))?,

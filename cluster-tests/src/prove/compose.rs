@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use super::{Case, Counts, Part, Setting, require_lab};
-use crate::compare::{Dockerd, Plan, Release, play};
+use crate::compare::{Dockerd, Plan, play, previous_program};
 
 /// Time after which a failed script is not shortened any further.
 const SHRINK_FOR: Duration = Duration::from_secs(600);
@@ -14,7 +14,7 @@ pub const PART: Part = Part { name: "compose", weight: 3, short: 0, limit: Durat
 
 fn prepare(_: &Setting) -> Result<Option<u64>> {
     require_lab()?;
-    Release::ALL.into_iter().try_for_each(|release| release.program().map(drop))?;
+    previous_program()?;
     Ok(None)
 }
 

@@ -172,7 +172,7 @@ impl Run {
     /// Returns the command that repeats a case.
     fn command(&self, part: &Part, number: u64) -> String {
         let variable = |name: &str| Some(format!("{name}='{}' ", std::env::var(name).ok()?.replace('\'', r"'\''")));
-        let variables: String = ["RSWARM_BIN", "RSWARM_OLD", "RSWARM_OLDER"].into_iter().filter_map(variable).collect();
+        let variables: String = ["RSWARM_BIN", "RSWARM_OLD"].into_iter().filter_map(variable).collect();
         format!("{variables}cargo xtask prove {} --seed {} --case {number}", part.name, self.seed)
     }
 }

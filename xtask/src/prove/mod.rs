@@ -52,16 +52,16 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
         docker::unpack_clients()?;
         docker::unpack_daemon()?;
     }
-    // A single script names the release that it lacks.
-    let draws_releases = is_chosen("compose") && !args.iter().any(|arg| arg.starts_with("--script"));
-    let releases =
-        [(release::PREVIOUS, draws_releases || is_chosen("upgrades")), (release::BEFORE_PREVIOUS, draws_releases)];
-    for (old, is_needed) in releases.iter().filter(|(old, _)| std::env::var_os(old.variable).is_none()) {
-        if *is_needed && let Err(error) = release::build(old) {
-            eprintln!("error: cannot build the release for {}: {error}", old.variable);
+    // A single script says so if it needs the previous release.
+    let draws_scripts = is_chosen("compose") && !args.iter().any(|arg| arg.starts_with("--script"));
+    if std::env::var_os(release::VARIABLE).is_none() {
+        if (draws_scripts || is_chosen("upgrades"))
+            && let Err(error) = release::build()
+        {
+            eprintln!("error: cannot build the release for {}: {error}", release::VARIABLE);
         }
         // Pass the program also to other parts, because the saved progress belongs to a set of programs.
-        command.envs(release::built(old).map(|program| (old.variable, program)));
+        command.envs(release::built().map(|program| (release::VARIABLE, program)));
     }
     Ok(if sh::status(&mut command)?.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,4 +1,4 @@
-//! The programs of the last two releases, and the packages of the previous one, built from the repository's history.
+//! The program and the packages of the previous release, built from the repository's history.
 
 use std::path::PathBuf;
 
@@ -8,32 +8,25 @@ use crate::{Result, package, sh};
 pub const VERSION: &str = "0.7.0";
 const COMMIT: &str = "405b4ee54a5aff50d68b8ad8421570e158c3b2a6";
 
-/// An earlier release, and the variable in which tests expect its program.
-pub struct Release {
-    pub variable: &'static str,
-    commit: &'static str,
-}
+/// The variable in which tests expect the program.
+pub const VARIABLE: &str = "RSWARM_OLD";
 
-pub const PREVIOUS: Release = Release { variable: "RSWARM_OLD", commit: COMMIT };
-pub const BEFORE_PREVIOUS: Release =
-    Release { variable: "RSWARM_OLDER", commit: "bc3f5dbc639053820f67caee9de6482dbcea36d5" };
-
-fn program(release: &Release) -> PathBuf {
-    sh::target_dir().join("releases").join(release.commit).join("rswarm")
+fn program() -> PathBuf {
+    sh::target_dir().join("releases").join(COMMIT).join("rswarm")
 }
 
 /// Returns the program, if it has been built.
-pub fn built(release: &Release) -> Option<PathBuf> {
-    Some(program(release)).filter(|path| path.is_file())
+pub fn built() -> Option<PathBuf> {
+    Some(program()).filter(|path| path.is_file())
 }
 
 /// Builds the program unless it exists. Keeps neither the sources nor the compiler's files.
-pub fn build(release: &Release) -> Result<()> {
-    if built(release).is_some() {
+pub fn build() -> Result<()> {
+    if built().is_some() {
         return Ok(());
     }
-    let program = program(release);
-    let work = unpack_sources(release.commit)?;
+    let program = program();
+    let work = unpack_sources()?;
     let target = program.with_file_name("target");
     let mut cargo = sh::command("cargo", &["build", "--locked", "--package", "rswarm", "--target-dir"]);
     sh::run(cargo.arg(&target).current_dir(&work))?;
@@ -44,11 +37,11 @@ pub fn build(release: &Release) -> Result<()> {
 
 /// Returns the folder with the release's packages. Unless they exist, builds them with the release's own scripts.
 pub fn packages() -> Result<PathBuf> {
-    let folder = program(&PREVIOUS).with_file_name("packages");
+    let folder = program().with_file_name("packages");
     if folder.join(package::CHECKSUMS).is_file() {
         return Ok(folder);
     }
-    let work = unpack_sources(COMMIT)?;
+    let work = unpack_sources()?;
     // Today's target folder already has most of the dependencies.
     let mut build = sh::command("cargo", &["rustc", "--locked", "--release", "--package=rswarm", "--bin=rswarm"]);
     build.args(["--", "-C", "target-feature=+crt-static"]).env("CARGO_TARGET_DIR", sh::target_dir());
@@ -60,12 +53,12 @@ pub fn packages() -> Result<PathBuf> {
     Ok(folder)
 }
 
-fn unpack_sources(commit: &str) -> Result<PathBuf> {
+fn unpack_sources() -> Result<PathBuf> {
     // Below the checkout, cargo would also apply today's .cargo/config.toml.
-    let work = std::env::temp_dir().join(format!("rswarm-{commit}-{}", std::process::id()));
+    let work = std::env::temp_dir().join(format!("rswarm-{COMMIT}-{}", std::process::id()));
     let archive = work.join("sources.tar");
     std::fs::create_dir(&work).map_err(|e| format!("cannot make {}: {e}", work.display()))?;
-    sh::run(sh::command("git", &["archive", commit, "--output"]).arg(&archive))?;
+    sh::run(sh::command("git", &["archive", COMMIT, "--output"]).arg(&archive))?;
     sh::run(sh::command("tar", &["-xf"]).arg(&archive).current_dir(&work))?;
     std::fs::remove_file(&archive)?;
     Ok(work)
