@@ -168,7 +168,7 @@ impl From<Status> for Error {
                 Self::OutcomeUnknown(text.trim_start_matches("the outcome is unknown: ").to_owned())
             }
             Code::Unimplemented if text.is_empty() => {
-                Self::Failed("the daemon does not support this call: its version differs from this program's".into())
+                Self::Failed("the daemon does not support this call: its version differs from this program's\n       compare them: rswarm version".into())
             }
             _ if text.is_empty() => Self::Failed(format!("the daemon answered only: {}", status.code())),
             _ => Self::Failed(text),

@@ -7,6 +7,7 @@ use args::{Command, Lazy};
 pub use local_daemon::Daemon;
 use rswarm_client::visible;
 use rswarm_docker_api::{docker_json, json, trust, view};
+pub use sealed::open as open_backup;
 
 mod args;
 mod browser;

@@ -32,6 +32,7 @@ mod sign_in;
 mod sites;
 pub mod troubles;
 pub mod trust;
+mod upgrade;
 mod volumes;
 
 pub use admit::admit;

@@ -122,7 +122,7 @@ fn has_ended(state: &State, service: ServiceId, slot: &str, asker: NodeId) -> bo
     }
     // After a failover, the home and the stand-in's node each keep their own files.
     let is_elsewhere = |task: &Task| task.is_live() && task.has_run() && task.node != Some(asker);
-    let may_return = state.level() >= rswarm_types::level::HOME_LEVEL && state.preferred_home(&service.spec).is_some();
+    let may_return = state.preferred_home(&service.spec).is_some();
     !may_return && tasks.any(|task| is_elsewhere(task))
 }
 

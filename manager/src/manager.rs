@@ -15,6 +15,7 @@ use rswarm_raft::{
 };
 use rswarm_types::cluster::{Cluster, GossipKeys, JoinTokens, Meta, RootCa, UnlockKey};
 use rswarm_types::command::{Body, NetworkSpecWithId};
+use rswarm_types::level::FLOOR;
 use rswarm_types::limits::{FEATURE_LEVEL, SNAPSHOT_CHUNK_BYTES};
 use rswarm_types::node::{Membership, Node, NodeDescription};
 use rswarm_types::spec::{Availability, ClusterSpec, NetworkDriver, NetworkSpec, NodeSpec, Role};
@@ -41,7 +42,7 @@ use crate::trust::token;
 /// Time between two checks whether the Raft engine is still running.
 const LOOK: Duration = Duration::from_secs(1);
 /// Maximum time to write a snapshot. A large state on a slow disk needs a while.
-const SNAPSHOT_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const SNAPSHOT_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum size of a gRPC message: a part of a snapshot or a batch of commands, with some reserve.
 const MESSAGE_BYTES_MAX: usize = 4 * SNAPSHOT_CHUNK_BYTES;
 /// Time without data after which a connection gets a ping. Heartbeats come more often, even with 5,000 nodes, so that
@@ -67,6 +68,8 @@ pub struct ManagerConfig {
     /// Time to wait before this manager makes decisions as leader. Its cluster may have been superseded while it was
     /// offline.
     pub rest: Duration,
+    /// The daemon's feature level.
+    pub level: u32,
 }
 
 /// Why a manager cannot run.
@@ -96,6 +99,7 @@ pub struct Manager {
     cluster: ClusterId,
     node: NodeId,
     member: MemberId,
+    level: u32,
     raft: Raft,
 }
 
@@ -138,6 +142,8 @@ impl Manager {
             config.environment,
             config.rest,
         );
+        let door = crate::upgrade::pass_door(core.consensus.clone(), raft.clone(), peers.clone(), config.level);
+        core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(door)));
         core.tasks().spawn(keep_pace(core.consensus.clone(), peers.clone(), core.stopping()));
         let copies = crate::images::copies::keep_copies(core.clone(), peers.clone());
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(copies)));
@@ -155,7 +161,15 @@ impl Manager {
             peers.clone(),
             core.stopping(),
         ));
-        Ok(Self { core, peers, cluster: config.cluster, node: config.node, member: config.member, raft })
+        Ok(Self {
+            core,
+            peers,
+            cluster: config.cluster,
+            node: config.node,
+            member: config.member,
+            level: config.level,
+            raft,
+        })
     }
 
     /// Creates a cluster with this manager as its first member.
@@ -178,7 +192,7 @@ impl Manager {
             tokens: tokens.clone(),
             gossip: GossipKeys::default(),
             era: 0,
-            feature_level: request.description.feature_range.1.clamp(1, FEATURE_LEVEL),
+            feature_level: request.description.feature_range.1.clamp(FLOOR, FEATURE_LEVEL),
             unlock_key: request.unlock_key,
             former_unlock_key: None,
             root_change: None,
@@ -229,7 +243,7 @@ impl Manager {
                     .max_encoding_message_size(usize::MAX),
             )
             .add_service(
-                pb::managers_server::ManagersServer::new(ManagersService::new(core()))
+                pb::managers_server::ManagersServer::new(ManagersService::new(core(), self.level))
                     .max_decoding_message_size(MESSAGE_BYTES_MAX)
                     .max_encoding_message_size(MESSAGE_BYTES_MAX),
             )

@@ -9,7 +9,6 @@ use rswarm_api::identity::{Identity, Peer, source};
 use rswarm_api::{Reason, Wire, pb, status};
 use rswarm_types::NodeId;
 use rswarm_types::command::{self, Body, Caller};
-use rswarm_types::level::LOG_SETTINGS_LEVEL;
 use rswarm_types::limits::CONTROL_PORT;
 use rswarm_types::session::{Down, StreamRequest, Up};
 use rswarm_types::standalone::ContainerNetworks;
@@ -83,20 +82,13 @@ impl pb::ca_server::Ca for CaService {
             let applicant = match peer {
                 Peer::Node(identity) if message.token.is_empty() => Applicant::Member(identity),
                 _ if !message.expired.is_empty() => Applicant::Returning { expired: &message.expired },
-                _ => {
-                    let data_path = message.data_path_address.as_deref().map(|text| Wire::from_pb(text.to_owned()));
-                    let data_path = data_path.transpose().map_err(status::from_wire)?;
-                    // Version 0.1.0 does not send its level.
-                    let level = message.feature_level.max(1);
-                    Applicant::Joiner {
-                        token: &message.token,
-                        address,
-                        data_path,
-                        availability,
-                        level,
-                        network: &network,
-                    }
-                }
+                _ => Applicant::Joiner {
+                    token: &message.token,
+                    address,
+                    availability,
+                    level: message.feature_level,
+                    network: &network,
+                },
             };
             let issued = issue(&self.core.consensus, &message.csr, applicant).await.map_err(|e| match e {
                 AdmissionError::Refused(refusal) => status::from_refusal(&refusal),
@@ -107,7 +99,7 @@ impl pb::ca_server::Ca for CaService {
             tracing::info!(node.id = %issued.node, role = %issued.role, "certificate issued");
             let snapshot = self.core.consensus.local();
             let managers = snapshot.membership.voters.values().cloned().collect();
-            let cluster = snapshot.state.cluster().filter(|_| snapshot.state.level() >= LOG_SETTINGS_LEVEL);
+            let cluster = snapshot.state.cluster();
             Ok(Response::new(pb::IssueCertificateReply {
                 node: issued.node.to_pb(),
                 cluster: issued.cluster.to_pb(),
@@ -249,13 +241,6 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
         })
     }
 
-    fn stream(&self, request: Request<Streaming<pb::StreamData>>) -> Reply<'_, pb::StreamEnd> {
-        Box::pin(async move {
-            let node = node_of(&self.core, &request)?.node;
-            log_streams::take(&self.core, node, request.into_inner()).await.map(Response::new)
-        })
-    }
-
     fn carry(&self, request: Request<Streaming<pb::StreamData>>) -> Reply<'_, Self::CarryStream> {
         Box::pin(async move {
             let node = node_of(&self.core, &request)?.node;
@@ -336,6 +321,7 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
                 }
                 Ok(_) => Err(Status::internal("unexpected answer from the state")),
                 Err(ProposeError::Refused(refusal)) => Err(status::from_refusal(&refusal)),
+                Err(error @ ProposeError::NoLeader(_)) => Err(crate::control::not_proposed(error)),
                 Err(error) => Err(Status::unavailable(error.to_string())),
             }
         })
@@ -407,33 +393,22 @@ impl pb::dispatcher_server::Dispatcher for DispatcherService {
 #[derive(Clone)]
 pub struct ManagersService {
     core: Core,
+    /// The daemon's feature level.
+    level: u32,
 }
 
 impl ManagersService {
-    pub fn new(core: Core) -> Self {
-        Self { core }
-    }
-
-    /// Reads another manager's request for a stream from a worker. Returns the worker's node and the request.
-    fn stream_request(&self, request: Request<pb::LogsOfTask>) -> Result<(NodeId, StreamRequest), Status> {
-        manager_of(&self.core, &request)?;
-        let message = request.into_inner();
-        let node = Wire::from_pb(message.node).map_err(status::from_wire)?;
-        let wanted = message.request.ok_or_else(|| Status::invalid_argument("no request"))?;
-        Ok((node, StreamRequest::from_pb(wanted).map_err(status::from_wire)?))
-    }
-
-    /// Sends the request to a worker that has its session with this manager.
-    async fn pass_to_worker(&self, node: NodeId, wanted: StreamRequest) -> Result<(), Status> {
-        match self.core.sessions.pass(node, Down::Stream(wanted)).await {
-            true => Ok(()),
-            false => Err(Status::not_found(format!("node {node} is not connected to this manager"))),
-        }
+    pub fn new(core: Core, level: u32) -> Self {
+        Self { core, level }
     }
 }
 
 /// Handles a Raft message from another manager.
 async fn hear(core: &Core, caller: &Identity, address: Option<IpAddr>, message: Bytes) -> Result<Bytes, Status> {
+    if core.consensus.peek(|snapshot| core.consensus.door().shuts_out(&snapshot.state, caller.node)) {
+        let version = rswarm_types::level::version_of(rswarm_types::limits::FEATURE_LEVEL);
+        return Err(Status::unavailable(format!("the cluster is upgrading; install rswarm {version} on this node")));
+    }
     let answer = core.take_raft(caller, message).await;
     if let (Err(_), Some(address)) = (&answer, address) {
         // The caller may belong to an earlier era without knowing it.
@@ -444,7 +419,6 @@ async fn hear(core: &Core, caller: &Identity, address: Option<IpAddr>, message: 
 
 impl pb::managers_server::Managers for ManagersService {
     type RaftStreamStream = futures::stream::BoxStream<'static, Result<pb::RaftTurn, Status>>;
-    type OpenLogsStream = futures::stream::BoxStream<'static, Result<pb::StreamData, Status>>;
     type CollectLoadStream = futures::stream::BoxStream<'static, Result<pb::NodeSamples, Status>>;
 
     fn raft(&self, request: Request<pb::RaftMessage>) -> Reply<'_, pb::RaftMessage> {
@@ -515,21 +489,17 @@ impl pb::managers_server::Managers for ManagersService {
         })
     }
 
-    fn open_logs(&self, request: Request<pb::LogsOfTask>) -> Reply<'_, Self::OpenLogsStream> {
-        Box::pin(async move {
-            let (node, wanted) = self.stream_request(request)?;
-            let mut expected = self.core.streams.expect(wanted.id, node);
-            self.pass_to_worker(node, wanted).await?;
-            let batches = futures::stream::poll_fn(move |context| expected.batches.poll_recv(context));
-            Ok(Response::new(batches.map(|batch| Ok(batch.to_pb())).boxed()))
-        })
-    }
-
     fn pass_request(&self, request: Request<pb::LogsOfTask>) -> Reply<'_, pb::StreamEnd> {
         Box::pin(async move {
-            let (node, wanted) = self.stream_request(request)?;
-            self.pass_to_worker(node, wanted).await?;
-            Ok(Response::new(pb::StreamEnd {}))
+            manager_of(&self.core, &request)?;
+            let message = request.into_inner();
+            let node: NodeId = Wire::from_pb(message.node).map_err(status::from_wire)?;
+            let wanted = message.request.ok_or_else(|| Status::invalid_argument("no request"))?;
+            let wanted = StreamRequest::from_pb(wanted).map_err(status::from_wire)?;
+            match self.core.sessions.pass(node, Down::Stream(wanted)).await {
+                true => Ok(Response::new(pb::StreamEnd {})),
+                false => Err(Status::not_found(format!("node {node} is not connected to this manager"))),
+            }
         })
     }
 
@@ -576,7 +546,8 @@ impl pb::managers_server::Managers for ManagersService {
             manager_of(&self.core, &request)?;
             let status = self.core.consensus.engine().status();
             let is_ready = status.member.0 == request.into_inner().member && status.fatal.is_none();
-            Ok(Response::new(pb::ReadyReply { is_ready, address: String::new() }))
+            let jumps_to = self.core.consensus.peek(|now| crate::upgrade::jumps_to(&now.state, self.level));
+            Ok(Response::new(pb::ReadyReply { is_ready, address: String::new(), jumps_to }))
         })
     }
 }

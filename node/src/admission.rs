@@ -64,7 +64,7 @@ pub struct Admitted {
     pub entries_kept: Option<u64>,
     /// The address at which the manager has answered.
     pub dialled: SocketAddr,
-    /// The dialled manager and some nodes of each site. Empty if the cluster cannot have sites.
+    /// The dialled manager and some nodes of each site. Empty if that manager has no site or address yet.
     pub neighbours: Vec<rswarm_types::assignment::Peer>,
 }
 

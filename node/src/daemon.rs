@@ -18,7 +18,6 @@ use rswarm_netd::{Launch, Listeners};
 use rswarm_runtime::volume::{Plugins, Volumes};
 use rswarm_runtime::{Backend, Defaults, Runtime, RuntimeConfig};
 use rswarm_types::TimestampMs;
-use rswarm_types::level::BOOT_LEVEL;
 use rswarm_worker::local::networks::LocalNetworks;
 use rswarm_worker::{BuildOrder, has_run_since_boot};
 use tokio::signal::unix::{SignalKind, signal};
@@ -148,9 +147,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
     boot::disk::wait(&settings).await?;
     let data = DataDir::open(&settings.data_dir)?;
     data.check_formats()?;
-    if settings.feature_level >= BOOT_LEVEL
-        && let Err(error) = boot::remember(&settings, &data, environment().random())
-    {
+    if let Err(error) = boot::remember(&settings, &data, environment().random()) {
         tracing::warn!(error = chain(&*error), "cannot record the data folder for the next boot");
     }
     data.repair_node()?;
@@ -210,7 +207,7 @@ async fn run(settings: Settings) -> Result<(), AnyError> {
         port_owners: ports.owners(),
         events: EventLog::default(),
         last_state: Default::default(),
-        gateway: Gateway::new(Target::Nowhere(String::new())),
+        gateway: Gateway::new(Target::Nowhere(String::new(), None)),
         tasks,
         membership,
     });

@@ -67,7 +67,7 @@ pub fn describe(settings: &Settings, advertise: SocketAddr, data_path: IpAddr) -
         addresses: own_addresses(),
         tunnel_keys: Vec::new(),
         port_problems: Vec::new(),
-        feature_range: (1, settings.feature_level),
+        feature_range: (rswarm_types::level::FLOOR, settings.feature_level),
         is_leaving: false,
         manager_trouble: String::new(),
         volume_plugins: Vec::new(),

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use rswarm_api::pb;
-use rswarm_types::level::PRESSURE_LEVEL;
 use rswarm_worker::HISTORY;
 
 use crate::daemon::Daemon;
@@ -29,9 +28,6 @@ const BATCH: Duration = Duration::from_millis(200);
 
 /// Writes all events until the daemon closes their log.
 pub async fn keep(daemon: Arc<Daemon>) {
-    if daemon.settings.feature_level < PRESSURE_LEVEL {
-        return;
-    }
     let (mut reader, mut has_failed) = (daemon.events.read(pb::EventsRequest { since: 1, until: 0 }, 0), false);
     while let Some(first) = reader.next().await {
         tokio::time::sleep(BATCH).await;

@@ -7,16 +7,17 @@ use std::task::{Context, Poll};
 
 use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
-use rswarm_api::caller::LIMIT_KEY;
+use rswarm_api::Reason;
 use rswarm_api::tls::Credentials;
 use rswarm_manager::consensus::Consensus;
-use rswarm_types::level::{ACCESS_LEVEL, version_of};
 use rswarm_worker::Worker;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
+
+use crate::errors::with_reason;
 
 /// Calls that return a stream.
 const STREAMS: [&str; 8] =
@@ -27,7 +28,7 @@ const STREAMS: [&str; 8] =
 pub enum Target {
     /// No destination, because the node is not in a cluster or cannot resume its membership. The text contains the
     /// reason and the fix.
-    Nowhere(String),
+    Nowhere(String, Option<Reason>),
     /// This node's manager. While it does not hear from a leader, calls go to the manager to which the node's worker is
     /// connected.
     Here(Routes, Option<Arc<Detour>>),
@@ -41,22 +42,14 @@ pub struct Elsewhere {
     calls: Channel,
     credentials: Credentials,
     address: SocketAddr,
-    /// Knows the cluster's feature level.
-    worker: Worker,
 }
 
 impl Elsewhere {
-    pub fn new(credentials: &Credentials, address: SocketAddr, worker: &Worker) -> Self {
-        Self { calls: credentials.channel(address), credentials: credentials.clone(), address, worker: worker.clone() }
+    pub fn new(credentials: &Credentials, address: SocketAddr) -> Self {
+        Self { calls: credentials.channel(address), credentials: credentials.clone(), address }
     }
 
     async fn ask(&self, request: http::Request<Body>) -> http::Response<Body> {
-        // An older manager would ignore the token or limit, and give the caller all rights of this node.
-        if request.headers().contains_key(LIMIT_KEY) && self.worker.level() < ACCESS_LEVEL {
-            let version = version_of(ACCESS_LEVEL);
-            let text = format!("tokens and the read-only socket work once all nodes run rswarm {version} or later");
-            return tonic::Status::failed_precondition(text).into_http();
-        }
         let answer = self.channel(request.uri().path()).oneshot(request).await;
         answer.unwrap_or_else(|_| {
             let text = format!("manager {} does not answer; containers keep running", self.address);
@@ -86,7 +79,7 @@ impl Detour {
     fn manager(&self) -> Option<Elsewhere> {
         let other =
             self.worker.connected().filter(|address| *address != self.address && !self.consensus.hears_leader());
-        other.map(|address| Elsewhere::new(&self.credentials, address, &self.worker))
+        other.map(|address| Elsewhere::new(&self.credentials, address))
     }
 }
 
@@ -124,7 +117,9 @@ impl Service<http::Request<Body>> for Gateway {
         let target = self.target.load_full();
         Box::pin(async move {
             match target.as_ref().clone() {
-                Target::Nowhere(why) => Ok(tonic::Status::failed_precondition(why).into_http()),
+                Target::Nowhere(why, reason) => {
+                    Ok(with_reason(tonic::Status::failed_precondition(why), reason).into_http())
+                }
                 Target::Here(service, detour) => match detour.and_then(|detour| detour.manager()) {
                     Some(manager) => Ok(manager.ask(request).await),
                     None => service.oneshot(request).await,

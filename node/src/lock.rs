@@ -197,7 +197,7 @@ mod tests {
         let life = std::time::Duration::from_secs(3_600);
         let (root, asked) = (ca::new_root(now).expect("a root"), ca::request().expect("a request"));
         let as_of = LogId::default();
-        let grant = Grant { cluster: ClusterId(7), node: NodeId(9), role, now, life, serial: 1, as_of, level: 4 };
+        let grant = Grant { cluster: ClusterId(7), node: NodeId(9), role, now, life, serial: 1, as_of };
         let chain = ca::sign(&root, &ca::check_request(&asked.csr).expect("usable"), grant).expect("signed");
         CertificateFiles { root: root.certificate, chain, key: asked.key }
     }

@@ -76,6 +76,7 @@ impl OwnManager {
             snapshot_interval: file.snapshot_interval,
             entries_kept: file.entries_kept.unwrap_or(LOG_KEPT_ENTRIES),
             rest,
+            level: daemon.settings.feature_level,
         };
         let (last_state, is_current) = (Arc::clone(&daemon.last_state), AtomicBool::new(false));
         Ok(Self {

@@ -9,6 +9,7 @@ use rswarm_build::CACHE_AGE_DEFAULT;
 use rswarm_image::RegistryPolicy;
 use rswarm_options::FileError;
 use rswarm_runtime::DefaultCapabilities;
+use rswarm_types::level::FLOOR;
 use rswarm_types::limits::{CONTROL_PORT, FEATURE_LEVEL};
 use rswarm_types::log;
 pub use rswarm_types::machine::{CONFIG_FILE, DATA_DIR};
@@ -72,7 +73,9 @@ pub enum OptionsError {
     Address(AddressError),
     #[error("invalid --metrics-addr \"{0}\": must be IP:PORT, e.g. 10.1.0.5:9323, or :PORT for all addresses")]
     MetricsAddr(String),
-    #[error("invalid --feature-level {0}: this version knows the levels 1 to {FEATURE_LEVEL}")]
+    #[error(
+        "invalid --feature-level {0}: this version works at levels {FLOOR} and {FEATURE_LEVEL}\n       remove the setting"
+    )]
     FeatureLevel(u32),
     #[error("invalid --node-generic-resource {0}")]
     GenericResource(String),
@@ -141,13 +144,6 @@ impl BuildCacheLimits {
 }
 
 impl Settings {
-    /// Returns why container networks must do without eBPF programs, if they must.
-    pub fn why_no_fast_path(&self) -> Option<&'static str> {
-        let is_held = self.feature_level < rswarm_types::level::FAST_PATH_LEVEL;
-        let held = is_held.then_some("the daemon's --feature-level allows going back to 0.2.0");
-        self.no_fast_path.then_some("the daemon runs with --no-fast-path").or(held)
-    }
-
     /// Reads the configuration file, applies the flags, and validates the result.
     ///
     /// # Errors
@@ -207,7 +203,7 @@ fn merge(options: DaemonOptions, file: DaemonOptions) -> Result<Settings, Option
         Some(other) => return Err(OptionsError::CompatCaps(other.to_owned())),
     };
     let feature_level = options.feature_level.or(file.feature_level).unwrap_or(FEATURE_LEVEL);
-    if !(1..=FEATURE_LEVEL).contains(&feature_level) {
+    if !(FLOOR..=FEATURE_LEVEL).contains(&feature_level) {
         return Err(OptionsError::FeatureLevel(feature_level));
     }
     let advertise_addr = options.advertise_addr.or(file.advertise_addr).filter(|text| !text.is_empty());
@@ -403,7 +399,8 @@ mod tests {
         assert!(with(|o| o.insecure_registry = vec!["10.0.0.0/99".into()]).contains("10.0.0.0/99"));
         assert!(with(|o| o.max_layer_size = Some("much".into())).contains("--max-layer-size"));
         assert!(with(|o| o.runtime = Some("no-such-runtime".into())).contains("--runtime"));
-        assert!(with(|o| o.feature_level = Some(0)).contains("--feature-level 0: this version knows the levels 1 to"));
+        let below = with(|o| o.feature_level = Some(FLOOR - 1));
+        assert!(below.ends_with("remove the setting"), "{below}");
         assert!(with(|o| o.feature_level = Some(99)).contains("--feature-level 99"));
         assert!(with(|o| o.label = vec!["=1".into()]).contains("--label"));
         assert!(with(|o| o.advertise_addr = Some("eth0:x".into())).contains("--advertise-addr \"eth0:x\""));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rswarm_api::Reason;
 use rswarm_api::identity::Identity;
 use rswarm_api::tls::Credentials;
 use rswarm_manager::Manager;
@@ -69,7 +70,7 @@ pub enum Route {
     /// This node's manager. The number distinguishes it from the one before a restart.
     Here(u64),
     There(std::net::SocketAddr),
-    Nowhere(String),
+    Nowhere(String, Option<Reason>),
 }
 
 impl View {
@@ -85,20 +86,20 @@ impl View {
     /// Returns where control calls go. `number` identifies the running manager.
     pub fn route(&self, number: u64) -> Route {
         let Some(member) = &self.member else {
-            return Route::Nowhere(match (&self.state, &self.trouble) {
-                (State::Locked, Some(trouble)) => trouble.clone(),
-                (_, Some(trouble)) => format!("this node cannot work in its cluster: {trouble}"),
-                (State::NoCluster, None) => NOT_IN_A_SWARM.into(),
-                _ => "this node's roles are starting; try again in a moment".into(),
-            });
+            return match (&self.state, &self.trouble) {
+                (State::Locked, Some(trouble)) => Route::Nowhere(trouble.clone(), Some(Reason::Locked)),
+                (_, Some(trouble)) => Route::Nowhere(format!("this node cannot work in its cluster: {trouble}"), None),
+                (State::NoCluster, None) => Route::Nowhere(NOT_IN_A_SWARM.into(), Some(Reason::NotInSwarm)),
+                _ => Route::Nowhere("this node's roles are starting; try again in a moment".into(), None),
+            };
         };
         if let Some(removal) = member.removal() {
-            return Route::Nowhere(removal);
+            return Route::Nowhere(removal, None);
         }
         match (&member.manager, member.worker.connected()) {
             (Some(_), _) => Route::Here(number),
             (None, Some(address)) => Route::There(address),
-            (None, None) => Route::Nowhere(self.why_no_manager(member)),
+            (None, None) => Route::Nowhere(self.why_no_manager(member), None),
         }
     }
 
@@ -136,11 +137,28 @@ impl View {
                 };
                 Target::Here(manager.control(), Some(Arc::new(detour)))
             }
-            (Route::There(address), Some(member)) => {
-                Target::There(Elsewhere::new(&member.credentials, *address, &member.worker))
-            }
-            (Route::Nowhere(why), _) => Target::Nowhere(why.clone()),
-            _ => Target::Nowhere(NOT_IN_A_SWARM.into()),
+            (Route::There(address), Some(member)) => Target::There(Elsewhere::new(&member.credentials, *address)),
+            (Route::Nowhere(why, reason), _) => Target::Nowhere(why.clone(), *reason),
+            _ => Target::Nowhere(NOT_IN_A_SWARM.into(), Some(Reason::NotInSwarm)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tower::ServiceExt as _;
+
+    use super::*;
+    use crate::gateway::Gateway;
+
+    #[tokio::test]
+    async fn a_node_that_is_locked_or_in_no_cluster_refuses_calls_with_that_reason() {
+        for (state, trouble, reason) in
+            [(State::Locked, Some("no key".into()), "locked"), (State::NoCluster, None, "not-in-swarm")]
+        {
+            let view = View { state, trouble, ..View::default() };
+            let answer = Gateway::new(view.target(&view.route(0))).oneshot(http::Request::default()).await.unwrap();
+            assert_eq!(answer.headers()["rswarm-reason"], reason);
         }
     }
 }

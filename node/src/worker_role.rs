@@ -126,7 +126,7 @@ fn config(
         port_owners: daemon.port_owners.clone(),
         tunnel_key_life: settings.tunnel_key_life,
         user_space_tunnels: settings.user_space_tunnels,
-        no_fast_path: settings.why_no_fast_path().map(str::to_owned),
+        no_fast_path: settings.no_fast_path.then(|| "the daemon runs with --no-fast-path".to_owned()),
         data_path_address,
         runtime: daemon.runtime.clone(),
         images: daemon.images.clone(),

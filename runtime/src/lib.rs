@@ -30,6 +30,7 @@ mod seccomp;
 mod state;
 mod sys;
 mod tied;
+mod upgrade;
 mod used_disks;
 mod user;
 mod user_map;

@@ -24,21 +24,17 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::FlockOperation;
 use rustix::process::{Pid, PidfdFlags};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use rswarm_types::TaskId;
 
 use crate::host_path::{DeployerFolders, Pinned};
 use crate::plan::ContainerPlan;
 use crate::proc;
-use crate::volume::anonymous_name;
 
 /// Name of the file that marks a restart in progress; see the module's documentation.
 pub(crate) const AGAIN: &str = "again";
 /// Name of the file that marks a container as paused while its files are read; see the module's documentation.
 pub(crate) const HELD: &str = "held";
-/// Name of the folder for anonymous volumes of releases up to 0.2.0.
-pub(crate) const FORMER_VOLUMES: &str = "volumes";
 /// Name of the file that marks a container that was never started. Its state folder exists only so that files can be
 /// copied to and from the container.
 pub(crate) const LAID_OUT: &str = "laid-out";
@@ -98,20 +94,6 @@ impl StateDir {
         let text = fs::read(self.join("plan.json"))?;
         let order = serde_json::from_slice(&text).or_else(|_| self.former_order(&text));
         order.map_err(|e| io::Error::new(ErrorKind::InvalidData, e))
-    }
-
-    /// Reads a plan of releases up to 0.2.0, whose anonymous volumes have numbers instead of names.
-    fn former_order(&self, text: &[u8]) -> serde_json::Result<Order> {
-        let mut order: Value = serde_json::from_slice(text)?;
-        let id = order["plan"]["id"].as_str().unwrap_or_default().to_owned();
-        for mount in order["plan"]["mounts"].as_array_mut().into_iter().flatten() {
-            let Some(former) = mount.pointer("/source/Anonymous").cloned() else { continue };
-            let name = anonymous_name(&id, mount["target"].as_str().unwrap_or_default());
-            let path = self.join(FORMER_VOLUMES).join(former["number"].to_string());
-            mount["source"] =
-                json!({ "Volume": { "name": name, "path": path, "subpath": "", "copy": former["copy"] } });
-        }
-        serde_json::from_value(order)
     }
 
     /// Takes the lock that marks this container as having a shim.
@@ -249,37 +231,6 @@ mod tests {
             let raw = RawExit { wait_status, at_ns: 0 };
             assert_eq!((raw.code(), raw.signal()), (code, signal), "{wait_status}");
         }
-    }
-
-    #[test]
-    fn an_order_of_an_older_release_names_its_anonymous_volumes() {
-        let mut plan = crate::plan::tests::plan();
-        let bind = || crate::plan::PlannedMount {
-            target: "/data".into(),
-            read_only: false,
-            source: crate::plan::MountSource::Tmpfs { bytes: 0, mode: None, options: Vec::new() },
-        };
-        plan.mounts = vec![bind(), bind()];
-        let order = Order {
-            plan,
-            backend: Backend::Embedded,
-            cgroup: "/c".into(),
-            run_dir: "/run/c".into(),
-            is_awaited: false,
-        };
-        let mut text = serde_json::to_value(&order).unwrap();
-        text["plan"]["mounts"][1]["source"] = json!({ "Anonymous": { "number": 3, "copy": true } });
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("plan.json"), text.to_string()).unwrap();
-        let read = StateDir(dir.path().to_owned()).order().unwrap();
-        assert_eq!(read.plan.mounts[0], order.plan.mounts[0]);
-        let expected = crate::plan::MountSource::Volume {
-            name: anonymous_name("t", "/data"),
-            path: dir.path().join("volumes/3"),
-            subpath: String::new(),
-            copy: true,
-        };
-        assert_eq!(read.plan.mounts[1].source, expected);
     }
 
     #[test]

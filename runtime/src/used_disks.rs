@@ -1,12 +1,11 @@
 //! Records the file systems to which containers write, because the host's lists lack disks that a person or a script
-//! mounts. Each mount point has a file.
+//! mounts. Each mount point has a file, whose content means nothing.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use rswarm_types::spec::path_name;
-use serde::Serialize;
 
 use crate::disks::resolve;
 use crate::proc;
@@ -16,8 +15,6 @@ use crate::runtime::gone;
 const OF_SYSTEM: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
 /// Desktops mount removable disks here.
 const REMOVABLE: &str = "/run/media";
-/// The types of ext4 and btrfs, which derive their id from their UUID. The ids of others can change at a boot.
-const WITH_LASTING_ID: [&str; 2] = ["ef53", "9123683e"];
 
 /// See the module comment. All methods block the thread.
 #[derive(Clone, Debug)]
@@ -30,14 +27,6 @@ pub struct UsedDisks {
 #[error("the disk that was at {} is not mounted; mount it", point.display())]
 pub struct UnmountedDisk {
     pub point: PathBuf,
-}
-
-/// The content of a record. Only 0.6.0 reads it, after a downgrade.
-#[derive(Serialize)]
-struct FileSystem {
-    /// The type from statfs(2), in hexadecimal.
-    kind: String,
-    id: Option<u64>,
 }
 
 impl UsedDisks {
@@ -85,23 +74,15 @@ impl UsedDisks {
         if is_of_system || ["/", "/tmp"].map(Path::new).contains(&&*point) || self.record(&point).try_exists()? {
             return Ok(());
         }
-        let (record, text) = (self.record(&point), serde_json::to_vec(&FileSystem::at(&point)?)?);
+        let record = self.record(&point);
         let _turn = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
         fs::create_dir_all(&self.folder)?;
         rswarm_files::sync_parent(&self.folder)?;
-        rswarm_files::replace(&record, &record.with_extension("tmp"), &text, rswarm_files::PRIVATE)
+        rswarm_files::replace(&record, &record.with_extension("tmp"), b"{}", rswarm_files::PRIVATE)
     }
 
     fn record(&self, point: &Path) -> PathBuf {
         self.folder.join(format!("{}.json", path_name(point)))
-    }
-}
-
-impl FileSystem {
-    fn at(point: &Path) -> io::Result<Self> {
-        let kind = format!("{:x}", rustix::fs::statfs(point)?.f_type);
-        let id = if WITH_LASTING_ID.contains(&&*kind) { Some(rustix::fs::statvfs(point)?.f_fsid) } else { None };
-        Ok(Self { kind, id })
     }
 }
 

@@ -233,8 +233,8 @@ fn refusal(error: &CallError) -> EnterFailure {
 /// Carries out an order in a container of this runtime.
 pub(crate) async fn serve(runtime: &Runtime, id: TaskId, order: pb::EnterOrder, caller: Caller) -> Ending {
     let name = id.to_string();
-    // Only clients that send a command id want to know when a detached command exits. Others, such as those from
-    // release 0.2.0, wait until the connection is closed, so close it as soon as the command has started.
+    // Only clients that send a command id want to know when a detached command exits. Others, such as `rswarm exec`,
+    // wait until the connection is closed, so close it as soon as the command has started.
     let ends_at_start = matches!(&order.what, Some(What::Exec(exec)) if exec.is_detached && exec.id.is_empty());
     let entered = match order.what.ok_or_else(|| "nothing was asked for".to_owned()).and_then(question_of) {
         Err(why) => {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -10,16 +11,19 @@ use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_api::orders::{endpoint_row, peer_row, service_row};
+use rswarm_types::assignment::{AssignedTask, Assignments, LogId};
 use rswarm_types::cluster::GossipKeys;
+use rswarm_types::delta::{Delta, Digests, EncodedOrders};
 use rswarm_types::examination::{Examination, ExamineRequest, ManagerReach};
+use rswarm_types::level::FLOOR;
 use rswarm_types::node::NodeDescription;
 use rswarm_types::session::{Down, LogBatch, LogLine, Open, StreamRequest, Up};
 use rswarm_types::standalone::ContainerNetworks;
 use rswarm_types::task::TaskStatus;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::units::TimestampMs;
-use rswarm_types::{NetworkId, NodeId, RequestId, TaskId};
+use rswarm_types::{ClusterId, NetworkId, NodeId, RequestId, TaskId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::{ReceiverStream, WatchStream};
@@ -269,10 +273,10 @@ pub struct FakeLink {
     /// Managers that refuse connections.
     pub refuses: Mutex<BTreeSet<SocketAddr>>,
     pub tried: Mutex<Vec<(Instant, SocketAddr)>>,
-    /// The count of received bytes, which each ping raises; `None` = the link does not count.
-    pub received: Mutex<Option<u64>>,
-    /// Managers that no longer answer pings.
-    pub frozen: Mutex<BTreeSet<SocketAddr>>,
+    /// Whether the link only knows whole messages. Otherwise, bytes keep arriving, so that tests need not answer
+    /// heartbeats.
+    pub is_quiet: AtomicBool,
+    received: AtomicU64,
     /// Network attachments that were requested.
     pub places: Mutex<Vec<ContainerNetworks>>,
     pub examinations: mpsc::Sender<(SocketAddr, u128, Examination)>,
@@ -292,16 +296,7 @@ impl Link for FakeLink {
     }
 
     fn bytes_received(&self) -> Option<u64> {
-        *self.received.lock().unwrap()
-    }
-
-    async fn ping(&self, manager: SocketAddr) {
-        let is_frozen = self.frozen.lock().unwrap().contains(&manager);
-        if is_frozen {
-            std::future::pending::<()>().await;
-        }
-        let mut received = self.received.lock().unwrap();
-        *received = received.map(|bytes| bytes + 1);
+        (!self.is_quiet.load(Ordering::Relaxed)).then(|| self.received.fetch_add(1, Ordering::Relaxed))
     }
 
     async fn stream(
@@ -345,6 +340,13 @@ pub fn manager(number: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, number], 2377))
 }
 
+/// Returns the orders of a cluster for a node without tasks.
+pub fn no_tasks(index: u64) -> Assignments {
+    let mut orders = Assignments { log_id: LogId { era: 0, term: 1, index }, ..Assignments::default() };
+    (orders.node.cluster, orders.node.level) = (ClusterId(1), FLOOR);
+    orders
+}
+
 impl Bench {
     pub async fn start(ledger: &MemoryLedger, host: Arc<FakeHost>, managers: usize) -> Self {
         Self::start_with(ledger, host, managers, None).await
@@ -366,8 +368,8 @@ impl Bench {
             examinations: examinations_sender,
             refuses: Mutex::default(),
             tried: Mutex::default(),
-            received: Mutex::default(),
-            frozen: Mutex::default(),
+            is_quiet: AtomicBool::default(),
+            received: AtomicU64::default(),
             places: Mutex::default(),
         });
         let managers = (1..=managers).map(|n| manager(u8::try_from(n).unwrap())).collect();
@@ -399,7 +401,7 @@ impl Bench {
     pub async fn session(&mut self) -> Session {
         let session = self.arrival().await;
         self.epoch += 1;
-        session.down.send(Down::Opened { epoch: self.epoch, size_factor: 0 }).await.unwrap();
+        session.down.send(Down::Opened { epoch: self.epoch, size_factor: 1 }).await.unwrap();
         session
     }
 
@@ -414,7 +416,11 @@ impl Session {
     }
 
     pub async fn orders(&self, orders: Assignments) {
-        self.send(Down::Assignments(Box::new(orders))).await;
+        let own = Delta::between(&Assignments::default(), &orders);
+        let services = orders.services.iter().map(service_row);
+        let rows = services.chain(orders.endpoints.iter().map(endpoint_row)).chain(orders.peers.iter().map(peer_row));
+        let (shared, digests) = (rows.map(Into::into).collect(), Digests::default());
+        self.send(Down::Orders(Box::new(EncodedOrders { own, shared, digests, kept: Some(digests) }))).await;
     }
 
     /// Returns the next message that `wanted` accepts. Skips all others, such as heartbeats.

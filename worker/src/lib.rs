@@ -54,6 +54,7 @@ mod shared;
 mod start;
 mod streams;
 mod tunnel_keys;
+mod upgrade;
 mod view;
 mod volume_list;
 

@@ -51,9 +51,6 @@ pub trait Link: Send + Sync + 'static {
         None
     }
 
-    /// Makes a manager that does not answer heartbeats send some bytes on the session's connection.
-    async fn ping(&self, _manager: SocketAddr) {}
-
     /// Sends the log lines that a manager has requested on a separate connection, until they end or the reader
     /// disconnects.
     async fn stream(
@@ -252,11 +249,6 @@ impl Link for GrpcLink {
         Some(self.received.load(Ordering::Relaxed))
     }
 
-    async fn ping(&self, manager: SocketAddr) {
-        // Every version answers this call from memory. A refusal is a sign of life too.
-        let _ = pb::ca_client::CaClient::new(self.channel(manager)).get_root_ca(pb::GetRootCaRequest {}).await;
-    }
-
     async fn stream(
         &self,
         manager: SocketAddr,
@@ -278,20 +270,13 @@ impl Link for GrpcLink {
 
     async fn needed_volumes(&self, manager: SocketAddr, names: Vec<String>) -> Result<Vec<String>, String> {
         let mut client = pb::dispatcher_client::DispatcherClient::new(self.channel(manager));
-        match client.needed_volumes(pb::VolumeNames { names }).await {
-            Ok(answer) => Ok(answer.into_inner().names),
-            Err(status) if status.code() == tonic::Code::Unimplemented => Err("it is older than version 0.4.0".into()),
-            Err(status) => Err(words(&status)),
-        }
+        let answer = client.needed_volumes(pb::VolumeNames { names }).await.map_err(|status| words(&status))?;
+        Ok(answer.into_inner().names)
     }
 
     async fn look_up(&self, manager: SocketAddr, request: pb::LookupRequest) -> Result<pb::LookupReply, String> {
         let mut client = pb::dispatcher_client::DispatcherClient::new(self.channel(manager));
-        match client.look_up(request).await {
-            Ok(answer) => Ok(answer.into_inner()),
-            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(pb::LookupReply::default()),
-            Err(status) => Err(words(&status)),
-        }
+        client.look_up(request).await.map(tonic::Response::into_inner).map_err(|status| words(&status))
     }
 
     async fn examined(&self, manager: SocketAddr, run: u128, examination: Examination) -> Result<(), String> {
@@ -319,18 +304,12 @@ impl Link for GrpcLink {
     ) -> Result<Vec<NetworkId>, PlaceError> {
         let mut client = pb::dispatcher_client::DispatcherClient::new(self.channel(manager));
         let (task, name, networks) = (place.task.to_pb(), place.name.clone(), place.networks.to_pb());
-        let wants_addresses = place.networks.iter().any(|network| !network.driver_opts.is_empty());
         let mut message = tonic::Request::new(pb::SetPlaceRequest { task, name, networks });
         let unreachable = |error: String| PlaceError::Unreachable(error);
         let id =
             request.to_string().parse().map_err(|_| unreachable("the request's id is not valid metadata".into()))?;
         message.metadata_mut().insert(REQUEST_KEY, id);
         match client.set_place(message).await {
-            Ok(reply) if wants_addresses && !reply.get_ref().has_wanted_addresses => {
-                let text =
-                    "an address in a network of the cluster can only be chosen if all managers have version 0.3.0";
-                Err(PlaceError::Refused(Refusal::Unsupported(text.to_owned())))
-            }
             Ok(reply) => Wire::from_pb(reply.into_inner().networks).map_err(|error| unreachable(error.to_string())),
             Err(status) => Err(match rswarm_api::status::to_refusal(&status) {
                 Some(refusal) => PlaceError::Refused(refusal),

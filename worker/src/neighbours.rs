@@ -15,7 +15,6 @@ use rswarm_api::{Wire, pb};
 use rswarm_image::{Arrival, Digest, ImageStore, NeighbourError, Neighbours, Piece, WantedPart};
 use rswarm_netd::handover::{Expected, Handover};
 use rswarm_types::NodeId;
-use rswarm_types::level::LOOKUP_LEVEL;
 use rswarm_types::sort::SortExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -124,8 +123,7 @@ fn in_turn(mut managers: Vec<SocketAddr>, number: u128) -> Vec<SocketAddr> {
 
 fn why(status: Status) -> NeighbourError {
     match status.code() {
-        // Managers with feature level 1 do not support this call.
-        Code::NotFound | Code::PermissionDenied | Code::Unimplemented => NeighbourError::Nobody,
+        Code::NotFound | Code::PermissionDenied => NeighbourError::Nobody,
         Code::Aborted => NeighbourError::Coming,
         _ => NeighbourError::Broken(status.message().to_owned()),
     }
@@ -196,16 +194,12 @@ impl Worker {
         self.ask_any_manager(|manager| self.inner.link.needed_volumes(manager, names.clone())).await
     }
 
-    /// Returns the cluster's records that concern this node's own containers; none below [`LOOKUP_LEVEL`].
+    /// Returns the cluster's records that concern this node's own containers.
     ///
     /// # Errors
     ///
     /// Returns the reason if no manager answers.
     pub async fn look_up(&self, request: pb::LookupRequest) -> Result<pb::LookupReply, String> {
-        // The level is 0 until the first orders arrive.
-        if (1..LOOKUP_LEVEL).contains(&self.level()) {
-            return Ok(pb::LookupReply::default());
-        }
         self.ask_any_manager(|manager| self.inner.link.look_up(manager, request.clone())).await
     }
 

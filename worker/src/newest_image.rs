@@ -19,7 +19,6 @@ use rswarm_types::node::Naming;
 use rswarm_types::parse::ImageName;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic::Code;
 
 use crate::enter::Caller;
 use crate::limits::{NEWEST_NEXT_MANAGER, NEWEST_POLL, NEWEST_REGISTRY_TIMEOUT, NEWEST_TIMEOUT};
@@ -59,8 +58,6 @@ pub struct CopiedImage {
 /// The reason why this node may not have the newest image with a name.
 #[derive(Debug, thiserror::Error)]
 pub enum NewestError {
-    #[error("the cluster has nodes of an earlier version")]
-    Unsupported,
     #[error("cannot ask the managers for the newest image {name}: {why}")]
     NoManager { name: String, why: String },
     #[error(
@@ -249,15 +246,14 @@ impl ClusterImages {
         let answering = async {
             while let Some(answer) = asked.next().await {
                 match answer {
-                    Ok(found) => return Some(Ok(found.into_inner())),
-                    Err(status) if status.code() == Code::Unimplemented => return Some(Err(NewestError::Unsupported)),
+                    Ok(found) => return Some(found.into_inner()),
                     Err(status) => status.message().clone_into(&mut why),
                 }
             }
             None
         };
         let answer = timeout(NEWEST_TIMEOUT, answering).await.ok().flatten();
-        answer.unwrap_or_else(|| Err(NewestError::NoManager { name: image.to_owned(), why }))
+        answer.ok_or_else(|| NewestError::NoManager { name: image.to_owned(), why })
     }
 }
 

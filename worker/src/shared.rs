@@ -44,10 +44,8 @@ pub struct Shared {
     pub managers: watch::Sender<Vec<SocketAddr>>,
     /// Networks of the cluster in the latest orders; written by the agent.
     pub networks: watch::Sender<Table<AssignedNetwork>>,
-    /// Feature level of the cluster in the latest orders; written by the agent.
-    pub level: AtomicU32,
-    /// From the latest orders; written by the agent.
-    pub cleanup: watch::Sender<rswarm_types::pressure::CleanupSpec>,
+    /// From the latest orders, if they came from a cluster; written by the agent.
+    pub cleanup: watch::Sender<Option<rswarm_types::pressure::CleanupSpec>>,
     /// See [`rswarm_types::session::size_factor`]; written by the session, and at the start from the ledger.
     pub size_factor: AtomicU32,
     /// Written by the session.
@@ -91,7 +89,6 @@ impl Shared {
             description: watch::Sender::new(description),
             managers: watch::Sender::new(managers),
             networks: watch::Sender::default(),
-            level: AtomicU32::new(0),
             cleanup: watch::Sender::default(),
             size_factor: AtomicU32::new(1),
             news: watch::Sender::new(News::default()),

@@ -17,7 +17,6 @@ use rswarm_runtime::Runtime;
 use rswarm_runtime::volume::Volumes;
 use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::node::NodeDescription;
-use rswarm_types::standalone::{Standalone, WantedState};
 use rswarm_types::{ClusterId, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -37,7 +36,6 @@ use crate::load::Samples;
 use crate::local::containers::Records;
 use crate::local::network_requests::Placing;
 use crate::local::networks::LocalNetworks;
-use crate::local::volumes::write_down;
 use crate::lookout::{look_out, tell_where_managers_are};
 use crate::neighbours::tell_images;
 use crate::network;
@@ -47,6 +45,7 @@ use crate::real_host::{Managed, RealHost};
 use crate::session::SessionClient;
 use crate::shared::Shared;
 use crate::tunnel_keys::KeyKeeper;
+use crate::upgrade::{name_volumes, raise_to_floor};
 use crate::volumes::Keeper;
 use crate::worker::{Inner, Worker};
 
@@ -174,9 +173,7 @@ impl WorkerConfig {
         let of_dashboard: Vec<PathBuf> = cgroups.iter().map(|of_edge| of_edge.with_file_name("dashboard")).collect();
         let own_cgroups = [&cgroups[..], &of_dashboard, &netd_cgroups].concat();
         let launch = rswarm_edge::Launch { run_dir: self.run_dir.clone(), exe: self.exe.clone(), cgroups };
-        let keeps_history =
-            self.place.is_some() && self.description.feature_range.1 >= rswarm_types::level::PRESSURE_LEVEL;
-        let history = keeps_history.then(|| self.data_dir.join(crate::HISTORY));
+        let history = self.place.is_some().then(|| self.data_dir.join(crate::HISTORY));
         RealHost {
             node,
             incidents: crate::incidents::Incidents::open(history.as_deref()),
@@ -209,7 +206,6 @@ impl WorkerConfig {
             standalone: Arc::default(),
             restarting: Arc::default(),
             gateway: Mutex::default(),
-            keeps_files: self.description.feature_range.1 >= rswarm_types::level::KEPT_FILES_LEVEL,
             removed: Default::default(),
             builds: self.builds.clone(),
             payloads,
@@ -436,29 +432,16 @@ async fn open_records(dir: Option<PathBuf>, is_first: bool) -> Result<Records, W
     opened.map_err(WorkerError::Records)
 }
 
-/// Records the names of anonymous volumes, for containers from release 0.2.0 or older.
-async fn name_volumes(mut records: Records, images: ImageStore) -> Result<Records, WorkerError> {
-    let named = rswarm_runtime::blocking(move || {
-        let known: Vec<Standalone> = records.iter().cloned().collect();
-        // Skip containers that are being removed. Their volumes then stay.
-        for mut record in known.into_iter().filter(|record| record.wanted_state != WantedState::Removed) {
-            let image = images.get(&record.spec.task.container.image).map(|image| image.config);
-            write_down(&mut record, &image.unwrap_or_default());
-            records.keep(record);
-        }
-        records
-    });
-    Ok(named.await?)
-}
-
 async fn open_ledger(place: &LedgerPlace) -> Result<(Ledger, Remembered), WorkerError> {
-    match place {
+    let (ledger, mut remembered) = match place {
         LedgerPlace::Folder { path, spare } => {
             let (path, spare) = (path.clone(), spare.clone());
-            Ok(rswarm_runtime::blocking(move || Ledger::open(&path, &spare)).await??)
+            rswarm_runtime::blocking(move || Ledger::open(&path, &spare)).await??
         }
-        LedgerPlace::Memory(memory) => Ok(Ledger::in_memory(memory.clone())),
-    }
+        LedgerPlace::Memory(memory) => Ledger::in_memory(memory.clone()),
+    };
+    remembered.orders = remembered.orders.map(raise_to_floor);
+    Ok((ledger, remembered))
 }
 
 /// Returns separate cgroups for netd. The daemon's limits then do not apply to netd, and it survives when systemd stops

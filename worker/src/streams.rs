@@ -39,11 +39,6 @@ pub async fn carry(
     // This cannot block, because the queue is empty.
     let _ = sender.send(claim).await;
     let messages = ReceiverStream::new(messages);
-    if wanted.sources.is_empty() {
-        let feeding = feed(sender, lines);
-        let (answer, ()) = tokio::join!(client.stream(messages), feeding);
-        return answer.map(drop);
-    }
     let mut taken = client.carry(messages).await?.into_inner();
     let mut lines = lines.chain(futures::stream::iter([LogBatch::Last]));
     let mut room = BATCHES_AHEAD;
@@ -84,24 +79,4 @@ pub async fn call(credentials: &Credentials, manager: SocketAddr, id: u128) -> R
     let says = client.enter(ReceiverStream::new(messages)).await?.into_inner();
     let says = says.take_while(|message| std::future::ready(message.is_ok())).filter_map(async |message| message.ok());
     Ok(Caller { says: says.boxed(), hears })
-}
-
-/// Sends lines to a manager that does not confirm them. Only the connection's flow control limits how far they are
-/// ahead.
-async fn feed(sender: mpsc::Sender<pb::StreamData>, mut lines: BoxStream<'static, LogBatch>) {
-    loop {
-        let batch = tokio::select! {
-            () = sender.closed() => return,
-            batch = lines.next() => batch,
-        };
-        let message = match batch {
-            None => return,
-            // The protocol of older releases has no message for this.
-            Some(LogBatch::Current) => continue,
-            Some(batch) => batch.to_pb(),
-        };
-        if sender.send(message).await.is_err() {
-            return;
-        }
-    }
 }

@@ -10,12 +10,12 @@ use rswarm_api::pb;
 use rswarm_runtime::volume::{Volumes, disk_usage};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::errors::chain;
-use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::spec::{ANONYMOUS_LABEL, STACK_LABEL};
 use rswarm_types::volume::{HELD_VOLUMES_MAX, HeldVolume, storage};
 
 use crate::enter::Caller;
 use crate::host::Host;
+use crate::ledger::is_of_cluster;
 use crate::local::standing::Phase;
 use crate::local::volumes::used_by;
 use crate::worker::Worker;
@@ -72,13 +72,13 @@ impl Names {
     }
 }
 
-/// Returns the node's report about its volumes, if the cluster records them.
+/// Returns the node's report about its volumes, if it is in a cluster.
 pub(crate) fn held(
     host: &dyn Host,
     orders: &Assignments,
     runs: &dyn Fn(&AssignedTask) -> bool,
 ) -> Option<Vec<HeldVolume>> {
-    let named = (orders.node.level >= DATA_LEVEL).then(|| host.named_volumes())??;
+    let named = is_of_cluster(orders).then(|| host.named_volumes())??;
     let all: BTreeMap<_, _> = named.into_iter().map(|one| (one.name.clone(), one)).collect();
     let exclusive: BTreeSet<&String> = orders.volumes.iter().flat_map(|group| &group.exclusive).collect();
     let held = |(name, volume): (String, HeldVolume)| {

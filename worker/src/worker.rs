@@ -211,14 +211,9 @@ impl Worker {
         networks.iter().filter(|network| network.driver == NetworkDriver::Overlay).map(described).collect()
     }
 
-    /// Returns the cluster's feature level, or 0 if it is unknown or below 3.
-    pub fn level(&self) -> u32 {
-        self.inner.shared.level.load(Ordering::Relaxed)
-    }
-
-    /// Returns the cluster's settings for cleaning, or `None` if the node is in no cluster that has them.
+    /// Returns the cluster's settings for cleaning, or `None` if the node has no orders from a cluster.
     pub fn cleanup(&self) -> Option<rswarm_types::pressure::CleanupSpec> {
-        (self.level() >= rswarm_types::level::PRESSURE_LEVEL).then(|| *self.inner.shared.cleanup.borrow())
+        *self.inner.shared.cleanup.borrow()
     }
 
     /// See [`Host::note_incident`].

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use rswarm_api::pb;
 use rswarm_docker_api::VERSION_MAX;
+use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::units::Bytes;
 
 use crate::docker_json::{go_arch, id, node_address, security_options};
@@ -22,6 +23,7 @@ fn indented(text: &str) -> String {
 fn feature_level(info: &pb::NodeInfo) -> String {
     match (info.feature_level, info.older_nodes.as_slice()) {
         (level, []) => level.to_string(),
+        (level, older) if level >= FEATURE_LEVEL => format!("{level}; refused until upgraded: {}", older.join(", ")),
         (level, older) => format!("{level}, until all nodes are upgraded: {}", older.join(", ")),
     }
 }

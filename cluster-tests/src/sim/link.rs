@@ -9,9 +9,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use rswarm_api::orders::{endpoint_row, peer_row, service_row};
 use rswarm_api::pb;
 use rswarm_manager::dispatcher::{Arrival, DOWN_QUEUE};
 use rswarm_types::assignment::Assignments;
+use rswarm_types::delta::{Delta, Digests, EncodedOrders};
 use rswarm_types::examination::Examination;
 use rswarm_types::session::{Down, LogBatch, StreamRequest, Up};
 use rswarm_types::standalone::ContainerNetworks;
@@ -51,7 +53,12 @@ pub struct SimLink {
 /// Returns a short session that delivers these orders, and ignores the worker's messages.
 fn old_session(orders: Assignments) -> Connection {
     let (up, unread) = mpsc::channel(WINDOW);
-    let messages = [Down::Opened { epoch: 0, size_factor: 0 }, Down::Assignments(Box::new(orders))];
+    let own = Delta::between(&Assignments::default(), &orders);
+    let services = orders.services.iter().map(service_row);
+    let rows = services.chain(orders.endpoints.iter().map(endpoint_row)).chain(orders.peers.iter().map(peer_row));
+    let (shared, digests) = (rows.map(Into::into).collect(), Digests::default());
+    let orders = EncodedOrders { own, shared, digests, kept: Some(digests) };
+    let messages = [Down::Opened { epoch: 0, size_factor: 1 }, Down::Orders(Box::new(orders))];
     let end = stream::once(async move {
         sleep(OLD_SESSION).await;
         drop(unread);
@@ -263,8 +270,6 @@ fn name_of_down(down: &Down) -> &'static str {
         Down::Heartbeat { .. } => "heartbeat-answer",
         Down::Behind { .. } => "behind",
         Down::Closed { .. } => "closed",
-        Down::Assignments(_) => "assignments",
-        Down::Changes(_) => "changes",
         Down::Orders(_) => "orders",
         Down::Node { .. } => "node",
         Down::Settled(_) => "settled",

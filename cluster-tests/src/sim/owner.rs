@@ -626,6 +626,7 @@ impl Shell for Owner {
             is_session_elsewhere: worker.connected().is_some_and(|manager| manager != own),
             is_contested: worker.is_contested(),
             removed: worker.removed(),
+            trouble: worker.trouble(),
             others: worker.managers().into_iter().filter(|manager| *manager != own).collect(),
             has_networks: worker.has_settled(),
             has_network_trouble: worker.network_trouble().is_some(),

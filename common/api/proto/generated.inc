@@ -2499,7 +2499,7 @@ pub struct LeftAccess {
     #[prost(message, optional, tag = "3")]
     pub endpoint: ::core::option::Option<EndpointSpec>,
 }
-/// Since 0.6.0. In UpdateService, absent = keep the current settings. allow: `\[PORT=\]CLIENT`.
+/// Since 0.6.0. allow: `\[PORT=\]CLIENT`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PortAccess {
     #[prost(string, repeated, tag = "1")]
@@ -5472,7 +5472,6 @@ pub mod body {
         #[prost(message, repeated, tag = "1")]
         pub bodies: ::prost::alloc::vec::Vec<super::Body>,
     }
-    /// version: the first rswarm version that supports the level. Older versions name it in their error message.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct ForgetImages {
         #[prost(bytes = "bytes", tag = "1")]
@@ -5480,6 +5479,7 @@ pub mod body {
         #[prost(string, repeated, tag = "2")]
         pub digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
+    /// version: the first rswarm version that supports the level. Older versions name it in their error message.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct RaiseLevel {
         #[prost(uint32, tag = "1")]
@@ -5488,6 +5488,8 @@ pub mod body {
         pub version: ::prost::alloc::string::String,
         #[prost(string, repeated, tag = "6000")]
         pub open_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(bool, tag = "8000")]
+        pub is_jump: bool,
     }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
@@ -7960,7 +7962,7 @@ pub mod enter_order {
         Rename(super::RenameContainerRequest),
         #[prost(message, tag = "453")]
         Update(super::UpdateContainerRequest),
-        /// With fields that rswarm 0.2.0 does not know: it refuses this order, and would ignore the fields in the one above.
+        /// The same as `update`. Only clients of 0.7.0 send it.
         #[prost(message, tag = "850")]
         NewUpdate(super::UpdateContainerRequest),
         /// Since 0.3.0, and only for containers of the caller's node.
@@ -9216,7 +9218,7 @@ pub mod up_message {
         #[prost(message, repeated, tag = "2")]
         pub reports: ::prost::alloc::vec::Vec<super::VolumeReport>,
     }
-    /// volumes: in a heartbeat, because version 0.3.0 ends the session after an unknown message.
+    /// volumes: in a heartbeat, where 0.7.0 sends and expects them.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Heartbeat {
         #[prost(message, optional, tag = "1500")]
@@ -9258,13 +9260,13 @@ pub mod up_message {
 pub struct DownMessage {
     #[prost(
         oneof = "down_message::Down",
-        tags = "1, 1710, 2, 3, 4, 5, 6, 7, 8, 9, 12, 4410, 13, 1500, 1501, 1600"
+        tags = "1, 1710, 2, 3, 5, 6, 7, 8, 9, 4410, 13, 1500, 1501, 1600"
     )]
     pub down: ::core::option::Option<down_message::Down>,
 }
 /// Nested message and enum types in `DownMessage`.
 pub mod down_message {
-    /// size_factor: multiplies the heartbeat period and the worker's timeouts. 0 = the manager does not answer heartbeats.
+    /// size_factor: multiplies the heartbeat period and the worker's timeouts.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Opened {
         #[prost(uint64, tag = "1")]
@@ -9272,7 +9274,7 @@ pub mod down_message {
         #[prost(uint32, tag = "1710")]
         pub size_factor: u32,
     }
-    /// Answers a heartbeat, and may also precede Opened. Only for workers of feature level 4.
+    /// Answers a heartbeat, and may also precede Opened.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Heartbeat {
         #[prost(uint32, tag = "1")]
@@ -9346,8 +9348,6 @@ pub mod down_message {
         Behind(Behind),
         #[prost(message, tag = "3")]
         Closed(Closed),
-        #[prost(message, tag = "4")]
-        Assignments(super::Assignments),
         #[prost(message, tag = "5")]
         Node(NodeChange),
         #[prost(message, tag = "6")]
@@ -9358,8 +9358,6 @@ pub mod down_message {
         Stream(super::StreamRequest),
         #[prost(message, tag = "9")]
         GossipKeys(super::GossipKeys),
-        #[prost(message, tag = "12")]
-        Changes(super::AssignmentChanges),
         #[prost(message, tag = "4410")]
         Orders(super::OrdersPart),
         #[prost(message, tag = "13")]
@@ -9454,7 +9452,7 @@ pub struct LogLine {
     pub is_unended: bool,
 }
 /// task: whose log the error is about. is_current: all that was there at first has come. is_last: nothing more will come.
-/// is_apart: nothing else depends on this connection. has_details: details has what the log options of the task name.
+/// is_apart: always set, because managers of 0.7.0 read it. has_details: details has what the log options of the task name.
 /// is_gone: the error is that the log was removed with its container. node: where that was.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamData {
@@ -9563,7 +9561,7 @@ pub struct SetPlaceRequest {
     #[prost(message, repeated, tag = "3")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
 }
-/// has_wanted_addresses: the containers have the addresses that the request contains. Version 0.2.0 ignores them.
+/// has_wanted_addresses: always true. Workers of 0.7.0 check it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetPlaceReply {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -9901,12 +9899,15 @@ pub struct ReadyRequest {
     #[prost(uint64, tag = "1")]
     pub member: u64,
 }
+/// jumps_to: the feature level that this manager is about to jump to; 0 if its state is not below its floor.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadyReply {
     #[prost(bool, tag = "1")]
     pub is_ready: bool,
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "8000")]
+    pub jumps_to: u32,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -10177,24 +10178,7 @@ pub mod dispatcher_client {
             )
         }
         /// A worker opens this stream when the manager sends it a StreamRequest. The first message contains the id of that
-        /// request.
-        pub fn stream(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::StreamData>,
-        ) -> Reply<'static, super::StreamEnd> {
-            fn call(
-                caller: &Caller<Channel>,
-                request: tonic::Request<crate::grpc::Messages<super::StreamData>>,
-            ) -> Reply<'static, super::StreamEnd> {
-                caller.client_streaming("/rswarm.v1.Dispatcher/Stream", request)
-            }
-            call(
-                &self.0,
-                request.into_streaming_request().map(|stream| Box::pin(stream) as _),
-            )
-        }
-        /// Like Stream, but with flow control: the manager reports how many batches the reader has taken, so that the worker
-        /// sends only a few batches ahead. Used for requests with `sources`.
+        /// request. The manager reports how many batches the reader has taken, so that the worker sends only a few ahead.
         pub fn carry(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::StreamData>,
@@ -10336,7 +10320,7 @@ pub mod dispatcher_client {
             }
             call(&self.0, request.into_request())
         }
-        /// Returns the image that a name means on the other nodes, if no registry has it. Unimplemented below feature level 4.
+        /// Returns the image that a name means on the other nodes, if no registry has it.
         pub fn newest_image(
             &mut self,
             request: impl tonic::IntoRequest<super::NewestImageRequest>,
@@ -10392,19 +10376,13 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::UpMessage>>,
         ) -> Reply<'_, Self::SessionStream>;
-        /// A worker opens this stream when the manager sends it a StreamRequest. The first message contains the id of that
-        /// request.
-        fn stream(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::StreamData>>,
-        ) -> Reply<'_, super::StreamEnd>;
         type CarryStream: tokio_stream::Stream<
                 Item = Result<super::StreamTaken, tonic::Status>,
             >
             + Send
             + 'static;
-        /// Like Stream, but with flow control: the manager reports how many batches the reader has taken, so that the worker
-        /// sends only a few batches ahead. Used for requests with `sources`.
+        /// A worker opens this stream when the manager sends it a StreamRequest. The first message contains the id of that
+        /// request. The manager reports how many batches the reader has taken, so that the worker sends only a few ahead.
         fn carry(
             &self,
             request: tonic::Request<tonic::Streaming<super::StreamData>>,
@@ -10472,7 +10450,7 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::NeededImagesRequest>,
         ) -> Reply<'_, super::NeededImagesReply>;
-        /// Returns the image that a name means on the other nodes, if no registry has it. Unimplemented below feature level 4.
+        /// Returns the image that a name means on the other nodes, if no registry has it.
         fn newest_image(
             &self,
             request: tonic::Request<super::NewestImageRequest>,
@@ -10540,9 +10518,6 @@ pub mod dispatcher_server {
             match call.request.uri().path() {
                 "/rswarm.v1.Dispatcher/Session" => {
                     call.streaming(|service, request| service.session(request))
-                }
-                "/rswarm.v1.Dispatcher/Stream" => {
-                    call.client_streaming(|service, request| service.stream(request))
                 }
                 "/rswarm.v1.Dispatcher/Carry" => {
                     call.streaming(|service, request| service.carry(request))
@@ -10618,7 +10593,7 @@ pub mod managers_client {
         pub fn with_metadata(self, metadata: tonic::metadata::MetadataMap) -> Self {
             Self(self.0.with_metadata(metadata))
         }
-        /// Carries one Raft message and its reply, in the internal format of the crate `raft`.
+        /// Carries one long Raft message and its reply, in the internal format of the crate `raft`.
         pub fn raft(
             &mut self,
             request: impl tonic::IntoRequest<super::RaftMessage>,
@@ -10688,19 +10663,6 @@ pub mod managers_client {
             }
             call(&self.0, request.into_request())
         }
-        /// Streams logs from a node whose session is with the called manager.
-        pub fn open_logs(
-            &mut self,
-            request: impl tonic::IntoRequest<super::LogsOfTask>,
-        ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
-            fn call(
-                caller: &Caller<Channel>,
-                request: tonic::Request<super::LogsOfTask>,
-            ) -> Reply<'static, tonic::Streaming<super::StreamData>> {
-                caller.server_streaming("/rswarm.v1.Managers/OpenLogs", request)
-            }
-            call(&self.0, request.into_request())
-        }
         /// Forwards a request to a node if its session is with the called manager. The node sends the log lines to the manager
         /// in `request.to`.
         pub fn pass_request(
@@ -10754,7 +10716,7 @@ pub mod managers_client {
             }
             call(&self.0, request.into_request())
         }
-        /// Asks whether the Raft member of a newly promoted manager is ready. The leader calls this during a promotion.
+        /// Asks whether the Raft member of a newly promoted manager is ready, or whether a manager can take part in a jump.
         pub fn ready(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadyRequest>,
@@ -10789,7 +10751,7 @@ pub mod managers_server {
     use tonic::body::Body;
     /// Services that only managers may call.
     pub trait Managers: Send + Sync + 'static {
-        /// Carries one Raft message and its reply, in the internal format of the crate `raft`.
+        /// Carries one long Raft message and its reply, in the internal format of the crate `raft`.
         fn raft(
             &self,
             request: tonic::Request<super::RaftMessage>,
@@ -10821,16 +10783,6 @@ pub mod managers_server {
             &self,
             request: tonic::Request<super::RelayRequest>,
         ) -> Reply<'_, super::RelayReply>;
-        type OpenLogsStream: tokio_stream::Stream<
-                Item = Result<super::StreamData, tonic::Status>,
-            >
-            + Send
-            + 'static;
-        /// Streams logs from a node whose session is with the called manager.
-        fn open_logs(
-            &self,
-            request: tonic::Request<super::LogsOfTask>,
-        ) -> Reply<'_, Self::OpenLogsStream>;
         /// Forwards a request to a node if its session is with the called manager. The node sends the log lines to the manager
         /// in `request.to`.
         fn pass_request(
@@ -10857,7 +10809,7 @@ pub mod managers_server {
             &self,
             request: tonic::Request<super::ExplainScalingRequest>,
         ) -> Reply<'_, super::ScalingVerdicts>;
-        /// Asks whether the Raft member of a newly promoted manager is ready. The leader calls this during a promotion.
+        /// Asks whether the Raft member of a newly promoted manager is ready, or whether a manager can take part in a jump.
         fn ready(
             &self,
             request: tonic::Request<super::ReadyRequest>,
@@ -10932,9 +10884,6 @@ pub mod managers_server {
                 }
                 "/rswarm.v1.Managers/Relay" => {
                     call.unary(|service, request| service.relay(request))
-                }
-                "/rswarm.v1.Managers/OpenLogs" => {
-                    call.server_streaming(|service, request| service.open_logs(request))
                 }
                 "/rswarm.v1.Managers/PassRequest" => {
                     call.unary(|service, request| service.pass_request(request))
@@ -12228,8 +12177,8 @@ pub struct NodeView {
     #[prost(bool, tag = "11")]
     pub awaits_certificate: bool,
 }
-/// Since 0.4.0, requests for lists can select objects and ask for pages. Older managers ignore this and return everything,
-/// so a client must still check its conditions.
+/// Requests for lists can select objects and ask for pages. Managers before 0.4.0 ignore this and return everything,
+/// which only `rswarm node upgrade` must expect.
 /// from: absent = the whole list; empty = the first page; otherwise, `next` of the previous page.
 /// next: absent = this is the whole list; empty = this is the last page.
 ///
@@ -12416,7 +12365,7 @@ pub struct ServiceList {
 /// Empty fields match everything.
 /// attachments_of: returns the standalone containers on this network instead of tasks.
 /// filter, from: since 0.4.0; see ListNodesRequest.
-/// container: returns the standalone containers with this name instead of tasks. Managers before 0.7.0 ignore it.
+/// container: returns the standalone containers with this name instead of tasks.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTasksRequest {
     #[prost(string, tag = "1")]
@@ -12575,8 +12524,7 @@ pub struct LogsRequest {
     pub until_ns: ::core::option::Option<u64>,
     #[prost(bool, tag = "91")]
     pub with_details: bool,
-    /// Since 0.6.0. with_history: also the logs of tasks whose records are gone. grep: see `filter` in common/types; older
-    /// nodes ignore it.
+    /// Since 0.6.0. with_history: also the logs of tasks whose records are gone. grep: see `filter` in common/types.
     #[prost(bool, tag = "6100")]
     pub with_history: bool,
     #[prost(string, tag = "6101")]
@@ -12656,7 +12604,7 @@ pub struct Finding {
     #[prost(string, tag = "4700")]
     pub object: ::prost::alloc::string::String,
 }
-/// With names, the answer has only the lasting problems of these services. Managers before 0.7.0 ignore the names.
+/// With names, the answer has only the lasting problems of these services.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TroublesRequest {
     #[prost(string, repeated, tag = "7000")]
@@ -12965,7 +12913,7 @@ pub struct StackHome {
 }
 /// home: the name of the stack's home; empty = it has none, or that node was removed.
 /// removed: the record's removed groups that a restore of the stack brings back.
-/// has_operations: the cluster knows `ChangeStackData`. why_home_stays: why a move does not change the stack's home.
+/// has_operations: always true, for clients of 0.7.0. why_home_stays: why a move does not change the stack's home.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackDataView {
     #[prost(message, optional, tag = "1")]

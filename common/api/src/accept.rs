@@ -93,7 +93,7 @@ pub fn accept(
 /// an additional application protocol, which servers never select. A false name only gets a place in another queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
-    /// Sessions of workers, and all connections of versions before 0.4.0.
+    /// Sessions of workers, and all connections that name no lane.
     Session,
     /// Joins, images, logs and other streams.
     Bulk,
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_names_its_lane_and_older_clients_wait_with_the_sessions() {
+    fn a_client_names_its_lane_and_clients_without_one_wait_with_the_sessions() {
         for lane in [Lane::Session, Lane::Bulk, Lane::Call] {
             let offered = lane.protocols();
             assert_eq!(offered[0], b"h2");

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use rswarm_types::assignment::LogId;
 use rswarm_types::examination::Validity;
-use rswarm_types::level::PORTABLE_OID_LEVEL;
 use rswarm_types::spec::Role;
 use rswarm_types::{ClusterId, NodeId, TimestampMs};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -25,10 +24,9 @@ pub fn role_name(role: Role) -> &'static str {
 
 /// The certificate extension for [`Identity::as_of`]: an OCTET STRING with the era, term and index, in big-endian
 /// order. The last seven numbers are a random UUID, below the arc that Microsoft provides for such identifiers.
-const AS_OF_OID: &[u64] =
+pub const AS_OF_OID: &[u64] =
     &[1, 2, 840, 113_556, 1, 8_000, 2_554, 33_075, 57_619, 40_402, 20_370, 35_467, 7_705_218, 13_736_317];
-/// The same extension below [`PORTABLE_OID_LEVEL`]. Go 1.19 rejects these certificates, because a number has more
-/// than 31 bits.
+/// The same extension in certificates that were issued below feature level 4.
 const FORMER_AS_OF_OID: &[u64] = &[2, 25, 4_602_883_147_120_539_871];
 /// DER tag and length of that OCTET STRING.
 const AS_OF_HEAD: [u8; 2] = [4, 24];
@@ -42,11 +40,6 @@ pub struct Identity {
     /// The log position at which the node had this role. Managers that have applied later entries use the role in their
     /// own state instead. `None` for certificates of feature level 1.
     pub as_of: Option<LogId>,
-}
-
-/// Returns the OID for [`Identity::as_of`] that all nodes of a cluster at this feature level can read.
-pub fn as_of_oid(level: u32) -> &'static [u64] {
-    if level >= PORTABLE_OID_LEVEL { AS_OF_OID } else { FORMER_AS_OF_OID }
 }
 
 /// Encodes [`Identity::as_of`] in DER.

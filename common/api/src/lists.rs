@@ -7,7 +7,6 @@ use bytes::Bytes;
 use prost::Message as _;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Task;
-use tonic::Status;
 
 pub use crate::convert::task::{with_spec, without_spec};
 use crate::{Wire, WireError, pb};
@@ -29,16 +28,9 @@ pub fn first_page() -> Option<Bytes> {
 }
 
 /// Moves a request's `from` to the reply's `next`. Returns whether there is another page.
-///
-/// # Errors
-/// If an older manager has answered the request for a later page, because its reply repeats the earlier ones.
-pub fn turn_page(from: &mut Option<Bytes>, next: Option<Bytes>) -> Result<bool, Status> {
-    let is_position = |position: &Option<Bytes>| position.as_ref().is_some_and(|bytes| !bytes.is_empty());
-    if next.is_none() && is_position(from) {
-        return Err(Status::unavailable("a manager with an older version took over during the list; try again"));
-    }
+pub fn turn_page(from: &mut Option<Bytes>, next: Option<Bytes>) -> bool {
     *from = next;
-    Ok(is_position(from))
+    from.as_ref().is_some_and(|bytes| !bytes.is_empty())
 }
 
 /// The specs on the pages of one list of tasks. Tasks with equal specs share them, also across pages.
@@ -92,10 +84,9 @@ mod tests {
     fn a_list_ends_after_its_last_page_or_after_the_whole_reply_of_an_older_manager() {
         let position = || Some(Bytes::from_static(b"x"));
         let mut from = first_page();
-        assert!(turn_page(&mut from, position()).unwrap() && from == position());
-        assert!(!turn_page(&mut position(), Some(Bytes::new())).unwrap());
-        assert!(!turn_page(&mut first_page(), None).unwrap());
-        assert!(turn_page(&mut position(), None).is_err());
+        assert!(turn_page(&mut from, position()) && from == position());
+        assert!(!turn_page(&mut position(), Some(Bytes::new())));
+        assert!(!turn_page(&mut first_page(), None));
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub async fn nodes(
         for view in page.nodes {
             all.push(NodeView::read(view).map_err(unreadable)?);
         }
-        if !turn_page(&mut question.from, page.next)? {
+        if !turn_page(&mut question.from, page.next) {
             return Ok(Response::new(all));
         }
     }
@@ -65,7 +65,7 @@ pub async fn services(
         for view in page.services {
             all.push(ServiceView::read(view).map_err(unreadable)?);
         }
-        if !turn_page(&mut question.from, page.next)? {
+        if !turn_page(&mut question.from, page.next) {
             return Ok(Response::new(all));
         }
     }
@@ -81,7 +81,7 @@ pub async fn tasks(mut control: Control, asked: Request<pb::ListTasksRequest>) -
     let mut specs = Specs::default();
     loop {
         let mut page = control.list_tasks(request(&metadata, &question)).await?.into_inner();
-        let has_more = turn_page(&mut question.from, page.next.take())?;
+        let has_more = turn_page(&mut question.from, page.next.take());
         all.extend(specs.tasks(page).map_err(unreadable)?);
         if !has_more {
             return Ok(Response::new(all));

@@ -120,7 +120,6 @@ mod tests {
     #[test]
     fn only_a_call_that_may_have_been_applied_is_uncertain() {
         for (status, is_change, expected) in [
-            (Status::unavailable("no leader: 1 of 3 managers reachable"), true, Judgement::Unchanged),
             (Reason::NoLeader.on(Status::unavailable("the managers elect a leader")), true, Judgement::Unchanged),
             (Status::unavailable("the manager did not answer"), true, Judgement::Uncertain),
             (Status::unavailable("the manager did not answer"), false, Judgement::Unchanged),

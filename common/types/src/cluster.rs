@@ -141,7 +141,7 @@ pub struct Cluster {
     pub former_unlock_key: Option<UnlockKey>,
     /// Current or last rotation of the root certificate.
     pub root_change: Option<RootChange>,
-    /// Names for local networks that the cluster had before [`crate::level::LAN_NAMES_LEVEL`]. Only the digest reads them.
+    /// Names for local networks that the cluster had before [`crate::level::stored::LAN_NAMES_LEVEL`]. Only the digest reads them.
     pub open_names: Vec<String>,
 }
 

@@ -48,7 +48,7 @@ pub struct Command {
     /// hash of `body` is used.
     pub asked: Option<[u8; 32]>,
     /// The caller on whose behalf the command runs. `None` for the managers' own commands and below
-    /// [`crate::level::ACCESS_LEVEL`]. Only commands with an author appear in the audit log.
+    /// [`crate::level::stored::ACCESS_LEVEL`]. Only commands with an author appear in the audit log.
     pub author: Option<Arc<Author>>,
     pub body: Body,
 }
@@ -78,6 +78,9 @@ pub enum Body {
         level: u32,
         /// See [`Cluster::open_names`]. Counts only if the command reaches their level.
         open_names: Vec<String>,
+        /// Set if the cluster is below [`crate::level::FLOOR`], so that the versions of its nodes do not count. Only a
+        /// raise to level 8 or higher has this, because older releases would ignore it.
+        is_jump: bool,
     },
     RotateTokens {
         tokens: JoinTokens,

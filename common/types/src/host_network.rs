@@ -146,22 +146,20 @@ impl SubnetClash {
         }
     }
 
-    /// Returns the commands that move the network to another subnet at this feature level. `free` is a subnet for the
+    /// Returns the commands that move the network to another subnet. `free` is a subnet for the
     /// ingress network, if the cluster does not know the host's routes.
     #[must_use]
-    pub fn advice(&self, level: u32, free: Option<IpNet>) -> String {
+    pub fn advice(&self, free: Option<IpNet>) -> String {
         let name = &self.network;
-        if self.is_ingress && level >= crate::level::PORTS_LEVEL {
+        if self.is_ingress {
             let subnet = free.map_or_else(|| "auto".to_owned(), |subnet| subnet.to_string());
             return format!(
                 "give the network another subnet, on a manager: rswarm network update --subnet {subnet} {name}"
             );
         }
-        let subnet = free.map(|subnet| format!("--subnet {subnet} ")).unwrap_or_default();
-        let flags = if self.is_ingress { format!("--ingress {subnet}") } else { String::new() };
         format!(
             "recreate the network, which then gets a free subnet: rswarm network rm {name}; rswarm network create -d \
-             overlay {flags}{name}"
+             overlay {name}"
         )
     }
 }

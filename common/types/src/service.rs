@@ -285,7 +285,7 @@ impl Service {
 
     /// Returns whether the service has given up its ports, as a stopped container does.
     pub fn has_freed_ports(&self, level: u32) -> bool {
-        self.is_stopped() && self.spec.is_compose() && level >= crate::level::HOME_LEVEL
+        self.is_stopped() && self.spec.is_compose() && level >= crate::level::stored::HOME_LEVEL
     }
 
     /// Returns whether a task is from before the service's last start or restart.

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::assignment::{AssignedTask, Assignments, LogId};
+use crate::assignment::{AssignedTask, LogId};
 use crate::cluster::GossipKeys;
-use crate::delta::{Delta, Digests, EncodedOrders};
+use crate::delta::{Digests, EncodedOrders};
 use crate::examination::ExamineRequest;
 use crate::id::{MemberId, NetworkId, NodeId, TaskId};
-use crate::level::HEARTBEAT_LEVEL;
 use crate::limits::NODES_PER_HEARTBEAT_PERIOD;
 use crate::load::LoadQuestion;
 use crate::node::{NodeDescription, Roots};
@@ -19,10 +18,9 @@ use crate::units::TimestampMs;
 use crate::volume::{Lease, VolumeReport};
 
 /// Returns the factor by which the number of nodes lengthens the heartbeat period and the timeouts of sessions: 1 for up
-/// to 500 nodes, 10 for 5,000. Older managers do not know the factor, so it is 1 until all nodes are upgraded.
+/// to 500 nodes, 10 for 5,000.
 #[must_use]
-pub fn size_factor(level: u32, nodes: usize) -> u32 {
-    let nodes = if level >= HEARTBEAT_LEVEL { nodes } else { 0 };
+pub fn size_factor(nodes: usize) -> u32 {
     u32::try_from(nodes.div_ceil(NODES_PER_HEARTBEAT_PERIOD)).unwrap_or(u32::MAX).max(1)
 }
 
@@ -42,11 +40,11 @@ pub enum Up {
         statuses: Vec<(TaskId, TaskStatus)>,
     },
     Describe(Box<NodeDescription>),
-    /// Replaces [`Up::Describe`] if only the version of the edge's table has changed. Needs feature level 4.
+    /// Replaces [`Up::Describe`] if only the version of the edge's table has changed.
     EdgeVersion(u64),
     GoingAway(Leaving),
     /// Latest report about each changed group of volumes. The worker repeats the message until
-    /// [`Down::VolumesReported`] confirms its number. Older managers read it as a heartbeat.
+    /// [`Down::VolumesReported`] confirms its number.
     Volumes {
         number: u64,
         reports: Vec<VolumeReport>,
@@ -94,7 +92,7 @@ pub enum Down {
         size_factor: u32,
     },
     /// Answers [`Up::Heartbeat`] with the session's [`size_factor`]. In a large cluster, it also comes before
-    /// [`Down::Opened`], so that the worker waits long enough (feature level 4).
+    /// [`Down::Opened`], so that the worker waits long enough.
     Heartbeat {
         size_factor: u32,
     },
@@ -106,21 +104,17 @@ pub enum Down {
     Closed {
         reason: CloseReason,
         message: String,
-        /// Pause before the worker's next attempt; 0 = the worker decides. Version 0.3.0 ignores it.
+        /// Pause before the worker's next attempt; 0 = the worker decides.
         retry_after: Duration,
     },
-    /// Complete assignments, sent at the start of a session.
-    Assignments(Box<Assignments>),
-    /// Changes since the assignments that were sent before.
-    Changes(Box<Delta>),
-    /// Replaces [`Down::Assignments`] and [`Down::Changes`] for workers that set [`Open::digests`].
+    /// The node's assignments: at the start of a session those that it lacks, and then their changes.
     Orders(Box<EncodedOrders>),
     /// Settings of the node itself. Sent when they change.
     Node {
         role: Role,
         member: MemberId,
         control: Control,
-        /// Interval of [`Up::Heartbeat`] for workers before version 0.4.0. Later ones follow the [`size_factor`].
+        /// No worker reads this period: they follow the [`size_factor`].
         heartbeat: Duration,
         /// The managers know that the node's host is shutting down, and move its tasks.
         is_leaving: bool,
@@ -216,12 +210,11 @@ pub struct StreamRequest {
     /// Time of the last requested line, in Unix nanoseconds. Followers stop there. Only the container's own node
     /// supports it.
     pub until_ns: Option<u64>,
-    /// Also send the details that the log options select (feature level 3).
+    /// Also send the details that the log options select.
     pub with_details: bool,
-    /// Requests the edge's access log for this domain instead of the logs of tasks; empty = all domains (feature
-    /// level 4).
+    /// Requests the edge's access log for this domain instead of the logs of tasks; empty = all domains.
     pub edge_domain: Option<String>,
-    /// See [`crate::log::filter`]; empty = all lines. Nodes before 0.6.0 ignore it.
+    /// See [`crate::log::filter`]; empty = all lines.
     pub grep: String,
 }
 
@@ -270,8 +263,7 @@ pub enum LogBatch {
         task: Option<TaskId>,
         why: String,
     },
-    /// The node has no container of this task, and therefore no log. Versions before 0.3.0 read this item as a
-    /// [`LogBatch::Problem`].
+    /// The node has no container of this task, and therefore no log.
     Gone {
         task: TaskId,
         node: NodeId,

@@ -101,8 +101,7 @@ fn is_template(text: &str) -> bool {
 }
 
 /// Returns whether a container spec contains a template in a field that supports them.
-#[must_use]
-pub fn is_in(container: &ContainerSpec) -> bool {
+fn is_in(container: &ContainerSpec) -> bool {
     let of_mounts = container.mounts.iter().any(|mount| {
         let mut of_volume = mount.volume.labels.values().chain(mount.volume.options.values());
         is_template(&mount.source) || is_template(&mount.target) || of_volume.any(|value| is_template(value))

@@ -24,10 +24,10 @@ pub struct Fixture {
 
 impl Fixture {
     pub fn new() -> Self {
-        Self::at_level(FEATURE_LEVEL)
+        Self::with_open_names(Vec::new())
     }
 
-    pub fn at_level(feature_level: u32) -> Self {
+    pub fn with_open_names(open_names: Vec<String>) -> Self {
         let mut spec = ClusterSpec::default();
         spec.edge.acme.directory = "https://ca.test/directory".into();
         let cluster = Box::new(Cluster {
@@ -38,11 +38,11 @@ impl Fixture {
             tokens: Default::default(),
             gossip: Default::default(),
             era: 0,
-            feature_level,
+            feature_level: FEATURE_LEVEL,
             unlock_key: None,
             former_unlock_key: None,
             root_change: None,
-            open_names: Vec::new(),
+            open_names,
         });
         let spec = NetworkSpec { name: "ingress".into(), ingress: true, ..NetworkSpec::default() };
         let networks = vec![NetworkSpecWithId { id: NetworkId(1), spec }];

@@ -7,15 +7,14 @@ use std::net::IpAddr;
 use rswarm_store::State;
 use rswarm_types::edge::domain::{is_lan_name, is_local};
 use rswarm_types::edge::table::Middleware;
-use rswarm_types::level::LAN_NAMES_LEVEL;
 
 use crate::routes::Entry;
 
 /// Returns the names of an entry that answer only clients in local networks.
-pub(crate) fn limited_names(state: &State, entry: &Entry) -> Vec<String> {
+pub(crate) fn limited_names(entry: &Entry) -> Vec<String> {
     // Only a list chooses the clients. Users add a login or a site to close a service, so neither may open its name.
     let has_list = steps(entry).any(|step| matches!(step, Middleware::AllowClients(_)));
-    if state.level() < LAN_NAMES_LEVEL || has_list || entry.is_dashboard() {
+    if has_list || entry.is_dashboard() {
         return Vec::new();
     }
     entry.hosts.iter().filter(|host| is_lan_name(host)).cloned().collect()
@@ -35,7 +34,7 @@ pub fn public_address(state: &State) -> Option<IpAddr> {
 pub fn note(state: &State, entry: &Entry, public: IpAddr) -> Option<String> {
     let service = state.service(entry.service)?;
     entry.route.as_ref()?.backend.as_ref()?;
-    let limited = limited_names(state, entry);
+    let limited = limited_names(entry);
     if !limited.is_empty() {
         let names = limited.join(", ");
         return Some(format!("only local networks reach {names}; allow=CIDR admits other clients"));
@@ -52,13 +51,11 @@ mod tests {
 
     use rswarm_types::ServiceId;
     use rswarm_types::command::{Body, StackChange, StackService};
-    use rswarm_types::limits::FEATURE_LEVEL;
-    use rswarm_types::node::NodeDescription;
     use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
 
     use super::*;
     use crate::Edge;
-    use crate::fixture::{Fixture, NODES, USER};
+    use crate::fixture::{Fixture, USER};
     use crate::routes::Routing;
 
     const ROUTER: [&str; 2] = ["traefik.enable=true", "traefik.http.routers.r.rule=Host(`a.org`) || Host(`r.lan`)"];
@@ -114,15 +111,8 @@ mod tests {
 
     #[test]
     fn a_name_that_an_older_release_has_left_open_is_limited() {
-        let mut fixture = Fixture::at_level(LAN_NAMES_LEVEL - 1);
+        let mut fixture = Fixture::with_open_names(vec!["old.lan".into()]);
         fixture.service("old", &["rswarm.domain=old.lan"]);
-        for node in NODES {
-            let known = fixture.state.node(node).unwrap().description.clone();
-            let description = Box::new(NodeDescription { feature_range: (1, FEATURE_LEVEL), ..known });
-            let (boot_id, sandboxes) = (String::new(), Vec::new());
-            fixture.must(Body::OpenSession { node, boot_id, description, address: None, raft_lost: false, sandboxes });
-        }
-        fixture.must(Body::RaiseLevel { level: FEATURE_LEVEL, open_names: vec!["old.lan".into()] });
         assert_eq!(limited(&fixture), ["old.lan"]);
         let said = note(&fixture.state, &Routing::of(&fixture.state).entries[0], [203, 0, 113, 1].into());
         assert!(said.unwrap().starts_with("only local networks reach old.lan"));

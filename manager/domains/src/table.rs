@@ -96,7 +96,7 @@ fn with_limits(state: &State, entry: &Entry) -> Option<Route> {
         backend.sites.clone_from(&service.spec.endpoint.access.sites);
     }
     if let Some(backend) = &mut route.backend {
-        backend.lan_names = lan::limited_names(state, entry);
+        backend.lan_names = lan::limited_names(entry);
     }
     Some(route)
 }

@@ -40,7 +40,7 @@ fn stranded(change: &Admission<'_>) -> Vec<(String, Option<String>)> {
         let node = change.after.node_name(node);
         let problem =
             format!("its constraints exclude node {node}, but its data in {name} cannot leave that node: {why}");
-        // Older managers would not record the consent.
+        // Managers of 0.7.0 would not record the consent.
         let path = path.filter(|_| change.after.level() >= rswarm_types::level::SAFE_DEFAULTS_LEVEL);
         (format!("{problem}\n       let the service run there"), path)
     };

@@ -14,7 +14,6 @@ use std::time::Duration;
 use rswarm_store::{HomeReason, Obstacle, State};
 use rswarm_types::command::Body;
 use rswarm_types::history::StackRollback;
-use rswarm_types::level::RECORD_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::service_data::Risk;
 use rswarm_types::spec::{FOREVER, ServiceSpec};
@@ -36,7 +35,7 @@ const SAME_DEPLOY: Duration = Duration::from_secs(2);
 /// Returns the reason why rswarm would separate a service from its data, or start a second database on it.
 pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Refusal> {
     if concerns_data(state, &body) {
-        let before = state.with_records().without_logs();
+        let before = state.clone().without_logs();
         let mut after = before.clone();
         let applied = try_out(&mut after, body.clone(), TimestampMs(0));
         if let Body::DeployStack(change) = &body {
@@ -51,9 +50,6 @@ pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Re
         }
         // The log refuses the command for the same reason, and records that.
         if applied.result.is_ok() {
-            if state.level() < RECORD_LEVEL {
-                check_unsettled(&after, &body)?;
-            }
             let changed = applied.changed.services.iter().filter_map(|id| after.service(*id));
             // Servers come first, so that a refusal names the database, and not a tool with the same image.
             let (servers, others): (Vec<_>, Vec<_>) =
@@ -78,9 +74,6 @@ pub fn admit(state: &State, mut body: Body, now: TimestampMs) -> Result<Body, Re
             }
         }
     }
-    if state.level() < RECORD_LEVEL {
-        leave_out_records(&mut body);
-    }
     Ok(body)
 }
 
@@ -94,47 +87,6 @@ fn concerns_data(state: &State, body: &Body) -> bool {
         }
         Body::DeployStack(_) | Body::RollBackStack(_) | Body::EditStack(_) | Body::ReportImage(_) => true,
         _ => false,
-    }
-}
-
-/// Below feature level 6, no spec follows its data. So this refuses the specs that would have to.
-fn check_unsettled(after: &State, body: &Body) -> Result<(), Refusal> {
-    let given: Vec<&ServiceSpec> = match body {
-        Body::CreateService { spec, .. } | Body::UpdateService { spec, rollback: false, .. } => vec![spec],
-        Body::DeployStack(change) => change.services.iter().map(|new| &*new.spec).collect(),
-        _ => Vec::new(),
-    };
-    for spec in given {
-        for mount in after.service_named(&spec.name).into_iter().flat_map(|own| own.spec.named_volumes()) {
-            let is_given = spec.mount_at(&mount.target).is_some_and(|own| own.source == mount.source);
-            if !is_given && mount.source != spec.unnamed_volume_at(&mount.target) {
-                return Err(Refusal::Conflict(format!(
-                    "service {}: the data of {} is now in volume {}; mount that volume, or upgrade all nodes first",
-                    spec.name, mount.target, mount.source
-                )));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Older managers have no gate, so the facts and consents have done their work in [`admit`].
-fn leave_out_records(body: &mut Body) {
-    match body {
-        Body::UpdateService { accept_data, .. } => accept_data.clear(),
-        Body::RollBackStack(rollback) => rollback.accept_data.clear(),
-        Body::DeployStack(change) => {
-            (change.project, change.accept_data, change.without_backup) = Default::default();
-            change.looked_up.clear();
-            // No service can be stopped yet. The log refuses a deploy that needs more.
-            if change.starting == rswarm_types::stack::Starting::All {
-                change.starting = Default::default();
-            }
-            if let Some(source) = change.source.as_mut().map(std::sync::Arc::make_mut) {
-                (source.edited, source.tracked) = Default::default();
-            }
-        }
-        _ => {}
     }
 }
 

@@ -27,14 +27,11 @@ pub(super) fn check(before: &State, after: &State, rollback: &StackRollback) -> 
     let is_saved = |volume: &String| point.backups.iter().any(|saved| saved.volumes.contains(volume));
     let services = after.members(&stack.name);
     let mut unsaved: BTreeSet<String> = services.iter().flat_map(|service| written(service)).collect();
-    // Below level 7, the client restores every saved item.
-    let can_skip_saved = before.level() >= rswarm_types::level::OPERATION_LEVEL;
     unsaved.retain(|volume| !is_saved(volume));
     for skipped in &rollback.skipped_volumes {
-        if !(unsaved.contains(skipped) || can_skip_saved && is_saved(skipped)) {
-            let why = if is_saved(skipped) { "has a backup of" } else { "does not write" };
+        if !unsaved.contains(skipped) && !is_saved(skipped) {
             let field = format!("--skip-volume \"{skipped}\"");
-            return Err(Refusal::invalid(field, format!("deploy {deploy} {why} this volume")));
+            return Err(Refusal::invalid(field, format!("deploy {deploy} does not write this volume")));
         }
     }
     unsaved.retain(|volume| !State::is_without_backup(stack, volume));

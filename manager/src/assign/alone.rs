@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use rswarm_store::State;
-use rswarm_types::level::HOME_LEVEL;
 use rswarm_types::message::{StopReason, TaskFailure};
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
@@ -22,7 +21,7 @@ use crate::orchestrate::gate::rolls_back_with_data;
 /// See [`rswarm_types::assignment::AssignedTask::starts_alone`].
 pub(crate) fn starts_alone(state: &State, task: &Task) -> bool {
     let spec = &task.spec;
-    if !spec.is_compose() || spec.mode.is_job() || spec.is_periodic() || state.level() < HOME_LEVEL {
+    if !spec.is_compose() || spec.mode.is_job() || spec.is_periodic() {
         return false;
     }
     let (Some(service), Some(node)) = (state.service(task.service), task.node.and_then(|id| state.node(id))) else {

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use rswarm_store::State;
-use rswarm_types::level::PINNED_LEVEL;
 use rswarm_types::message::StopReason;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -15,7 +14,7 @@ use crate::orchestrate::gate::rolls_back_with_data;
 
 /// Returns whether a task only stops to make way for a successor that has not been allowed to start.
 pub(super) fn may_resume(state: &State, task: &Task) -> bool {
-    if !makes_way(task) || state.level() < PINNED_LEVEL {
+    if !makes_way(task) {
         return false;
     }
     if state.service(task.service).is_none_or(|service| rolls_back_with_data(state, service)) {

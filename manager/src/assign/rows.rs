@@ -10,7 +10,6 @@ use rswarm_types::assignment::*;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::host_access::OF_LEADER;
-use rswarm_types::level::PROJECT_LABELS_LEVEL;
 use rswarm_types::limits::OVERLAY_MTU;
 use rswarm_types::network::Network;
 use rswarm_types::node::{Node, NodeState};
@@ -25,7 +24,7 @@ use rswarm_types::task::{EndpointState, Task};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::template::{self, Subject};
 use rswarm_types::volume::{Phase, VolumeGroup, VolumeLocation, VolumeOrders, Writers};
-use rswarm_types::{NetworkId, NodeId, ServiceId, Table, TaskId, level};
+use rswarm_types::{NetworkId, NodeId, ServiceId, Table, TaskId};
 
 use crate::volumes::usage;
 
@@ -40,7 +39,7 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
         data_path_port: state.cluster().map_or(0, |c| c.spec.data_path_port),
         encrypted_port: state.cluster().map_or(0, |c| c.spec.encrypted_port),
         cluster: state.cluster().map_or_else(Default::default, |c| c.id),
-        level: if state.level() >= level::FAST_PATH_LEVEL { state.level() } else { 0 },
+        level: state.level(),
         deployer_folders: deployer_folders(state),
         site: node.site.clone(),
         has_sites: state.has_far_nodes(),
@@ -128,7 +127,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         ports: service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
         access: service.map_or(&task.spec, |s| &s.spec).endpoint.access.clone(),
         priority: service.map_or(&task.spec, |s| &s.spec).priority,
-        is_pinned: state.level() >= level::PINNED_LEVEL && service.is_some_and(|s| is_pinned(state, s, task.slot)),
+        is_pinned: service.is_some_and(|s| is_pinned(state, s, task.slot)),
         may_resume: super::resume::may_resume(state, task),
         starts_alone: super::alone::starts_alone(state, task),
         source_files: super::alone::source_files(state, task),
@@ -145,7 +144,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
 /// Returns the container that a project's task continues on another node. Programs such as RabbitMQ keep their data
 /// under their host name.
 pub(crate) fn moved_container(state: &State, task: &Task) -> Option<TaskId> {
-    if !task.spec.is_compose() || task.spec.is_stateless() || task.has_started() || state.level() < level::HOME_LEVEL {
+    if !task.spec.is_compose() || task.spec.is_stateless() || task.has_started() {
         return None;
     }
     let started = state.tasks_of_slot(task.service, task.slot).filter(|other| other.has_started());
@@ -217,7 +216,7 @@ pub fn volume(state: &State, group: &VolumeGroup, node: NodeId, mounted: &BTreeS
 }
 
 fn project_labels(state: &State, task: &Task) -> BTreeMap<String, String> {
-    let stack = state.stack_of(&task.spec).filter(|_| task.spec.is_compose() && state.level() >= PROJECT_LABELS_LEVEL);
+    let stack = state.stack_of(&task.spec).filter(|_| task.spec.is_compose());
     let labels = stack.and_then(|stack| Some(folder_labels(&stack.origin.as_ref()?.folder, &stack.compose_files)));
     labels.unwrap_or_default()
 }
@@ -303,7 +302,7 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
     let ports = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && is_open);
     let mut balance = service.spec.endpoint.balance;
     // A canary that is alone at its site would otherwise get all connections there.
-    balance.ignores_sites |= service.canary().is_some() && state.level() >= level::SITES_LEVEL;
+    balance.ignores_sites |= service.canary().is_some();
     let assigned = AssignedService {
         id: service.id,
         name: service.spec.name.clone(),
@@ -315,12 +314,7 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
         access: service.spec.endpoint.access.clone(),
         is_stateful: service.spec.is_stateful,
         port_home: service.spec.port_home(),
-        stack: service
-            .spec
-            .stack()
-            .filter(|_| state.level() >= level::STACK_NAMES_LEVEL)
-            .unwrap_or_default()
-            .to_owned(),
+        stack: service.spec.stack().unwrap_or_default().to_owned(),
     };
     (is_published(service) || !assigned.aliases.is_empty()).then_some(assigned)
 }
@@ -341,12 +335,11 @@ pub fn service_alone(task: &Task, near: &[NetworkId]) -> AssignedService {
 pub fn endpoint_state<'a>(state: &'a State, task: &Task) -> Option<(&'a Node, EndpointState)> {
     let node: &Node = state.node(task.node?)?;
     let dead = EndpointState::Dead;
-    let may_wait = state.level() >= level::SILENCE_LEVEL;
     let endpoint_state = match (node.status.state, task.endpoint_state()) {
         // The node may return with its task, so the task keeps its connections until it is told to stop.
-        (NodeState::Down, EndpointState::Starting | EndpointState::Ready) if may_wait => EndpointState::Starting,
+        (NodeState::Down, EndpointState::Starting | EndpointState::Ready) => EndpointState::Starting,
         (NodeState::Down, _) => dead,
-        (_, EndpointState::Starting | EndpointState::Ready) if may_serve_unhealthy(state, task) => {
+        (_, EndpointState::Starting | EndpointState::Ready) if may_serve_unhealthy(task) => {
             let serves = task.is_healthy() || !has_healthy_task(state, task.service);
             if serves { EndpointState::Ready } else { EndpointState::Starting }
         }
@@ -357,8 +350,8 @@ pub fn endpoint_state<'a>(state: &'a State, task: &Task) -> Option<(&'a Node, En
 }
 
 /// Returns whether a task's container has started, and gets connections while its service has no healthy task.
-fn may_serve_unhealthy(state: &State, task: &Task) -> bool {
-    task.spec.serves_while_unhealthy() && task.has_started() && state.level() >= level::HOME_LEVEL
+fn may_serve_unhealthy(task: &Task) -> bool {
+    task.spec.serves_while_unhealthy() && task.has_started()
 }
 
 pub fn has_healthy_task(state: &State, service: ServiceId) -> bool {
@@ -408,7 +401,7 @@ pub fn endpoint(state: &State, task: &Task, near: &[NetworkId], has_service: boo
         node: node.id,
         node_number: node.number,
         slot: task.slot,
-        spec_version: if state.level() >= level::CANARY_LEVEL { task.spec_version } else { 0 },
+        spec_version: task.spec_version,
         state: endpoint_state,
         addresses: places.map(|place| (place.network, place.addresses)).collect(),
         ingress: task.ingress,
@@ -430,7 +423,7 @@ pub fn peer(state: &State, node: &Node) -> Option<Peer> {
         site: node.site.clone(),
         is_apart: node.is_apart(state.encrypts_public()),
         public: node.public().filter(|_| state.has_far_nodes()),
-        control: manager(node).filter(|_| state.level() >= level::SITES_LEVEL),
+        control: manager(node),
     })
 }
 

@@ -9,7 +9,7 @@ use rswarm_types::{MemberId, NodeId, PayloadId, TaskId};
 
 use super::catalog::tests::Workers;
 use super::*;
-use crate::orchestrate::harness::{Lab, global, init, join_network, replicated};
+use crate::orchestrate::harness::{Lab, global, join_network, replicated};
 use crate::orchestrate::tests::random::{self, AGENT, NODES, WEB};
 
 fn told(lab: &Lab, node: NodeId) -> Assignments {
@@ -211,25 +211,6 @@ fn a_task_on_a_node_that_is_down_keeps_its_connections_until_it_is_told_to_stop(
     lab.run(Body::RemoveService { id: web }).expect("it is there");
     lab.settle();
     assert_eq!(there(&lab), []);
-}
-
-#[test]
-fn nodes_of_the_previous_release_lose_the_endpoints_of_a_node_that_is_down_at_once() {
-    let mut first = init();
-    let Body::Init { cluster, .. } = &mut first else { panic!("not the first command") };
-    cluster.feature_level = 3;
-    let mut lab = Lab::new(0);
-    lab.state = State::empty();
-    lab.run(first).expect("a first entry is accepted");
-    let (here, there) = (lab.join(2), lab.join(3));
-    let mut spec = global("web");
-    spec.endpoint.ports = published();
-    lab.create(50, spec);
-    lab.settle();
-    let is_told = |lab: &Lab| told(lab, here).endpoints.iter().any(|e| e.node == there);
-    assert!(is_told(&lab));
-    lab.lose(there);
-    assert!(!is_told(&lab));
 }
 
 #[test]

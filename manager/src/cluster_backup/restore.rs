@@ -8,7 +8,7 @@ use std::io;
 use rswarm_store::State;
 use rswarm_types::cluster::{GossipKeys, JoinTokens, RootCa};
 use rswarm_types::command::{Body, NewPayload, Record};
-use rswarm_types::level::{RECORD_LEVEL, SAFE_DEFAULTS_LEVEL};
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::port_access::ALL_SITES;
 use rswarm_types::stack::{Meaning, StackEdit, StackVerb};
@@ -84,11 +84,10 @@ impl Saved {
         Ok(saved)
     }
 
-    /// Makes the only node the home of all projects. A state from an earlier release gets their records first.
+    /// Makes the only node the home of all projects.
     fn assign_homes(&mut self, node: NodeId, wall: TimestampMs) -> Result<(), Refusal> {
-        let homeless = self.state.with_records();
+        let homeless = self.state.clone();
         for stack in homeless.stacks().filter(|stack| stack.home.is_some()) {
-            self.apply(Body::RaiseLevel { level: RECORD_LEVEL, open_names: Vec::new() }, wall)?;
             let edit = StackEdit {
                 stack: stack.name.clone(),
                 verb: StackVerb::SetHome,
@@ -144,7 +143,6 @@ pub fn notes(state: &State) -> Vec<String> {
             ));
         }
     }
-    let state = &state.with_records();
     let mut unmanaged = usage::named(state);
     for stack in state.stacks().filter(|stack| stack.meaning == Meaning::Compose) {
         for row in stack_list::rows(state, stack).into_iter().filter(|row| row.group.is_empty() && !row.node.is_empty())
@@ -230,7 +228,7 @@ mod tests {
         let bytes = b"AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n".as_slice().into();
         let credentials = Content { bytes, is_template: false };
         let source = Source { target: "spare".into(), url: url.into(), credentials, root, ..Source::default() };
-        let description = NodeDescription::default();
+        let description = NodeDescription { feature_range: (1, lab.state.level()), ..NodeDescription::default() };
         let heir = Heir { node: NEW, member: MemberId(7), description, newcomer: Some([9; 32]), availability: None };
         let end = End { at: LogPosition { term: 1, index: lab.state.index() }, term: 1 };
         let last = Cell::new(1_000_u128);

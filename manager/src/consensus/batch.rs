@@ -9,7 +9,6 @@ use std::time::Duration;
 use rswarm_api::Encoded as _;
 use rswarm_api::Wire as _;
 use rswarm_types::command::{Answer, Body, Caller, Command};
-use rswarm_types::level::BATCH_LEVEL;
 use rswarm_types::{NodeId, Refusal, RequestId, TimestampMs};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -46,10 +45,9 @@ impl Consensus {
     /// # Cancel safety
     /// If the future is dropped, the body is not proposed any more. An attempt that is under way may still succeed.
     pub async fn propose_collected(&self, body: Body) -> Result<(u64, Answer), ProposeError> {
-        let has_level = self.peek(|now| now.state.cluster().is_some_and(|c| c.feature_level >= BATCH_LEVEL));
         let bytes = body.to_pb().size();
         // A body that is too large for the log must not make others fail, so large ones get their own entry.
-        let Some(node) = body.batched_node().filter(|_| has_level && bytes <= BYTES_MAX) else {
+        let Some(node) = body.batched_node().filter(|_| bytes <= BYTES_MAX) else {
             return self.propose_own(body).await;
         };
         let (answer, answered) = oneshot::channel();

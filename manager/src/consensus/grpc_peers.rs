@@ -22,21 +22,17 @@ use rswarm_types::session::StreamRequest;
 use rswarm_types::{NodeId, ServiceId};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::consensus::lost_peers::LostPeers;
 use crate::consensus::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
-use crate::consensus::raft_stream::{self, Line};
+use crate::consensus::raft_stream::Line;
 use crate::consensus::standings::Standing;
 use crate::dispatcher::EXAMINE_TIMEOUT;
 
 /// Maximum size of a short message, in bytes. Longer messages use a separate connection, so that they do not delay
 /// heartbeats and other short messages.
 const SHORT_BYTES: usize = 16 * 1_024;
-/// Time for which to send single calls to a manager that did not support the message stream. Then the stream is tried
-/// again, because the manager may have been upgraded.
-const BY_CALL_FOR: Duration = Duration::from_secs(10);
 /// Usual time in which the kernel closes all sockets of an exiting process.
 const CLOSED_WITHIN: Duration = Duration::from_millis(3);
 /// Maximum time for a busy host to close the port of an exiting process, or to refuse a connection.
@@ -50,9 +46,6 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time for another manager to pass a request to a worker. It is longer than the time for which that manager
 /// waits for room in the worker's queue.
 const PASS_TIMEOUT: Duration = Duration::from_secs(4);
-/// Maximum size of a message with log lines. Managers of feature level 1 send 256 lines in one message, however long
-/// the lines are.
-const LOGS_BYTES_MAX: usize = 256 << 20;
 
 /// Selects one of the two connections to a manager by the size of the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,8 +75,6 @@ pub struct GrpcPeers {
 #[derive(Default)]
 struct Lines {
     by_address: BTreeMap<SocketAddr, Line>,
-    /// Managers that do not support message streams, with the time until which to use single calls instead.
-    by_call: BTreeMap<SocketAddr, Instant>,
     tasks: JoinSet<()>,
 }
 
@@ -103,33 +94,23 @@ impl GrpcPeers {
         self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the message stream to a manager. `None`: the manager only supports single calls.
-    fn line(&self, to: SocketAddr) -> Option<Line> {
-        let Lines { by_address, by_call, tasks } = &mut *self.lines();
-        if by_call.get(&to).is_some_and(|until| Instant::now() < *until) {
-            return None;
-        }
+    /// Returns the message stream to a manager.
+    fn line(&self, to: SocketAddr) -> Line {
+        let Lines { by_address, tasks } = &mut *self.lines();
         while tasks.try_join_next().is_some() {}
         let line = by_address.entry(to).or_insert_with(|| Line::open(self.client(to), tasks));
         if line.is_over() {
             *line = Line::open(self.client(to), tasks);
         }
-        Some(line.clone())
+        line.clone()
     }
 
     /// Sends a Raft message and returns the reply.
     async fn raft(&self, to: SocketAddr, body: Bytes) -> Result<Bytes, tonic::Status> {
-        let lane = Lane::of(body.len());
-        if lane == Lane::Short
-            && let Some(line) = self.line(to)
-        {
-            let answer = line.ask(body.clone()).await;
-            if !raft_stream::is_unknown(&answer) {
-                return answer;
-            }
-            self.lines().by_call.insert(to, Instant::now() + BY_CALL_FOR);
+        if Lane::of(body.len()) == Lane::Short {
+            return self.line(to).ask(body).await;
         }
-        self.client_on(to, lane).raft(pb::RaftMessage { body }).await.map(|answer| answer.into_inner().body)
+        self.client_on(to, Lane::Long).raft(pb::RaftMessage { body }).await.map(|answer| answer.into_inner().body)
     }
 
     fn client(&self, to: SocketAddr) -> ManagersClient<Channel> {
@@ -145,10 +126,22 @@ impl GrpcPeers {
 
     /// Measures the response time of a manager. `None`: it did not reply within `patience`.
     pub async fn distance(&self, member: MemberId, address: &str, patience: Duration) -> Option<Duration> {
-        let mut client = self.client(address.parse().ok()?);
         let began = tokio::time::Instant::now();
+        self.ready(member, address, patience).await.map(|_| began.elapsed())
+    }
+
+    /// Asks a manager how it is. `None`: it did not reply within `patience`.
+    pub async fn ready(&self, member: MemberId, address: &str, patience: Duration) -> Option<pb::ReadyReply> {
+        let mut client = self.client(address.parse().ok()?);
         let answer = tokio::time::timeout(patience, client.ready(pb::ReadyRequest { member: member.0 })).await;
-        matches!(answer, Ok(Ok(_))).then(|| began.elapsed())
+        Some(answer.ok()?.ok()?.into_inner())
+    }
+
+    /// Asks a manager of any release for the cluster's current feature level. `None`: it did not tell within `patience`.
+    pub async fn cluster_level(&self, address: &str, patience: Duration) -> Option<u32> {
+        let mut client = ControlApiClient::new(self.credentials.channel(address.parse().ok()?));
+        let answer = tokio::time::timeout(patience, client.get_cluster(pb::Empty {})).await;
+        Some(answer.ok()?.ok()?.into_inner().feature_level)
     }
 
     /// Tells another manager to lock or unlock its disk, according to the cluster's settings.
@@ -160,10 +153,6 @@ impl GrpcPeers {
         let asked = client.apply_autolock(pb::ApplyAutolockRequest { only_this: true });
         match tokio::time::timeout(patience, asked).await {
             Ok(Ok(_)) => Ok(()),
-            // Version 0.2.0 does not have this call. It checks the settings every second instead.
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                Err("runs an older version, which needs a few seconds".into())
-            }
             Ok(Err(status)) => Err(reason(&status)),
             Err(_) => Err("does not answer".into()),
         }
@@ -187,23 +176,6 @@ impl GrpcPeers {
         let mut client = self.client(to);
         let message = pb::LogsOfTask { request: Some(request.to_pb()), node: node.to_pb() };
         within(to, PASS_TIMEOUT, client.pass_request(message)).await.map(drop)
-    }
-
-    /// Streams the log of a task through the manager that has the node's session, on a separate connection. Only
-    /// managers and workers of feature level 1 need this.
-    ///
-    /// # Errors
-    /// Returns the other manager's error.
-    pub async fn open_logs(
-        &self,
-        to: SocketAddr,
-        node: NodeId,
-        request: &StreamRequest,
-    ) -> Result<tonic::Streaming<pb::StreamData>, tonic::Status> {
-        let message = pb::LogsOfTask { request: Some(request.to_pb()), node: node.to_pb() };
-        let mut client =
-            ManagersClient::new(self.credentials.bulk_channel(to)).max_decoding_message_size(LOGS_BYTES_MAX);
-        client.open_logs(message).await.map(tonic::Response::into_inner)
     }
 
     /// Asks the leader why these services have their number of tasks.

@@ -12,6 +12,7 @@ use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::assignment::LogId;
 use rswarm_types::command::{Body, Command};
+use rswarm_types::level::FLOOR;
 use rswarm_types::limits::FEATURE_LEVEL;
 use tokio::sync::watch;
 
@@ -28,6 +29,8 @@ pub struct Snapshot {
     pub at: LogPosition,
     /// Term of the latest leader whose first, empty entry was applied. A leader may propose commands only after that.
     pub led_by: u64,
+    /// Whether the log since the restored snapshot has entries from below [`FLOOR`], and the raise that ends them.
+    pub has_passed_floor: bool,
     /// The voters and learners.
     pub membership: Membership,
     /// Result of [`Self::edge`]. Snapshots share it until an entry concerns the edge.
@@ -133,6 +136,7 @@ impl StateMachine for Machine {
         self.current.send_modify(|snapshot| {
             let applied = snapshot.state.apply(at.index, &command, body_hash);
             snapshot.at = at;
+            snapshot.has_passed_floor |= level < FLOOR && snapshot.state.level() >= FLOOR;
             if applied.changed.concerns_edge() {
                 snapshot.edge = Arc::default();
             }
@@ -186,7 +190,7 @@ impl StateMachine for Machine {
                 let events = happened(&snapshot.state, &state, &changed, TimestampMs(0));
                 events.into_iter().for_each(|event| self.feed.events.tell(event));
             }
-            *snapshot = Snapshot { state, at, led_by, membership: membership.clone(), edge: Arc::default() };
+            *snapshot = Snapshot { state, at, led_by, membership: membership.clone(), ..Snapshot::default() };
             self.feed.publish(&changed);
         });
         Ok(())
@@ -234,7 +238,8 @@ mod tests {
         let Halt(text) = decode(&bytes, true, FEATURE_LEVEL + 1).expect_err("too new");
         assert!(text.contains("install rswarm"), "{text}");
 
-        let mut raise = command(1, Body::RaiseLevel { level: FEATURE_LEVEL + 1, open_names: Vec::new() });
+        let mut raise =
+            command(1, Body::RaiseLevel { level: FEATURE_LEVEL + 1, open_names: Vec::new(), is_jump: false });
         if let Some(pb::body::Body::RaiseLevel(raise)) = raise.body.as_mut().and_then(|body| body.body.as_mut()) {
             raise.version = "7.8.9".into();
         }

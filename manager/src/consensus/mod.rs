@@ -46,6 +46,7 @@ use crate::consensus::engine::Engine;
 use crate::consensus::machine::{Snapshot, encode};
 use crate::consensus::peers::{PeerError, Peers, Proposed};
 use crate::environment::Environment;
+use crate::upgrade::Door;
 
 /// Capacity of the leader's queue of commands. Further callers wait until there is room.
 const QUEUE_LENGTH: usize = 4_096;
@@ -159,6 +160,7 @@ struct Inner {
     queue: mpsc::Sender<Queued>,
     collector: mpsc::Sender<Waiting>,
     clock: Mutex<Clock>,
+    door: Door,
     stop: CancellationToken,
 }
 
@@ -187,6 +189,7 @@ impl Consensus {
             queue,
             collector,
             clock,
+            door: Door::default(),
             stop: stop.clone(),
         });
         tasks.spawn(stamp(Arc::clone(&inner), receiver, stop.clone()).boxed());
@@ -263,9 +266,29 @@ impl Consensus {
     }
 
     /// Returns whether this manager is the leader and may propose commands. This requires that it has applied the
-    /// first, empty entry of its term.
+    /// first, empty entry of its term, and that the cluster is not below the floor.
     pub fn leads(&self) -> bool {
-        self.inner.engine.leads_in().is_some_and(|term| self.inner.current.borrow().led_by == term)
+        let is_ready = |term| self.peek(|now| now.led_by == term && now.state.level() >= level::FLOOR);
+        self.inner.engine.leads_in().is_some_and(is_ready)
+    }
+
+    /// Returns whether this manager's state is from a release before the previous one.
+    pub fn is_below_floor(&self) -> bool {
+        self.peek(|snapshot| snapshot.state.level() < level::FLOOR)
+    }
+
+    /// Returns whether this manager hears a leader that takes commands.
+    pub fn is_served(&self) -> bool {
+        self.hears_leader() && !self.is_below_floor()
+    }
+
+    pub(crate) fn door(&self) -> &Door {
+        &self.inner.door
+    }
+
+    /// Refuses everything while the state is below the floor.
+    pub(crate) fn check_floor(&self) -> Result<(), String> {
+        self.peek(|snapshot| self.inner.door.refusal(&snapshot.state)).map_or(Ok(()), Err)
     }
 
     /// Returns whether this manager has recently heard from the leader or, as the leader, from a majority.
@@ -317,14 +340,9 @@ impl Consensus {
         asked: Option<[u8; 32]>,
         author: Option<Arc<Author>>,
     ) -> Result<(u64, Answer), ProposeError> {
-        let needs_level = body.needs_level().max(if asked.is_some() { level::ASKED_LEVEL } else { 0 });
+        let needs_level = body.needs_level();
         let deadline = Instant::now() + PATIENCE;
         self.wait_for_level(needs_level, deadline).await?;
-        // Older managers would ignore the author. A token is never left out, because the command would then have all
-        // rights.
-        let has_audit_log = self.peek(|snapshot| snapshot.state.level()) >= level::ACCESS_LEVEL;
-        let author = author.filter(|author| has_audit_log || author.token.is_some());
-        let needs_level = needs_level.max(if author.is_some() { level::ACCESS_LEVEL } else { 0 });
         let (at, wall) = (TimestampMs(0), TimestampMs(0));
         let command = Command { at, wall, request, caller, needs_level, asked, author, body };
         self.propose_until(deadline, || command.clone()).await
@@ -399,6 +417,7 @@ impl Consensus {
         if self.leads() {
             return self.enqueue(command, sent, deadline).await;
         }
+        self.check_floor()?;
         let Some(leader) = self.leader() else { return Err("the managers have not elected one".into()) };
         match self.while_it_leads(leader, self.inner.peers.propose(leader, command)).await {
             Ok(Proposed::Applied { index, result }) => Ok((index, result)),
@@ -511,12 +530,14 @@ impl Consensus {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let problem = match self.read_index().await {
-                Ok(index) => {
-                    if self.wait_applied(index, deadline).await {
-                        return Ok(self.local());
-                    }
+                Ok(index) if !self.wait_applied(index, deadline).await => {
                     format!("this manager is behind; it has not applied log entry {index} yet")
                 }
+                // A leader with an older release also confirms a state below the floor.
+                Ok(_) => match self.check_floor() {
+                    Ok(()) => return Ok(self.local()),
+                    Err(problem) => problem,
+                },
                 Err(problem) => problem,
             };
             if Instant::now() >= deadline {
@@ -560,6 +581,9 @@ impl Consensus {
         let status = self.inner.engine.status();
         if let Some(fatal) = status.fatal {
             return Some(format!("this manager stopped: {fatal}"));
+        }
+        if let Err(problem) = self.check_floor() {
+            return Some(problem);
         }
         let mut silent = Vec::new();
         for (name, reply) in self.ask_others().await {
@@ -612,7 +636,7 @@ impl Consensus {
         futures::future::join_all(asked).await
     }
 
-    fn name_of(&self, member: MemberId) -> Option<String> {
+    pub(crate) fn name_of(&self, member: MemberId) -> Option<String> {
         let state = self.local().state;
         state.nodes().find(|node| node.membership.member.0 == member.0).map(|node| node.display_name())
     }

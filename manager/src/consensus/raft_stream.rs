@@ -11,8 +11,8 @@ use rswarm_api::pb::managers_client::ManagersClient;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 /// The reply to a message, or the reason why the stream ended first.
 type Answered = Result<Bytes, Status>;
@@ -63,12 +63,6 @@ impl Line {
         };
         answer.await.unwrap_or_else(|_| Err(over()))
     }
-}
-
-/// Returns whether the other manager does not support message streams. Version 0.1.0 needs a separate call for each
-/// message.
-pub fn is_unknown(answer: &Answered) -> bool {
-    answer.as_ref().is_err_and(|status| status.code() == Code::Unimplemented)
 }
 
 async fn carry(

@@ -17,7 +17,7 @@ use rswarm_types::edge::settings::EdgeSpec;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::validate::Violation;
-use rswarm_types::{Refusal, ServiceId, TimestampMs, level};
+use rswarm_types::{Refusal, ServiceId, TimestampMs};
 use tonic::{Request, Status};
 
 use super::access::authorize::Permit;
@@ -97,9 +97,6 @@ impl ControlService {
             return Ok(pb::GetRootCaReply { certificate: root.certificate.clone(), source: Default::default() });
         }
         self.permit_change(&request, "GetEdgeRoot")?;
-        if let Some(refusal) = level::lacking(level::EDGE_LEVEL, state.nodes().map(AsRef::as_ref)) {
-            return Err(refuse(refusal));
-        }
         let root = certificates::root(&Replicated::new(&self.core.consensus)).await.map_err(Status::unavailable)?;
         Ok(pb::GetRootCaReply { certificate: root.certificate, source: Default::default() })
     }

@@ -8,7 +8,6 @@ use rswarm_api::pb::enter_order::What;
 use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
 use rswarm_types::access::audit::Note;
-use rswarm_types::level::BUILD_LEVEL;
 use rswarm_types::node::Node;
 use rswarm_types::service::Service;
 use rswarm_types::task::Task;
@@ -74,15 +73,10 @@ impl ControlService {
             true => Refusal::Conflict(format!("the node cannot be reached: {why}")),
             false => unreachable(node, why),
         };
-        let needed = match order.what {
-            Some(What::Project(_)) => level::SAFE_DEFAULTS_LEVEL,
-            _ if is_for_build => BUILD_LEVEL,
-            _ => level::ENTER_LEVEL,
-        };
-        if level::is_older(&node, needed) {
-            return Err(refuse(
-                level::lacking(needed, [&*node]).unwrap_or_else(|| unreachable(&node, "its version is too old")),
-            ));
+        if matches!(order.what, Some(What::Project(_)))
+            && let Some(refusal) = level::lacking(level::SAFE_DEFAULTS_LEVEL, [&*node])
+        {
+            return Err(refuse(refusal));
         }
         if node.is_lost() {
             return Err(refuse(unreachable(&node, "it is down")));

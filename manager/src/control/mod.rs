@@ -26,7 +26,6 @@ mod watch_cluster;
 use rswarm_api::{Reason, status};
 use rswarm_store::State;
 use rswarm_types::command::{Answer, Body};
-use rswarm_types::level::ASKED_LEVEL;
 use rswarm_types::{NodeId, Refusal, RequestId};
 use tonic::Status;
 
@@ -116,11 +115,9 @@ impl ControlService {
             Some(state) => state,
             None => self.read().await?.state,
         };
-        let is_known = request != RequestId::default()
-            && state.cluster().is_some_and(|cluster| cluster.feature_level >= ASKED_LEVEL);
         // Compare the client's requests, not the commands: a command may contain random ids, which differ for each
         // attempt.
-        let asked = is_known.then_some(ask.hash);
+        let asked = (request != RequestId::default()).then_some(ask.hash);
         if let Some(hash) = asked {
             // Leave out the caller's node, because the client may repeat the request through another node.
             caller.node = NodeId::default();
@@ -148,7 +145,7 @@ impl ControlService {
 }
 
 /// Returns the error for a command that has no result.
-fn not_proposed(error: ProposeError) -> Status {
+pub(crate) fn not_proposed(error: ProposeError) -> Status {
     match error {
         ProposeError::Refused(refusal) => access::notes::already_noted(refuse(refusal)),
         ProposeError::Uncertain(_) => Status::deadline_exceeded(error.to_string()),

@@ -46,14 +46,14 @@ mod tests {
             let objects = (0..count).map(|id| (id, bytes));
             let (rows, next) = page(objects, from.clone(), |bytes| pb::Ref { name: "x".repeat(bytes) }).unwrap();
             lengths.push(rows.len());
-            if !turn_page(&mut from, next).unwrap() {
+            if !turn_page(&mut from, next) {
                 return lengths;
             }
         }
     }
 
     #[test]
-    fn a_page_ends_at_its_number_of_rows_or_its_size_and_older_clients_get_everything() {
+    fn a_page_ends_at_its_number_of_rows_or_its_size_and_a_request_without_pages_gets_everything() {
         assert_eq!(pages(2_049, 1, first_page()), [1_024, 1_024, 1]);
         assert_eq!(pages(1_024, 1, first_page()), [1_024]);
         assert_eq!(pages(3, PAGE_BYTES / 2, first_page()), [2, 1]);

@@ -5,7 +5,6 @@ use rswarm_api::{Wire, pb, status};
 use rswarm_store::{State, rules};
 use rswarm_types::access::{AccessRole, hide};
 use rswarm_types::command::{Answer, Body, NewPayload};
-use rswarm_types::level::KEPT_PAYLOADS_LEVEL;
 use rswarm_types::payload::{Content, Payload, PayloadKind};
 use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::{PayloadId, Refusal, validate};
@@ -73,7 +72,6 @@ impl ControlService {
         }
         let permit = ask.permit.clone();
         let answer = self.change(ask, |state| {
-            let is_deploy = is_deploy && state.level() >= KEPT_PAYLOADS_LEVEL;
             let id = own(&permit, state, &wanted, "update")?;
             // Docker's client deploys a stack's secrets and configs one by one.
             if let Some(((old, stack), new)) = state.payload(id).zip(labels.get(STACK_LABEL)).zip(content.as_ref())

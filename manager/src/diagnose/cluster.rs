@@ -101,19 +101,22 @@ fn versions(observed: &Observed, diagnosis: &mut Diagnosis) {
     }
     let older = level::older(FEATURE_LEVEL, observed.nodes.values().map(AsRef::as_ref));
     if !older.is_empty() {
+        let (problem, held) = match observed.feature_level {
+            FEATURE_LEVEL => ("the cluster refuses nodes with an older release".to_owned(), ""),
+            level => (
+                format!("the cluster uses feature level {level} of {FEATURE_LEVEL}"),
+                "; the daemon's option --feature-level can also limit the level",
+            ),
+        };
         diagnosis.findings.push(Finding {
             code: Code::FeatureLevel,
             check: Check::Nodes,
             object: "cluster".into(),
             is_fault: false,
-            problem: format!(
-                "the cluster uses feature level {} of {FEATURE_LEVEL}: {}",
-                observed.feature_level,
-                shorten(&older)
+            problem: format!("{problem}: {}", shorten(&older)),
+            advice: format!(
+                "upgrade these nodes: rswarm node upgrade; remove nodes that no longer exist: rswarm node rm{held}"
             ),
-            advice: "upgrade these nodes; remove nodes that no longer exist: rswarm node rm; the daemon's option \
-                     --feature-level can also limit the level"
-                .into(),
             nodes: observed
                 .nodes
                 .values()

@@ -11,12 +11,8 @@ use rswarm_types::sort::{CollectExt, SortExt};
 use super::{Check, Diagnosis, Observed, count, shorten};
 
 pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
-    let older = FastPathState { why_off: "the version has no fast path".into(), ..FastPathState::default() };
-    // A node whose examination did not finish says nothing about its fast path, like a version that has none.
-    let (unknown, known): (Vec<_>, Vec<_>) =
-        observed.examinations().partition(|(_, found)| found.fast_path.is_none() && !found.unseen.is_empty());
     let states: BTreeMap<NodeId, &FastPathState> =
-        known.into_iter().map(|(node, found)| (node.node, found.fast_path.as_ref().unwrap_or(&older))).collect_tree();
+        observed.examinations().filter_map(|(node, found)| Some((node.node, found.fast_path.as_ref()?))).collect_tree();
     let fast: BTreeSet<NodeId> =
         states.iter().filter(|(_, s)| s.why_off.is_empty()).map(|(node, _)| *node).collect_tree();
     let detours = fast.iter().flat_map(|node| states[node].detours.iter().map(|detour| (*node, detour.node)));
@@ -35,8 +31,9 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
 
     let mut details = Vec::new();
     let names = |nodes: &[NodeId]| names(observed, nodes);
-    if !unknown.is_empty() {
-        let nodes: Vec<NodeId> = unknown.iter().map(|(examined, _)| examined.node).collect();
+    let unknown = observed.examinations().filter(|(_, found)| found.fast_path.is_none());
+    let nodes: Vec<NodeId> = unknown.map(|(examined, _)| examined.node).collect();
+    if !nodes.is_empty() {
         details.push(format!("{}: unknown: the examination did not finish in time", names(&nodes)));
     }
     for (reason, nodes) in by_reason(states.iter().map(|(node, state)| (*node, &state.why_off))) {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use rswarm_types::NodeId;
 use rswarm_types::finding::Code;
-use rswarm_types::level::{IMAGE_NAMES_LEVEL, version_of};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::task_state::TaskState;
 
@@ -41,13 +40,9 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
             }
             [only] => {
                 let problem = format!("{image} and only on {only}; without that node, no task can start");
-                let advice = match observed.feature_level < IMAGE_NAMES_LEVEL {
-                    true => format!("upgrade all nodes to {}, which copies it", version_of(IMAGE_NAMES_LEVEL)),
-                    false => "the leader copies it as soon as another node is ready and has the space, and logs each \
-                              failure: journalctl -u rswarm"
-                        .to_owned(),
-                };
-                finding(Code::ImageOnOneNode, false, vec![only.clone()], problem, advice)
+                let advice = "the leader copies it as soon as another node is ready and has the space, and logs each \
+                              failure: journalctl -u rswarm";
+                finding(Code::ImageOnOneNode, false, vec![only.clone()], problem, advice.to_owned())
             }
             _ => continue,
         });

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use rswarm_types::finding::Code;
-use rswarm_types::level::PROOF_LEVEL;
 use rswarm_types::node::Node;
 use rswarm_types::site::{self, Doubt, PathState, SiteProbe};
 
@@ -46,13 +45,10 @@ fn unencrypted(observed: &Observed) -> Vec<Finding> {
     let of_site = |(name, nodes): (&str, Vec<&Node>)| {
         let public = nodes.iter().filter(|node| node.data_path().is_some_and(site::is_public));
         let public: Vec<String> = public.map(|node| node.display_name()).collect();
-        let advice = match observed.feature_level >= PROOF_LEVEL {
-            true => format!(
-                "open {}/udp between the nodes, and run: rswarm swarm update --encrypt-public",
-                observed.encrypted_port
-            ),
-            false => "upgrade all nodes, or give each its own site: rswarm node update --site NAME NODE".to_owned(),
-        };
+        let advice = format!(
+            "open {}/udp between the nodes, and run: rswarm swarm update --encrypt-public",
+            observed.encrypted_port
+        );
         (nodes.len() > 1 && !public.is_empty()).then(|| Finding {
             code: Code::PathUnencrypted,
             check: Check::Tunnels,

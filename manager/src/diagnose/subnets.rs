@@ -21,7 +21,7 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
         object: clash.to_string(),
         is_fault: clash.cuts_off(),
         problem: format!("on {}, the {clash}", shorten(&nodes)),
-        advice: clash.advice(observed.feature_level, None),
+        advice: clash.advice(None),
         nodes,
     }));
 }

@@ -160,7 +160,7 @@ fn a_network_that_overlaps_host_addresses_is_reported_once_for_all_hosts() {
         }
     };
     let route = HostNetwork { routes: vec!["10.0.0.0/25".parse().unwrap()], ..HostNetwork::default() };
-    let words = ["on n1, n2, the route to 10.0.0.0/25", "rswarm network rm ingress"];
+    let words = ["on n1, n2, the route to 10.0.0.0/25", "rswarm network update --subnet auto ingress"];
     check(|o| ingress(o, route), "subnet-clash", false, &["n1", "n2"], &words);
     let gateway = HostNetwork { gateways: vec![[10, 0, 0, 1].into()], ..HostNetwork::default() };
     check(|o| ingress(o, gateway), "subnet-clash", true, &["n1", "n2"], &["the gateway 10.0.0.1 is in subnet"]);
@@ -512,7 +512,7 @@ fn overdue_certificates_and_mixed_versions_are_reported() {
     assert_eq!(diagnosis.summaries[&Check::Certificates], "3 nodes, the first expires in 18 days");
 
     let skew = |o: &mut Observed| node(o, 3).description.engine_version = "9.9.9".into();
-    let old = |o: &mut Observed| node(o, 3).description.feature_range = (1, 1);
+    let old = |o: &mut Observed| node(o, 3).description.feature_range = (1, rswarm_types::level::FLOOR);
     check(old, "feature-level", false, &["n3"], &["uses feature level 0 of", ": n3 runs", "upgrade"]);
     check(skew, "version-skew", false, &["n1", "n2", "n3"], &["9.9.9 on n3", "newest"]);
 }
@@ -529,13 +529,15 @@ fn each_pair_without_the_fast_path_is_explained_and_is_no_finding() {
     let counts = vec![counted("received", true, 30), counted("too-large", false, 1)];
     found(&mut observed, 2).fast_path =
         Some(FastPathState { why_no_hooks: "no cgroup".into(), counts, ..FastPathState::default() });
+    found(&mut observed, 3).fast_path =
+        Some(FastPathState { why_off: "turned off".into(), ..FastPathState::default() });
     assert!(diagnose(&observed).summaries[&Check::FastPath].starts_with("2 of 3 nodes, 1 of 3 pairs; "));
     let detours = [2, 3].map(|node| Detour { node: NodeId(node), reason: "a VPN".into() });
     found(&mut observed, 1).fast_path.as_mut().unwrap().detours = detours.into();
     let diagnosis = diagnose(&observed);
     assert!(diagnosis.summaries[&Check::FastPath].starts_with("2 of 3 nodes, 0 of 3 pairs; "));
     let expected = [
-        "n3: all frames use the bridge: the version has no fast path",
+        "n3: all frames use the bridge: turned off",
         "n1: frames to and from n2, n3 use the bridge: a VPN",
         "n2: nftables translates virtual addresses: no cgroup",
         "n1: nftables translates virtual addresses in 1 container: started without the fast path, or SCTP is in use",

@@ -34,7 +34,7 @@ pub async fn call(core: &Core, peers: &GrpcPeers, node: NodeId) -> Result<Entry,
             match passing.next().await {
                 Some(Ok(())) => break,
                 Some(Err(_)) => {}
-                None => return Err("it is down, or not connected to a manager of this version"),
+                None => return Err("it is down, or not connected to a manager"),
             }
         }
     }

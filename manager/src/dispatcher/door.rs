@@ -34,7 +34,7 @@ pub struct Door {
 #[derive(Default)]
 struct Line {
     /// The nodes that wait or were sent away, with [`Visitor::epoch`] and the time until which they are excused.
-    waiting: BTreeMap<NodeId, (Option<u64>, Instant)>,
+    waiting: BTreeMap<NodeId, (u64, Instant)>,
     /// Moving average of the time that a session needs to open.
     took: Duration,
 }
@@ -43,8 +43,8 @@ struct Line {
 #[derive(Clone, Copy, Debug)]
 pub struct Visitor {
     pub node: NodeId,
-    /// The epoch of the node's last session. `None`: the leader must not learn that the node waits.
-    pub epoch: Option<u64>,
+    /// The epoch of the node's last session.
+    pub epoch: u64,
     pub arrived: Instant,
     pub size_factor: u32,
     pub random: u128,
@@ -97,7 +97,7 @@ impl Door {
     }
 
     /// Records that the node is still waiting, for the next report to the leader. For `epoch`, see [`Visitor::epoch`].
-    pub fn excuse(&self, node: NodeId, epoch: Option<u64>) {
+    pub fn excuse(&self, node: NodeId, epoch: u64) {
         let (now, mut line) = (Instant::now(), self.line());
         let until = line.waiting.get(&node).map_or(now, |(_, until)| now.max(*until));
         line.waiting.insert(node, (epoch, until));
@@ -108,15 +108,15 @@ impl Door {
         let (now, mut facts) = (Instant::now(), Vec::new());
         self.line().waiting.retain(|node, (epoch, until)| {
             let silent_ms = u64::try_from(now.saturating_duration_since(*until).as_millis()).unwrap_or(u64::MAX);
-            facts.extend(epoch.map(|epoch| SessionFact {
+            facts.push(SessionFact {
                 node: *node,
-                epoch,
+                epoch: *epoch,
                 applied: 0,
                 silent_ms,
                 leaving: None,
                 is_open: false,
                 is_waiting: true,
-            }));
+            });
             *until > now
         });
         facts
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     fn visitor(node: u128, size_factor: u32) -> Visitor {
-        Visitor { node: NodeId(node), epoch: Some(3), arrived: Instant::now(), size_factor, random: node * 7_919 }
+        Visitor { node: NodeId(node), epoch: 3, arrived: Instant::now(), size_factor, random: node * 7_919 }
     }
 
     async fn fill(door: &Door) -> Vec<Pass> {

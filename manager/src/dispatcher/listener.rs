@@ -28,8 +28,6 @@ pub struct Listener<'a> {
     pub sessions: &'a Sessions,
     pub node: NodeId,
     pub epoch: u64,
-    /// Whether the worker understands answers to its heartbeats.
-    pub wants_answers: bool,
     /// Whether the node is a manager or owns volumes with a lease.
     pub is_favoured: AtomicBool,
     pub down: mpsc::Sender<Down>,
@@ -91,11 +89,9 @@ impl Listener<'_> {
     }
 
     fn answer(&self) {
-        if self.wants_answers {
-            let size_factor = self.consensus.peek(|snapshot| size_factor(&snapshot.state, self.is_favoured()));
-            // If the queue is full, the messages in it are the answer.
-            let _ = self.down.try_send(Down::Heartbeat { size_factor });
-        }
+        let size_factor = self.consensus.peek(|snapshot| size_factor(&snapshot.state, self.is_favoured()));
+        // If the queue is full, the messages in it are the answer.
+        let _ = self.down.try_send(Down::Heartbeat { size_factor });
     }
 
     async fn until_dismissed(&self) -> Option<End> {

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rswarm_api::WireError;
-use rswarm_api::orders::for_older_worker;
 use rswarm_metrics::recorded::ORDERS;
 use rswarm_types::NodeId;
 use rswarm_types::delta::Digests;
@@ -154,23 +152,21 @@ pub(super) struct Subscription {
     id: ReaderId,
     node: NodeId,
     epoch: u64,
-    /// The worker cannot read [`Down::Orders`].
-    is_older: bool,
     waker: Arc<Notify>,
     is_woken: bool,
 }
 
 impl Subscription {
     /// Subscribes a session that is already in this manager's state. `known` are the worker's digests.
-    pub fn open(consensus: &Consensus, sessions: &Sessions, node: NodeId, epoch: u64, known: Option<Digests>) -> Self {
+    pub fn open(consensus: &Consensus, sessions: &Sessions, node: NodeId, epoch: u64, known: Digests) -> Self {
         let waker = Arc::new(Notify::new());
         let mut shared = sessions.orders.lock();
         // The first orders must not be older than the session, or than the worker's last ones.
         shared.catch_up(consensus, sessions);
         sessions.orders.followed.notify_one();
-        let id = shared.catalog.open(node, epoch, known.unwrap_or_default());
+        let id = shared.catalog.open(node, epoch, known);
         shared.wakers.insert(id, Arc::clone(&waker));
-        Self { sessions: sessions.clone(), id, node, epoch, is_older: known.is_none(), waker, is_woken: false }
+        Self { sessions: sessions.clone(), id, node, epoch, waker, is_woken: false }
     }
 
     /// Waits until the session should call [`Self::take`], and its queue is short.
@@ -189,16 +185,16 @@ impl Subscription {
     }
 
     /// Returns the messages that bring the worker up to date, and the state from which they were computed.
-    pub fn take(&self) -> (Snapshot, Result<Vec<Down>, WireError>) {
+    pub fn take(&self) -> (Snapshot, Vec<Down>) {
         let mut shared = self.sessions.orders.lock();
         let snapshot = shared.catalog.snapshot().clone();
         let (settled, orders) = (shared.catalog.take_settled(self.id), shared.catalog.take(self.id));
         self.note_applied(shared);
         let orders = orders.map(|orders| {
             ORDERS.count(orders.shared.iter().map(|bytes| bytes.len()).sum());
-            if self.is_older { for_older_worker(orders) } else { Ok(Down::Orders(Box::new(orders))) }
+            Down::Orders(Box::new(orders))
         });
-        (snapshot, settled.map(Down::Settled).map(Ok).into_iter().chain(orders).collect())
+        (snapshot, settled.map(Down::Settled).into_iter().chain(orders).collect())
     }
 
     /// Records that the worker has applied its orders up to this log index.
@@ -251,7 +247,7 @@ mod tests {
         let (sessions, waker) = (Sessions::default(), Arc::new(Notify::new()));
         let (node, id) = (NodeId(1), sessions.orders.lock().catalog.open(NodeId(1), 1, Digests::default()));
         waker.notify_one();
-        let mut subscription = Subscription { sessions, id, node, epoch: 1, is_older: false, waker, is_woken: false };
+        let mut subscription = Subscription { sessions, id, node, epoch: 1, waker, is_woken: false };
         let (queue, mut queued) = mpsc::channel(16);
         (0..=QUEUED_MAX).for_each(|_| queue.try_send(Down::Reported { number: 1 }).unwrap());
         let limit = Duration::from_secs(1);

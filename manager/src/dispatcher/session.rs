@@ -8,10 +8,8 @@ use std::time::Duration;
 use rswarm_api::identity::Identity;
 use rswarm_api::roots;
 use rswarm_metrics::recorded::{SESSIONS_DEFERRED, SESSIONS_OPENED};
-use rswarm_store::State;
 use rswarm_types::cluster::GossipKeys;
 use rswarm_types::command::{Answer, Body};
-use rswarm_types::level::{HEARTBEAT_LEVEL, VOLUMES_LEVEL};
 use rswarm_types::limits::HEARTBEAT_PERIOD_MS;
 use rswarm_types::node::{Node, NodeDescription, NodeState, Roots};
 use rswarm_types::session::{CloseReason, Down, Open, Up};
@@ -64,8 +62,7 @@ pub async fn serve(
     stop: CancellationToken,
 ) {
     let Some(Up::Open(open)) = arrival.up.recv().await else { return };
-    let (node, boot_id) = (open.node, open.boot_id.clone());
-    let wants_answers = open.description.feature_range.1 >= HEARTBEAT_LEVEL;
+    let node = open.node;
     let opening = async {
         let turn = line_up(&consensus, &sessions, &liveness, &arrival, &open).await?;
         admit(&consensus, &sessions, &liveness, &arrival, *open).await.map(|session| (session, turn))
@@ -76,17 +73,16 @@ pub async fn serve(
         // The worker has given up. An entry that was already proposed does no harm: the next session replaces it.
         () = arrival.down.closed() => Err(None),
         opened = opening => opened,
-        never = report_waiting(&consensus, &sessions, arrival.identity.node, &boot_id) => match never {},
+        never = report_waiting(&consensus, &sessions, arrival.identity.node) => match never {},
     };
     let end = match opened {
         Ok((session, Turn { pass, is_favoured })) => {
             let epoch = session.epoch;
-            let size_factor = if wants_answers { consensus.peek(|at| size_factor(&at.state, is_favoured)) } else { 0 };
+            let size_factor = consensus.peek(|at| size_factor(&at.state, is_favoured));
             let (rest, receiver) = mpsc::channel(arrival.up.max_capacity());
             let up = std::mem::replace(&mut arrival.up, receiver);
             let (is_favoured, down) = (AtomicBool::new(is_favoured), arrival.down.clone());
-            let listener =
-                Listener { consensus: &consensus, sessions: &sessions, node, epoch, wants_answers, is_favoured, down };
+            let listener = Listener { consensus: &consensus, sessions: &sessions, node, epoch, is_favoured, down };
             let end = tokio::select! {
                 biased;
                 end = listener.run(up, rest) => end,
@@ -120,12 +116,11 @@ async fn line_up(
         return Err(stale(text));
     }
     seek(consensus, sessions, liveness, open);
-    let is_new = open.description.feature_range.1 >= HEARTBEAT_LEVEL;
     let (is_manager, is_favoured, size_factor) = {
         let state = consensus.local().state;
         let is_manager = state.node(node).is_some_and(|known| known.membership.role == Role::Manager);
         let is_favoured = is_manager || !steps::leases(&state, node).is_empty();
-        (is_manager, is_favoured, if is_new { size_factor(&state, is_favoured) } else { 1 })
+        (is_manager, is_favoured, size_factor(&state, is_favoured))
     };
     if size_factor > 1 {
         send(arrival, Down::Heartbeat { size_factor }).await?;
@@ -134,7 +129,7 @@ async fn line_up(
     let epoch = {
         let state = sessions.read.latest(consensus).await.map_err(|e| stale(e.to_string()))?.state;
         let Some(known) = state.node(node) else { return Ok(Turn::default()) };
-        epoch_to_report(&state, known, &open.boot_id)
+        known.session_epoch
     };
     if is_manager {
         return Ok(Turn { pass: None, is_favoured });
@@ -154,21 +149,15 @@ async fn line_up(
 /// Keeps telling the leader that a node is alive. The node sends no heartbeats until its session is open, and must not
 /// lose its tasks because the managers are slow. The loop sleeps first, so that it never reports a node that this
 /// manager refuses at once.
-async fn report_waiting(consensus: &Consensus, sessions: &Sessions, node: NodeId, boot_id: &str) -> Infallible {
+async fn report_waiting(consensus: &Consensus, sessions: &Sessions, node: NodeId) -> Infallible {
     loop {
         tokio::time::sleep(Duration::from_millis(HEARTBEAT_PERIOD_MS)).await;
         let state = consensus.local().state;
         // Without a session, the owner of a lease freezes its containers, so their failover must not wait.
         if let Some(known) = state.node(node).filter(|_| steps::leases(&state, node).is_empty()) {
-            sessions.door.excuse(node, epoch_to_report(&state, known, boot_id));
+            sessions.door.excuse(node, known.session_epoch);
         }
     }
-}
-
-/// Returns the epoch of the node's last session, or `None` if the leader must not learn that the node waits.
-fn epoch_to_report(state: &State, node: &Node, boot_id: &str) -> Option<u64> {
-    // An older leader takes the report for a heartbeat of the last session, and a rebooted host for a copy.
-    (state.level() >= HEARTBEAT_LEVEL || node.boot_id == boot_id).then_some(node.session_epoch)
 }
 
 /// Opens the session in the replicated state. The worker must have passed [`line_up`].
@@ -240,7 +229,7 @@ async fn admit(
         sessions: sessions.clone(),
         node,
         epoch,
-        orders: Subscription::open(consensus, sessions, node, epoch, open.digests),
+        orders: Subscription::open(consensus, sessions, node, epoch, open.digests.unwrap_or_default()),
         keys: GossipKeys::default(),
         roots: (None, None),
         described,
@@ -415,10 +404,6 @@ impl Session {
 
     /// Stores reports about volumes, and returns the cluster time after that.
     async fn store_volumes(&self, reports: Vec<VolumeReport>) -> Option<TimestampMs> {
-        // A host may have marks from another cluster, while older managers could not read the entry.
-        if self.consensus.peek(|snapshot| snapshot.state.level()) < VOLUMES_LEVEL {
-            return None;
-        }
         let report = VolumeChange::Report { node: self.node, epoch: self.epoch, reports };
         match self.consensus.propose_own(Body::Volume(Box::new(report))).await {
             Ok(_) => Some(self.consensus.now()),
@@ -461,8 +446,7 @@ impl Session {
             send(arrival, Down::GossipKeys(keys.clone())).await?;
             self.keys = keys;
         }
-        let unreadable = |error| Some(End(CloseReason::Stale, format!("this manager cannot read its orders: {error}")));
-        for message in messages.map_err(unreadable)? {
+        for message in messages {
             send(arrival, message).await?;
         }
         Ok(())

@@ -11,7 +11,6 @@ use rswarm_api::pb;
 use rswarm_api::pb::enter_order::What;
 use rswarm_store::State;
 use rswarm_types::constraint::{Constraint, go_arch};
-use rswarm_types::level::IMAGE_NAMES_LEVEL;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::parse::ImageName;
 use rswarm_types::sort::CollectExt;
@@ -139,7 +138,7 @@ pub async fn keep_copies(core: Core, peers: GrpcPeers) {
     loop {
         changes.mark_unchanged();
         let state = core.consensus.local().state;
-        let is_due = core.consensus.leads() && state.level() >= IMAGE_NAMES_LEVEL;
+        let is_due = core.consensus.leads();
         let (mut short, pause) = (Vec::new(), CHECK_PAUSE * state.size_factor());
         if is_due {
             let state = state.clone();

@@ -22,7 +22,7 @@ use rswarm_types::spec::Role;
 use rswarm_types::tag::{TagRecord, TagSource};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::{NodeId, ServiceId, level};
+use rswarm_types::{NodeId, ServiceId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -49,7 +49,7 @@ fn is_named(held: &HeldImage, wanted: &ImageName) -> bool {
 }
 
 fn may_give(node: &Node) -> bool {
-    node.status.state == NodeState::Ready && !level::is_older(node, level::GIVE_LEVEL)
+    node.status.state == NodeState::Ready
 }
 
 /// Returns the nodes that may have a service's image: nodes that reported it, and nodes that run it.
@@ -170,7 +170,7 @@ pub async fn fetch(
         known.extend(holdings.with(manifest, is_local).into_iter().filter(|node| may_give(node)).map(|node| node.id));
     }
     let of_site = service.and_then(|id| state.service(id)).zip(state.node(asker));
-    let claim = of_site.filter(|_| !digest.is_empty() && state.level() >= level::FETCH_LEVEL).map(|(service, node)| {
+    let claim = of_site.filter(|_| !digest.is_empty()).map(|(service, node)| {
         let owner = rules::stack_of_service(service).map_or_else(|| format!("/{}", service.id), str::to_owned);
         Claim { site: node.site.clone(), digest: digest.clone(), image: image.clone(), owner, node: asker }
     });
@@ -182,7 +182,7 @@ pub async fn fetch(
     }
     let address = state.node(asker).and_then(|node| node.data_path());
     // No digest proves a manifest that is requested by name, so it always passes through this manager.
-    let address = address.filter(|_| !ticket.is_empty() && !digest.is_empty() && state.level() >= level::DIRECT_LEVEL);
+    let address = address.filter(|_| !ticket.is_empty() && !digest.is_empty());
     let direct = address.map(|address| pb::BlobReceiver { node: asker.to_pb(), address: address.to_string(), ticket });
     drop(state);
     let except: Vec<NodeId> = Wire::from_pb(except).map_err(status::from_wire)?;

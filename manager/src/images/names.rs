@@ -11,7 +11,6 @@ use rswarm_api::pb::enter_message::Message;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
-use rswarm_types::level::{self, IMAGE_NAMES_LEVEL};
 use rswarm_types::limits::HELD_IMAGES_MAX;
 use rswarm_types::node::{HeldImage, Naming, Node, NodeState};
 use rswarm_types::parse::ImageName;
@@ -81,7 +80,7 @@ impl<'a> Holdings<'a> {
 
     /// Returns the nodes that may have the wanted image without listing it. A list starts with the named images.
     fn may_hide(&self, wanted: &ImageName) -> Vec<&'a Node> {
-        if self.state.level() < IMAGE_NAMES_LEVEL || wanted.digest.iter().any(|it| !self.up_with(it).is_empty()) {
+        if wanted.digest.iter().any(|it| !self.up_with(it).is_empty()) {
             return Vec::new();
         }
         let may_hide = |node: &&Node| {
@@ -96,8 +95,7 @@ impl<'a> Holdings<'a> {
     }
 
     fn all(&self) -> impl Iterator<Item = (&Node, &HeldImage)> {
-        let nodes = self.state.nodes().filter(|node| !level::is_older(node, level::GIVE_LEVEL));
-        let listed = nodes.flat_map(|node| node.description.images.iter().map(|image| (&**node, image)));
+        let listed = self.state.nodes().flat_map(|node| node.description.images.iter().map(|image| (&**node, image)));
         listed.chain(self.unlisted.iter().map(|(node, image)| (*node, image)))
     }
 
@@ -216,9 +214,6 @@ pub async fn newest_for_node(
     request: pb::NewestImageRequest,
 ) -> Result<pb::NewestImageReply, Status> {
     let state = core.consensus.read().await.map_err(Status::from)?.state;
-    if state.level() < IMAGE_NAMES_LEVEL {
-        return Err(Status::unimplemented("the cluster has nodes of an earlier version"));
-    }
     let holdings = Holdings::survey(core, peers, &state, &ImageName::of(&request.image)).await;
     Ok(holdings.for_node(&request, asker))
 }

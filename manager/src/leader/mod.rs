@@ -277,7 +277,9 @@ async fn raise_level(consensus: &Consensus) {
     let level = level::common(state.nodes().map(AsRef::as_ref));
     if state.cluster().is_some() && level > state.level() {
         tracing::info!(level, "all nodes support this feature level; raising the cluster's level");
-        if let Err(error) = consensus.propose_own(Body::RaiseLevel { level, open_names: Vec::new() }).await {
+        if let Err(error) =
+            consensus.propose_own(Body::RaiseLevel { level, open_names: Vec::new(), is_jump: false }).await
+        {
             tracing::warn!(%error, "cannot raise the feature level");
         }
     }

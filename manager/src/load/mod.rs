@@ -14,7 +14,6 @@ use futures::{FutureExt as _, StreamExt as _};
 use prost::Message as _;
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
-use rswarm_types::level::LOAD_LEVEL;
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::session::Down;
@@ -121,14 +120,9 @@ pub(crate) async fn histories(
     (all, missing)
 }
 
-/// Older nodes would end their session after the question.
-fn keeps_samples(node: &Node) -> bool {
-    node.description.feature_range.1 >= LOAD_LEVEL
-}
-
 /// Asks each node through the manager that has its session.
 async fn collect(core: &Core, peers: &dyn Peers, question: &LoadQuestion, nodes: &[&Node]) -> Answers {
-    let able = nodes.iter().filter(|node| node.status.state == NodeState::Ready && keeps_samples(node));
+    let able = nodes.iter().filter(|node| node.status.state == NodeState::Ready);
     let ids: Vec<NodeId> = able.map(|node| node.id).collect();
     let mut sources = vec![ask_here(core, question, &ids)];
     let request = pb::CollectLoadRequest { question: Some(question.to_pb()), nodes: ids.to_pb() };
@@ -159,9 +153,9 @@ async fn first_answers(mut arriving: BoxStream<'static, pb::NodeSamples>, nodes:
 
 /// Asks those of the nodes whose sessions are with this manager.
 pub(crate) fn ask_here(core: &Core, question: &LoadQuestion, nodes: &[NodeId]) -> BoxStream<'static, pb::NodeSamples> {
-    let (state, run) = (core.consensus.local().state, core.consensus.environment().random());
+    let run = core.consensus.environment().random();
     let mut questions = Vec::new();
-    for &node in nodes.iter().filter(|id| state.node(**id).is_some_and(|node| keeps_samples(node))) {
+    for &node in nodes {
         let (replies, sessions) = (core.loads.replies.clone(), core.sessions.clone());
         let request = Down::AskLoad { run, question: question.clone() };
         // The caller lists the nodes without an answer.
@@ -215,14 +209,5 @@ mod tests {
         assert_eq!(deliver(of_node(1, 0)), Code::NotFound);
         let load = pb::NodeLoad { data_dir: "x".repeat(ANSWER_BYTES_MAX), ..pb::NodeLoad::default() };
         assert_eq!(deliver(pb::NodeSamples { load: Some(load), ..of_node(1, 0) }), Code::InvalidArgument);
-    }
-
-    #[test]
-    fn a_node_of_0_3_0_is_never_asked() {
-        let mut node = Node::default();
-        for (level, is_asked) in [(0, false), (3, false), (4, true)] {
-            node.description.feature_range.1 = level;
-            assert_eq!(keeps_samples(&node), is_asked);
-        }
     }
 }

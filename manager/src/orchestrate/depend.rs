@@ -7,7 +7,6 @@ use std::sync::Arc;
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::history::Origin;
-use rswarm_types::level::{HOME_LEVEL, MIGRATIONS_LEVEL};
 use rswarm_types::message::{Reason, StopReason, WAITS_FOR_SERVICES};
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
@@ -108,8 +107,7 @@ fn untried_since(state: &State, service: &Service, stack: &str) -> Option<u64> {
     let has_image = |spec: &ServiceSpec| spec.task.container.image == wanted.container.image;
     let earlier = || service.revisions.iter().rev().take_while(|old| has_image(&old.spec));
     let has_tried = |task: &Task| has_image(&task.spec) && (task.has_started() || task.ended_by_itself());
-    let is_untried = state.level() >= MIGRATIONS_LEVEL
-        && service.spec.schedule.is_none()
+    let is_untried = service.spec.schedule.is_none()
         && earlier().next().is_some_and(|last| last.spec.task.force_update == wanted.force_update)
         && earlier().all(|old| !old.was_up)
         && !state.tasks_of_service(service.id).any(|task| has_tried(task));
@@ -150,7 +148,7 @@ fn is_met(state: &State, dependency: &Dependency) -> bool {
         // A project's override file turns a service off in this way.
         _ if service.spec.is_compose() && service.spec.mode == (ServiceMode::Replicated { replicas: 0 }) => true,
         // A proxy looks the name up at its start, and the name answers only for a container with a process.
-        DependencyCondition::Started if service.spec.is_compose() && state.level() >= HOME_LEVEL => {
+        DependencyCondition::Started if service.spec.is_compose() => {
             present_tasks(state, service).any(Task::has_started)
         }
         DependencyCondition::Started => present_tasks(state, service).any(was_started),

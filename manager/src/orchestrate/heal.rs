@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::image_fetch::{FetchState, ImageFetch};
-use rswarm_types::level::{FETCH_LEVEL, HEALING_LEVEL};
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::message::{Reason, StopReason};
 use rswarm_types::network::bridge_name;
@@ -23,7 +22,7 @@ use super::update::Rollout;
 /// Returns whether replacements must not rely on the service's current version: it waits for other services, its update
 /// is paused or tries canaries, none of its tasks has run yet, or one of them is stuck.
 pub(super) fn is_halted(p: &mut Proposal<'_>, service: &Service) -> bool {
-    if p.state.level() < HEALING_LEVEL || service.spec.mode.is_job() || service.revisions.is_empty() {
+    if service.spec.mode.is_job() || service.revisions.is_empty() {
         return false;
     }
     let progress = service.update.as_ref().map(|status| status.state);
@@ -66,7 +65,7 @@ pub(super) fn awaits_former(p: &mut Proposal<'_>, service: &Service) -> bool {
             && !task.status.fetch.as_deref().is_some_and(has_image)
     };
     let mut is_awaited = false;
-    for old in state.tasks_of_service(service.id).filter(was_waiting).filter(|_| state.level() >= FETCH_LEVEL) {
+    for old in state.tasks_of_service(service.id).filter(was_waiting) {
         let mut later = state.tasks_of_slot(service.id, old.slot).filter(|task| task.created > started);
         let since = match (later.next(), later.next()) {
             (None, _) => ended(old),

@@ -9,7 +9,6 @@ use rswarm_scheduler::{Cluster, Decision, Group, Outcome};
 use rswarm_store::State;
 use rswarm_types::command::RestartHistory;
 use rswarm_types::image_fetch::FetchState;
-use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::limits::{FAULT_THRESHOLD, OLD_TASK_WAIT_MS};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::FOREVER;
@@ -191,7 +190,6 @@ impl Round {
         }
         let has_volumes = |spec: &ServiceSpec| !spec.located_volumes(service, slot).is_empty();
         if matches!(bond, Bond::Free)
-            && p.state.level() >= DATA_LEVEL
             && (has_volumes(spec) || p.state.sidecars_of(spec).iter().any(|sidecar| has_volumes(&sidecar.spec)))
         {
             bond = self.bond_of_sharers(p, cluster, (id, service), slot).unwrap_or(bond);

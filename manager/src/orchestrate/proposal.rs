@@ -7,7 +7,6 @@ use std::time::Duration;
 use rswarm_scheduler::{Decision, Outcome};
 use rswarm_store::{State, kept_spec};
 use rswarm_types::command::{Change, NewTask};
-use rswarm_types::level::CAUSE_LEVEL;
 use rswarm_types::message::{Reason, TaskFailure};
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
@@ -156,8 +155,7 @@ impl<'a> Proposal<'a> {
 
     /// Like [`Self::set_desired`], for a task that has no view in this pass.
     pub fn push_desired(&mut self, task: &Task, desired: DesiredState, reason: &Reason) {
-        let (reason, kind) =
-            (reason.text.clone(), self.state.storable(reason.kind).filter(|_| !reason.text.is_empty()));
+        let (reason, kind) = (reason.text.clone(), (!reason.text.is_empty()).then_some(reason.kind));
         self.push(Change::SetDesired { task: task.id, version: task.meta.version, desired, reason, kind });
     }
 
@@ -190,10 +188,9 @@ impl<'a> Proposal<'a> {
         let spare = slot.spare().filter(|_| !slot.live().any(|view| view.task.is_stand_in()));
         let replaces = spare.map(|view| view.task.id).or(replaces);
         let cause = spare.and_then(|view| view.is_given_up.as_ref()).or(cause.filter(|_| is_start_first));
-        let cause = cause.filter(|_| self.state.level() >= CAUSE_LEVEL);
         let task = NewTask {
             cause: cause.map(|own| own.text.clone()).unwrap_or_default(),
-            cause_kind: cause.and_then(|own| self.state.storable(own.kind)),
+            cause_kind: cause.map(|own| own.kind),
             id: TaskId((self.ids)()),
             service: service.id,
             spec_version: service.spec_version,
@@ -226,8 +223,7 @@ impl<'a> Proposal<'a> {
         let placed = |task: TaskId, version: u64, outcome: Outcome| match outcome {
             Outcome::Node(node) => Change::AssignTask { task, version, node },
             Outcome::Unplaced { explanation } => {
-                let kind =
-                    self.state.storable(if self.held.contains(&task) { TaskFailure::Held } else { TaskFailure::Other });
+                let kind = Some(if self.held.contains(&task) { TaskFailure::Held } else { TaskFailure::Other });
                 Change::ExplainTask { task, version, error: explanation.to_string(), kind }
             }
         };

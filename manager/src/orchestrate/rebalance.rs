@@ -10,7 +10,6 @@ use std::time::Duration;
 use rswarm_scheduler::{Cluster, Group};
 use rswarm_store::State;
 use rswarm_types::command::Change;
-use rswarm_types::level::PORTS_LEVEL;
 use rswarm_types::limits::FAULT_THRESHOLD;
 use rswarm_types::message::Reason;
 use rswarm_types::node::{Node, NodeState};
@@ -309,7 +308,7 @@ fn due_returns(state: &State, now: TimestampMs) -> Vec<Change> {
 /// Returns the services whose tasks should now be moved automatically. This happens after a node has arrived, up to the
 /// hourly limit. That limit does not apply to [`due_returns`].
 pub(crate) fn due(state: &State, now: TimestampMs) -> Vec<Change> {
-    let returning = if state.level() >= PORTS_LEVEL { due_returns(state, now) } else { Vec::new() };
+    let returning = due_returns(state, now);
     if !returning.is_empty() {
         return returning;
     }

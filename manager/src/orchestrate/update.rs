@@ -455,10 +455,7 @@ impl<'a> Rollout<'a> {
     }
 
     fn set_status(&self, p: &mut Proposal<'_>, status: UpdateStatus) {
-        let mut failures = Vec::new();
-        if p.state.level() >= 2 {
-            failures.extend(self.failed.iter().map(|(slot, at)| SlotFailure { slot: *slot, at: *at }));
-        }
+        let failures = self.failed.iter().map(|(slot, at)| SlotFailure { slot: *slot, at: *at }).collect();
         let Service { id, meta, .. } = self.service;
         let status = UpdateStatus { failures, ..status };
         p.push(Change::SetUpdateStatus { service: *id, version: meta.version, status });

@@ -7,7 +7,6 @@ use crate::volumes::constrained;
 use rswarm_scheduler::{Cluster, Decision, Outcome};
 use rswarm_store::State;
 use rswarm_types::command::Change;
-use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::message::{FOR_VOLUME, Reason, StopReason};
 use rswarm_types::node::Node;
 use rswarm_types::sort::CollectExt;
@@ -186,11 +185,7 @@ pub(super) fn adopt_existing(
             || memory.drained.iter().any(may_have_data)
             || !memory.constrained.is_empty()
     };
-    if state.level() >= VOLUMES_LEVEL && is_due && is_needed() {
-        adopt::existing(state, ids)
-    } else {
-        Adoptions::default()
-    }
+    if is_due && is_needed() { adopt::existing(state, ids) } else { Adoptions::default() }
 }
 
 /// Creates the groups of new volumes with settings, on the nodes that the scheduler has chosen for their first tasks.

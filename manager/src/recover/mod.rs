@@ -16,6 +16,7 @@ use rswarm_raft::{
 use rswarm_store::State;
 use rswarm_types::cluster::UnlockKey;
 use rswarm_types::command::{Body, Caller, Command, Record};
+use rswarm_types::level::{self, FLOOR};
 use rswarm_types::message::MADE_ANEW;
 use rswarm_types::node::{Node, NodeDescription, NodeState};
 use rswarm_types::site::SiteChange;
@@ -93,10 +94,7 @@ impl Saved {
         let whose = (ClusterTag(cluster.to_bytes()), RaftMember(member.0));
         let end = replay(disk, whose, wrap, &mut machine)?;
         let state = current.borrow().state.clone();
-        if state.cluster().is_none() {
-            return Err(RecoverError::NoCluster);
-        }
-        Ok(Self { state, end })
+        Self::new(state, end)
     }
 
     /// Reads a state that [`write_state`] wrote. The second argument is the log position (term and index) of the state.
@@ -105,10 +103,17 @@ impl Saved {
     /// Returns an error if the data is incomplete or was written by a newer version.
     pub fn of_records(mut bytes: &[u8], (term, index): (u64, u64)) -> Result<Self, RecoverError> {
         let state = records::read(&mut bytes).map_err(RecoverError::Records)?;
-        if state.cluster().is_none() {
-            return Err(RecoverError::NoCluster);
+        Self::new(state, End { at: LogPosition { term, index }, term })
+    }
+
+    /// Raises a state from below the floor, as the leader of its cluster would.
+    fn new(state: State, end: End) -> Result<Self, RecoverError> {
+        let wall = state.cluster().ok_or(RecoverError::NoCluster)?.meta.updated_at;
+        let mut saved = Self { state, end };
+        if saved.state.level() < FLOOR {
+            saved.apply(crate::upgrade::jump(&saved.state, wall).body, wall)?;
         }
-        Ok(Self { state, end: End { at: LogPosition { term, index }, term } })
+        Ok(saved)
     }
 
     /// Makes `heir` the only manager. `wall` is this host's clock, which ensures that a later recovery gets a later
@@ -117,6 +122,7 @@ impl Saved {
     /// # Errors
     /// Returns an error if the state rejects the new manager.
     pub fn led_by(mut self, heir: &Heir, wall: TimestampMs) -> Result<Self, RecoverError> {
+        level::admit(heir.description.feature_range.1, self.state.level())?;
         self.begin_era(wall)?;
         if let Some(key_hash) = heir.newcomer {
             let (role, availability) = (Role::Manager, heir.availability.unwrap_or_default());
@@ -145,7 +151,6 @@ impl Saved {
                 continue;
             };
             let (epoch, message) = (node.session_epoch, message.to_owned());
-            let is_left_behind = was_manager && self.state.level() >= rswarm_types::level::KINDS_LEVEL;
             self.apply(
                 Body::SetNodeState {
                     node: node.id,
@@ -154,7 +159,7 @@ impl Saved {
                     message,
                     grace_until,
                     is_awaited: false,
-                    is_left_behind,
+                    is_left_behind: was_manager,
                 },
                 wall,
             )?;
@@ -299,7 +304,8 @@ mod tests {
 
     fn heir(node: NodeId, newcomer: Option<[u8; 32]>) -> Heir {
         let control_address = Some(([10, 99, 0, 9], 2377).into());
-        let description = NodeDescription { control_address, ..NodeDescription::default() };
+        let feature_range = (FLOOR, rswarm_types::limits::FEATURE_LEVEL);
+        let description = NodeDescription { control_address, feature_range, ..NodeDescription::default() };
         Heir { node, member: MemberId(77), description, newcomer, availability: None }
     }
 
@@ -329,6 +335,14 @@ mod tests {
         assert!(era(&later) > era(&next));
         let again = next.clone().led_by(&heir(MANAGER, None), TimestampMs(0)).expect("it goes on");
         assert_eq!(era(&again), era(&next) + 1, "also by a wrong clock");
+    }
+
+    #[test]
+    fn a_daemon_that_the_cluster_would_refuse_cannot_lead_it() {
+        let mut held = heir(MANAGER, None);
+        held.description.feature_range.1 = FLOOR;
+        let refused = saved(cluster().state).led_by(&held, WALL);
+        assert!(matches!(refused, Err(RecoverError::Refused(why)) if why.to_string().contains("--feature-level")));
     }
 
     #[test]

@@ -12,7 +12,6 @@ use rswarm_types::Refusal;
 use rswarm_types::assignment::Peer;
 use rswarm_types::command::Body;
 use rswarm_types::finding::Code;
-use rswarm_types::level::{PROOF_LEVEL, SITES_LEVEL};
 use rswarm_types::node::{Node, NodeDescription, NodeState};
 use rswarm_types::site::{self, PathState, SiteChange, is_translated};
 use rswarm_types::spec::Protocol;
@@ -48,10 +47,10 @@ fn of_other_kind<'a>(state: &'a State, site: &str, id: NodeId, address: IpAddr) 
         .find(|other| other.id != id && may_return(state, other) && other.data_path().is_some_and(differs))
 }
 
-/// Returns the nodes that a joining node probes, starting with this manager. Empty if the cluster cannot have sites.
+/// Returns the nodes that a joining node probes, starting with this manager.
 pub fn neighbours(consensus: &Consensus) -> Vec<Peer> {
     let state = consensus.local().state;
-    let Some(own) = own_node(consensus).filter(|_| state.level() >= SITES_LEVEL) else { return Vec::new() };
+    let Some(own) = own_node(consensus) else { return Vec::new() };
     // A site whose nodes are down must not look like a free name.
     let some = |site| {
         let all = || state.nodes_at(site).filter(|node| may_return(&state, node) && node.id != own.id);
@@ -66,9 +65,7 @@ pub fn sighting(consensus: &Consensus, node: &Node, own: &[IpAddr], source: Opti
     let seen_address = Some(source?.to_canonical());
     // A private source, such as a VPN's, leads nowhere from a third site.
     let is_usable = seen_address.is_some_and(site::is_public) || !node.seen_address.is_some_and(site::is_public);
-    let is_first_router = node.seen_address.is_none()
-        && is_translated(seen_address?, own)
-        && consensus.peek(|now| now.state.level()) >= SITES_LEVEL;
+    let is_first_router = node.seen_address.is_none() && is_translated(seen_address?, own);
     let is_new = node.seen_address != seen_address
         && is_usable
         && (is_first_router || own_node(consensus)?.is_far_from(node, false));
@@ -79,7 +76,7 @@ pub fn sighting(consensus: &Consensus, node: &Node, own: &[IpAddr], source: Opti
 /// it. Nodes that have joined by a host name find it by themselves. One session at the old address prevents the change.
 pub fn new_public_address(consensus: &Consensus, dialled: &[(NodeId, Option<IpAddr>)]) -> Option<SiteChange> {
     let (state, own) = (consensus.local().state, own_node(consensus)?);
-    let known = own.seen_address.filter(|_| state.level() >= PROOF_LEVEL)?;
+    let known = own.seen_address?;
     let far = dialled.iter().filter(|(node, _)| state.node(*node).is_some_and(|node| node.site != own.site));
     let mut all = far.map(|(_, address)| *address).filter(|own| own.is_none_or(|own| own.is_ipv4() == known.is_ipv4()));
     let new = all

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use rswarm_store::State;
 use rswarm_types::examination::ExaminePeer;
-use rswarm_types::level::{PROOF_LEVEL, SITES_LEVEL};
 use rswarm_types::node::{Node, NodeDescription};
 use rswarm_types::site::{self, Doubt, SiteChange};
 use rswarm_types::{NodeId, Refusal, TimestampMs, backoff};
@@ -32,11 +31,11 @@ pub fn after_move(state: &State, node: &Node, now: &NodeDescription) -> Option<S
     let change = SiteChange { node: node.id, ..SiteChange::default() };
     let has_other_kind =
         site::is_public(old) != site::is_public(new) && of_other_kind(state, &node.site, node.id, new).is_some();
-    if has_other_kind && state.level() >= SITES_LEVEL {
+    if has_other_kind {
         let site = Some(free_name(state, &node.description.hostname, &[]));
         return Some(SiteChange { site, is_proved: node.doubt.is_some(), ..change });
     }
-    neighbours(state, &node.site, node.id).next().filter(|_| state.level() >= PROOF_LEVEL)?;
+    neighbours(state, &node.site, node.id).next()?;
     let is_in_subnet = |other: &Node| {
         other
             .data_path()
@@ -53,7 +52,7 @@ pub fn after_move(state: &State, node: &Node, now: &NodeDescription) -> Option<S
 /// If the node cannot be at that site.
 pub fn change_of_site(state: &State, node: &Node, name: &str) -> Result<SiteChange, Refusal> {
     let site = check_move(state, node, name)?;
-    let is_move = site != node.site && state.level() >= PROOF_LEVEL;
+    let is_move = site != node.site;
     let is_alone = neighbours(state, &site, node.id).next().is_none();
     let (doubt, is_proved) = ((is_move && !is_alone).then_some(Doubt::Unproved), is_move && is_alone);
     Ok(SiteChange { node: node.id, site: Some(site), doubt, is_proved, ..SiteChange::default() })

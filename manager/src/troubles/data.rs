@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::orchestrate::home::{tether, waits_without_limit};
 use rswarm_store::State;
 use rswarm_types::finding::Code;
-use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::spec::{Availability, Mount, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::Slot;
@@ -69,7 +68,6 @@ pub(super) fn findings(state: &State, services: &[&std::sync::Arc<Service>]) -> 
 /// Returns what a command that has changed these services must say about their data and their visitors.
 pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<Item = ServiceId>) -> Vec<String> {
     let mut all = BTreeSet::new();
-    let recorded = std::cell::LazyCell::new(|| before.with_records());
     for service in services.filter_map(|id| after.service(id)) {
         all.extend(super::visitors::warnings(before, after, service));
         if service.removing {
@@ -79,7 +77,7 @@ pub(crate) fn warnings(before: &State, after: &State, services: impl Iterator<It
         let known = old.map(|old| shared_folders(&old.spec)).unwrap_or_default();
         all.extend(shared_folders(&service.spec).into_iter().filter(|warning| !known.contains(warning)));
         if may_leave_data(before, service) {
-            all.extend(super::left::warnings(&recorded, after, service));
+            all.extend(super::left::warnings(before, after, service));
         }
         if service.spec.named_volumes().next().is_none() || old.is_some_and(|old| old.spec == service.spec) {
             continue;
@@ -230,7 +228,7 @@ fn second_writers(state: &State, service: &Service, names: Vec<String>) -> Vec<(
             ),
         )
     };
-    names.into_iter().filter(|name| state.writers(name).is_none() && state.level() >= DATA_LEVEL).map(told).collect()
+    names.into_iter().filter(|name| state.writers(name).is_none()).map(told).collect()
 }
 
 fn writes(service: &Service, volume: &str) -> bool {

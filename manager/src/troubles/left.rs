@@ -14,19 +14,17 @@ pub(crate) struct LeftData {
     pub is_database: bool,
 }
 
-/// Returns the data that a service leaves through this change, and not through an earlier one. `before` needs records.
+/// Returns the data that a service leaves through this change, and not through an earlier one.
 pub(crate) fn left_data(before: &State, after: &State, service: &Service) -> Vec<LeftData> {
-    // Below feature level 6, only `before` has records, and no spec names its unnamed volumes.
-    let has_records = after.level() == before.level();
-    let mut all = left_by(if has_records { after } else { before }, &service.spec, has_records);
+    let mut all = left_by(after, &service.spec);
     if let Some(old) = before.service(service.id).filter(|_| !all.is_empty()) {
-        let known = left_by(before, &old.spec, has_records);
+        let known = left_by(before, &old.spec);
         all.retain(|left| !known.contains(left));
     }
     all
 }
 
-fn left_by(state: &State, spec: &ServiceSpec, has_records: bool) -> Vec<LeftData> {
+fn left_by(state: &State, spec: &ServiceSpec) -> Vec<LeftData> {
     let left_at = |path: &str, text: String| {
         let is_database = spec.has_database_in(&Mount { target: path.to_owned(), ..Mount::default() });
         LeftData { path: path.to_owned(), text: format!("service {}: {text}", spec.name_in_files()), is_database }
@@ -35,7 +33,6 @@ fn left_by(state: &State, spec: &ServiceSpec, has_records: bool) -> Vec<LeftData
     for Replacement { old, new } in state.replacements(spec) {
         let (path, place) = (&old.mount.target, state.describe(&spec.name, old));
         let change = match new.map(Mount::data_name).filter(|name| !name.is_empty()) {
-            _ if old.kind == DataKind::Unnamed && !has_records => continue,
             _ if old.kind == DataKind::Temporary => {
                 all.extend(ending_volumes(state, spec).contains(path).then(|| left_at(path, ends(path))));
                 continue;

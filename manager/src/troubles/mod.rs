@@ -246,7 +246,7 @@ pub(crate) fn finding(code: Code, is_fault: bool, service: &Service, problem: &s
 
 fn update(state: &State, service: &Service, now: TimestampMs) -> Option<Finding> {
     let (name, status) = (&service.spec.name, service.update.as_ref()?);
-    // Below feature level 5, a plain rollback may undo only a scaling, or return to another broken version.
+    // A previous version that was stored below feature level 5 may differ only in its scale, or be broken too.
     let good =
         service.revisions.iter().rfind(|revision| revision.was_up && !makes_same_tasks(&revision.spec, &service.spec));
     let good = good.filter(|revision| service.previous.as_ref() != Some(&revision.spec));

@@ -65,8 +65,6 @@ pub enum Applicant<'a> {
         token: &'a str,
         /// Source address of the call.
         address: Option<IpAddr>,
-        /// Address that the node will use for VXLAN traffic.
-        data_path: Option<IpAddr>,
         availability: Availability,
         /// Highest feature level that the node supports.
         level: u32,
@@ -91,13 +89,9 @@ pub async fn issue(consensus: &Consensus, csr: &str, applicant: Applicant<'_>) -
     }
     let request = ca::check_request(csr)?;
     match applicant {
-        Applicant::Joiner { token, address, data_path, availability, level, network } => {
+        Applicant::Joiner { token, address, availability, level, network } => {
             let role = role_of(consensus, token).await?;
             level::admit(level, consensus.local().state.level())?;
-            // With sites, a node with the other IP version forms its own.
-            if let Some(data_path) = data_path.filter(|_| consensus.local().state.level() < level::SITES_LEVEL) {
-                check_data_path(&consensus.local(), data_path)?;
-            }
             let warnings = check_host_network(&consensus.local(), network)?;
             let body = Body::Admit {
                 node: NodeId(consensus.environment().random()),
@@ -186,18 +180,6 @@ async fn role_of(consensus: &Consensus, given: &str) -> Result<Role, AdmissionEr
     }
 }
 
-/// Rejects a node that could not exchange VXLAN packets with the other nodes, because its address belongs to the other
-/// IP version.
-fn check_data_path(snapshot: &Snapshot, own: IpAddr) -> Result<(), Refusal> {
-    let Some((other, theirs)) = snapshot.state.node_with_data_path(!own.is_ipv4()) else { return Ok(()) };
-    let (wanted, given) = if own.is_ipv4() { ("IPv6", "IPv4") } else { ("IPv4", "IPv6") };
-    Err(Refusal::Conflict(format!(
-        "the data path address of this node, {own}, is an {given} address, but the cluster uses {wanted} \
-         ({} has {theirs})\n       specify an {wanted} address: --data-path-addr",
-        other.display_name(),
-    )))
-}
-
 /// Rejects a host that could not reach its DNS server or gateway any more, because the ingress network uses the same
 /// addresses. Returns warnings about other addresses that the host and the cluster both use.
 fn check_host_network(snapshot: &Snapshot, host: &HostNetwork) -> Result<Vec<String>, Refusal> {
@@ -206,7 +188,7 @@ fn check_host_network(snapshot: &Snapshot, host: &HostNetwork) -> Result<Vec<Str
     let (state, used) = (&snapshot.state, host.subnets().collect::<Vec<_>>());
     let text = |clash: &SubnetClash| {
         let free = state.free_subnet(rswarm_types::ipam::Family::of(clash.subnet.addr()), &used).ok();
-        format!("this host's {clash}\n       {}", clash.advice(state.level(), free))
+        format!("this host's {clash}\n       {}", clash.advice(free))
     };
     match clashes.iter().find(|clash| clash.cuts_off()) {
         Some(clash) => Err(Refusal::Conflict(text(clash))),
@@ -242,7 +224,6 @@ fn sign(consensus: &Consensus, node: NodeId, request: &CheckedRequest) -> Result
         life: cluster.spec.cert_expiry,
         serial: consensus.environment().random(),
         as_of: snapshot.log_id(),
-        level: cluster.feature_level,
     };
     let chain = ca::sign_for(cluster, request, grant)?;
     let unlock_key = cluster.unlock_key.filter(|_| role == Role::Manager);

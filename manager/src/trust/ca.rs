@@ -9,7 +9,7 @@ use rcgen::{
     date_time_ymd,
 };
 use ring::digest::{SHA256, digest};
-use rswarm_api::identity::{as_of_oid, as_of_to_der, role_name};
+use rswarm_api::identity::{AS_OF_OID, as_of_to_der, role_name};
 use rswarm_types::assignment::LogId;
 use rswarm_types::cluster::{Cluster, RootCa};
 use rswarm_types::spec::Role;
@@ -221,8 +221,6 @@ pub struct Grant {
     pub serial: u128,
     /// The log position at which the node has this role.
     pub as_of: LogId,
-    /// The cluster's feature level.
-    pub level: u32,
 }
 
 /// Signs a node certificate for this cluster. The returned PEM chain also contains the certificate that lets nodes with
@@ -254,8 +252,7 @@ pub fn sign(root: &RootCa, request: &CheckedRequest, grant: Grant) -> Result<Str
     params.serial_number = Some(SerialNumber::from_slice(&grant.serial.to_be_bytes()));
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    params.custom_extensions =
-        vec![CustomExtension::from_oid_content(as_of_oid(grant.level), as_of_to_der(grant.as_of))];
+    params.custom_extensions = vec![CustomExtension::from_oid_content(AS_OF_OID, as_of_to_der(grant.as_of))];
     params.use_authority_key_identifier_extension = true;
     set_validity(&mut params, grant.now, grant.life);
     Ok(params.signed_by(&request.params.public_key, &issuer).map_err(CaError::Sign)?.pem())
@@ -290,7 +287,7 @@ mod tests {
 
     fn grant(role: Role) -> Grant {
         let life = Duration::from_secs(3_600);
-        Grant { cluster: ClusterId(7), node: NodeId(9), role, now: NOW, life, serial: 1, as_of: AS_OF, level: 4 }
+        Grant { cluster: ClusterId(7), node: NodeId(9), role, now: NOW, life, serial: 1, as_of: AS_OF }
     }
 
     #[test]
@@ -307,17 +304,24 @@ mod tests {
     }
 
     #[test]
-    fn certificates_suit_go_as_soon_as_no_node_needs_the_former_oid() {
+    fn certificates_suit_go_and_those_with_the_former_oid_can_be_read() {
         let (root, asked) = (new_root(NOW).unwrap(), request().unwrap());
-        for level in [3, 4] {
-            let chain = sign(&root, &check_request(&asked.csr).unwrap(), Grant { level, ..grant(Role::Worker) });
-            let (_, pem) = parse_x509_pem(chain.unwrap().as_bytes()).unwrap();
-            assert_eq!(Identity::from_der(&pem.contents).unwrap().as_of, Some(AS_OF));
-            let certificate = pem.parse_x509().unwrap();
-            let numbers = certificate.extensions().iter().flat_map(|extension| extension.oid.iter().unwrap());
-            let too_large: Vec<u64> = numbers.filter(|number| *number >= 1 << 31).collect();
-            assert_eq!(too_large, if level == 3 { vec![4_602_883_147_120_539_871] } else { vec![] });
-        }
+        let chain = sign(&root, &check_request(&asked.csr).unwrap(), grant(Role::Worker)).unwrap();
+        let (_, pem) = parse_x509_pem(chain.as_bytes()).unwrap();
+        let certificate = pem.parse_x509().unwrap();
+        let mut numbers = certificate.extensions().iter().flat_map(|extension| extension.oid.iter().unwrap());
+        assert!(numbers.all(|number| number < 1 << 31));
+
+        let mut former = CertificateParams::default();
+        former.distinguished_name = subject([
+            (DnType::OrganizationName, ClusterId(7).to_string().as_str()),
+            (DnType::OrganizationalUnitName, role_name(Role::Worker)),
+            (DnType::CommonName, NodeId(9).to_string().as_str()),
+        ]);
+        former.custom_extensions =
+            vec![CustomExtension::from_oid_content(&[2, 25, 4_602_883_147_120_539_871], as_of_to_der(AS_OF))];
+        let former = former.self_signed(&KeyPair::from_pem(&asked.key).unwrap()).unwrap();
+        assert_eq!(Identity::from_der(former.der()).unwrap().as_of, Some(AS_OF));
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use rswarm_store::State;
 use rswarm_types::command::Change;
-use rswarm_types::level::ROUND_LEVEL;
 use rswarm_types::limits::{BACKUP_RUN_MS, TRANSFERS_MAX};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
@@ -99,7 +98,7 @@ fn search(state: &State, clock: &Clock) -> Vec<Change> {
             None => search.start(group),
         });
     }
-    let changed = state.stacks().filter(|stack| state.level() >= ROUND_LEVEL && has_other_data(state, stack, clock));
+    let changed = state.stacks().filter(|stack| has_other_data(state, stack, clock));
     changes.extend(changed.map(|stack| VolumeChange::AskRound { stack: stack.name.clone() }));
     changes.into_iter().map(|change| Change::Volume(Box::new(change))).collect()
 }
@@ -152,8 +151,7 @@ impl<'a> Search<'a> {
             return Some(step(group, Step::StartBackup { node, maintains }));
         }
         let maintains = |group: &VolumeGroup| clock.wall.since(group.backup.maintained) >= MAINTAIN_EVERY;
-        let round = (state.level() >= ROUND_LEVEL).then(|| rounds::round_of(state, group, &self.asking)).flatten();
-        let Some(mut round) = round else {
+        let Some(mut round) = rounds::round_of(state, group, &self.asking) else {
             let start = Step::StartBackup { node, maintains: maintains(group) };
             return self.take_turn(&[node], &group.name).then(|| step(group, start));
         };

@@ -9,7 +9,6 @@ use crate::orchestrate::home;
 use rswarm_scheduler::Cluster;
 use rswarm_store::State;
 use rswarm_types::command::Change;
-use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::limits::{DRAIN_RETRY_MS, MARK_WAIT_MS};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::service::Service;
@@ -97,7 +96,6 @@ pub(crate) fn outlook(state: &State, node: NodeId) -> Vec<Outlook> {
 
 fn of_unmanaged(state: &State, cluster: &mut Cluster, volumes: &[String], node: &Node, why: Option<String>) -> What {
     let why = match (why, policy(state, volumes)) {
-        _ if state.level() < VOLUMES_LEVEL => Some("volumes move only when all nodes run version 0.4.0".to_owned()),
         _ if node.is_lost() => Some(format!("node {} is {}", node.display_name(), node.status.state)),
         (Some(why), _) => Some(why),
         (None, DrainPolicy::Leave) => Some(LEAVE.to_owned()),

@@ -106,7 +106,7 @@ pub(crate) async fn tell_overdue(core: Core) {
     loop {
         tokio::time::sleep(in_step(OVERDUE_PERIOD)).await;
         // Without a leader, the state may lack the latest backups.
-        if !core.consensus.hears_leader() {
+        if !core.consensus.is_served() {
             continue;
         }
         let (state, wall) = (core.consensus.local().state, core.consensus.wall());

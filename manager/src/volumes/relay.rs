@@ -41,7 +41,7 @@ pub async fn connect(
     }
     let name = state.node(to).map_or_else(|| to.short(), |node| node.display_name().to_string());
     let own_site = crate::sites::own_node(&core.consensus).map(|own| own.site.clone());
-    let ends = state.node(from).zip(state.node(to)).filter(|_| state.level() >= rswarm_types::level::PROOF_LEVEL);
+    let ends = state.node(from).zip(state.node(to));
     let address = ends
         .filter(|(from, to)| from.site == to.site && own_site.as_ref() != Some(&to.site))
         .and_then(|(from, to)| to.address_for(from, state.encrypts_public()));

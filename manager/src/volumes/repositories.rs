@@ -4,7 +4,6 @@ use ring::hmac;
 use rswarm_api::pb;
 use rswarm_store::State;
 use rswarm_types::id::GroupId;
-use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::volume::{
     BackupSettings, BackupTarget, CHECK_REPOSITORY, Phase, Restore, RestoreSource, SnapshotSource,
@@ -105,7 +104,7 @@ pub fn access_for_node(
             "the backups are on node {holder}; restore with --node {holder}, and then move the volume"
         ));
     }
-    let cluster = state.cluster().filter(|_| state.level() >= DATA_LEVEL).map(|cluster| cluster.id.to_string());
+    let cluster = state.cluster().map(|cluster| cluster.id.to_string());
     Ok(pb::RepositoryAccess {
         cluster: cluster.unwrap_or_default(),
         ..access(state, target, Repository::Volumes(name))?

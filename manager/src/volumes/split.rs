@@ -1,7 +1,6 @@
 //! Finds the volumes that no longer share a task with the rest of their group. Pure.
 
 use rswarm_store::State;
-use rswarm_types::level::DATA_LEVEL;
 use rswarm_types::node::NodeState;
 use rswarm_types::volume::{Phase, VolumeGroup};
 
@@ -14,7 +13,7 @@ pub(super) fn due<'a>(state: &'a State, survey: &Survey<'_>) -> Vec<(&'a VolumeG
         .map(|group| &**group)
         .filter(|group| group.volumes.len() > 1 && is_idle(state, group))
         .collect();
-    if groups.is_empty() || state.level() < DATA_LEVEL {
+    if groups.is_empty() {
         return Vec::new();
     }
     let slots: Vec<Vec<String>> =

@@ -22,7 +22,7 @@ pub(crate) struct Seen {
     pub folders: BTreeMap<String, BTreeMap<NodeId, pb::NodeVolume>>,
     /// Nodes that were asked but have not answered, with the reason.
     pub silent: BTreeMap<NodeId, String>,
-    /// The backup that a restore means. Below level 5, the restoring node chooses it instead.
+    /// The backup that a restore means.
     pub backup: Option<pb::StoredBackup>,
     /// A newer backup than that, which another cluster has made.
     pub newer_backup: Option<pb::StoredBackup>,

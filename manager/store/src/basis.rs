@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rswarm_types::level::BASIS_LEVEL;
+use rswarm_types::level::stored::BASIS_LEVEL;
 use rswarm_types::spec::STACK_LABEL;
 use sha2::{Digest as _, Sha256};
 

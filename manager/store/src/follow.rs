@@ -185,7 +185,7 @@ impl State {
     /// Returns the cluster's login, if the service has another one. Logins for ECR and from CI jobs expire within hours.
     pub fn fallback_login(&self, service: &Service, spec: &ServiceSpec) -> RegistryAuth {
         let own = service.login_for(spec);
-        if own.0.is_empty() || self.level() < rswarm_types::level::FETCH_LEVEL {
+        if own.0.is_empty() || self.level() < rswarm_types::level::stored::FETCH_LEVEL {
             return RegistryAuth::default();
         }
         self.registry_login(rules::stack_of_service(service), spec).filter(|stored| *stored != own).unwrap_or_default()

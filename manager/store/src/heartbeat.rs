@@ -22,6 +22,6 @@ impl State {
 
     /// Returns the factor by which the number of nodes alone lengthens the heartbeat period; see [`size_factor`]. O(1).
     pub fn size_factor(&self) -> u32 {
-        size_factor(self.level(), self.nodes.len())
+        size_factor(self.nodes.len())
     }
 }

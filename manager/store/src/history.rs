@@ -62,7 +62,7 @@ impl State {
     pub fn undone_deploy(&self, stack: &str) -> Option<(&Arc<Deploy>, &Arc<Deploy>)> {
         let mut all = self.deploys_of(stack);
         let is_superseded = all.last()?.is_auto_update;
-        while self.level() >= rswarm_types::level::GENERATED_LEVEL && all.last()?.is_auto_update {
+        while self.level() >= rswarm_types::level::stored::GENERATED_LEVEL && all.last()?.is_auto_update {
             all.pop();
         }
         let (latest, failed) = (all.pop()?, all.pop()?);
@@ -75,7 +75,7 @@ impl State {
     pub(crate) fn keeps_history(&self, stack: &str) -> bool {
         let Some(own) = self.stack(stack) else { return false };
         own.meaning == Meaning::Compose
-            && (self.level() >= rswarm_types::level::HOME_LEVEL || !own.backup.is_empty())
+            && (self.level() >= rswarm_types::level::stored::HOME_LEVEL || !own.backup.is_empty())
             && !(own.last_backups.is_empty() && self.data_of_stack(stack).is_empty())
             && self.deploys_of(stack).iter().all(|deploy| deploy.commit.is_empty())
     }

@@ -79,7 +79,7 @@ impl State {
 
     /// Returns whether the record of volumes covers all data of a slot.
     pub fn locates_all(&self, service: ServiceId, slot: Slot, spec: &ServiceSpec) -> bool {
-        self.level() >= rswarm_types::level::DATA_LEVEL
+        self.level() >= rswarm_types::level::stored::DATA_LEVEL
             && spec.located_volumes(service, slot).len() == spec.data().count()
     }
 

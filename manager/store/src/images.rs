@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rswarm_types::image_fetch::{FetchState, ImageFetch, NextImage};
-use rswarm_types::level::FETCH_LEVEL;
+use rswarm_types::level::stored::FETCH_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::tag::TagRecord;

@@ -172,7 +172,7 @@ impl State {
     /// Returns whether the service's record has had an unnamed volume. Then the spec mounts it by its name, unless the
     /// user has given it up.
     fn is_decided(&self, volume: &str, slot: Slot, spec: &ServiceSpec) -> bool {
-        if self.level() < rswarm_types::level::RECORD_LEVEL {
+        if self.level() < rswarm_types::level::stored::RECORD_LEVEL {
             return false;
         }
         let name_at = |mount: &Mount| spec.unnamed_volume_at(&mount.target).replace(SLOT, &slot.to_string());
@@ -180,7 +180,7 @@ impl State {
         // The upgrade to level 6 records a volume only if its name tells its path.
         let name = volume.strip_prefix(&format!("{}.{slot}.", spec.name));
         let was_recorded = self.location(volume, &spec.name, slot).is_some()
-            && name.and_then(crate::apply::first_records::path_of_name).is_some();
+            && name.and_then(crate::apply::upgrade::first_records::path_of_name).is_some();
         let mut tasks = self.service_named(&spec.name).into_iter().flat_map(|own| self.tasks_of_slot(own.id, slot));
         is_replaced
             || was_recorded && spec.task.container.host.volumes_from.is_empty() && tasks.any(|task| task.has_run())

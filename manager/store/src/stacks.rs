@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rswarm_types::level::{HOME_LEVEL, ROUND_LEVEL};
+use rswarm_types::level::stored::{HOME_LEVEL, ROUND_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{DataKind, DataPath, ServiceData};
 use rswarm_types::sort::CollectExt;

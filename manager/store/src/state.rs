@@ -131,7 +131,7 @@ impl State {
 
     /// Returns the kind of a task's error or reason, if all managers would store it.
     pub fn storable<Kind>(&self, kind: Kind) -> Option<Kind> {
-        (self.level() >= rswarm_types::level::KINDS_LEVEL).then_some(kind)
+        (self.level() >= rswarm_types::level::stored::KINDS_LEVEL).then_some(kind)
     }
 
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {

@@ -1,6 +1,5 @@
 //! Finds nodes and services by a property, without a look at all of them.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::OrdSet;
@@ -19,8 +18,6 @@ use crate::state::State;
 pub(crate) enum Tag {
     /// The node's host was this node before it joined again.
     Former(NodeId),
-    /// The node has an address for VXLAN in this IP version.
-    DataPath { is_ipv4: bool },
     /// The node's address for VXLAN is public.
     Public,
     /// The node's site is in doubt.
@@ -121,12 +118,6 @@ impl State {
         self.nodes_with(Tag::Site(site.to_owned()))
     }
 
-    /// Returns the node with the lowest id whose address for VXLAN has this IP version, and that address.
-    pub fn node_with_data_path(&self, is_ipv4: bool) -> Option<(&Arc<Node>, IpAddr)> {
-        let node = self.nodes_with(Tag::DataPath { is_ipv4 }).next()?;
-        Some((node, node.data_path()?))
-    }
-
     /// Returns the services with a label that the edge reads, including those being removed, ordered by id.
     pub fn edge_services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.services_with(Tag::Edge)
@@ -163,12 +154,10 @@ pub(crate) fn host_subnets(node: &Node) -> impl Iterator<Item = IpNet> {
 }
 
 fn of_node(node: &Node) -> Vec<Tag> {
-    let path = node.data_path().map(|address| Tag::DataPath { is_ipv4: address.to_canonical().is_ipv4() });
     node.description
         .former
         .iter()
         .map(|id| Tag::Former(*id))
-        .chain(path)
         .chain(node.data_path().is_some_and(site::is_public).then_some(Tag::Public))
         .chain(node.doubt.map(|_| Tag::Doubted))
         .chain(node.has_site().then(|| Tag::Site(node.site.clone())))

@@ -5,20 +5,20 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use rswarm_manager::consensus::ProposeError;
 use rswarm_types::command::{Answer, Body};
+use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::spec::{Availability, Role};
 use rswarm_types::{NodeId, Refusal};
 
-use super::{NODE, described, start};
+use super::{described, start};
 
 const NODES: u8 = 40;
 
-/// Opens the sessions of all nodes and of an unknown one, and returns the number of log entries for the known nodes.
-async fn entries_at(level: u32) -> usize {
+// With one thread, most bodies are queued before the first entry is proposed.
+#[tokio::test]
+async fn sessions_share_log_entries() {
     let folder = tempfile::tempdir().unwrap();
     let (manager, _) = start(folder.path()).await;
     let consensus = &manager.core().consensus;
-    consensus.propose_own(Body::DescribeNode { node: NODE, description: Box::new(described(level)) }).await.unwrap();
-    consensus.watch().wait_for(|snapshot| snapshot.state.level() == level).await.unwrap();
     let id = |number: u8| NodeId(number.into());
     for number in 1..=NODES {
         let (node, role, availability) = (id(number), Role::Worker, Availability::Active);
@@ -28,7 +28,7 @@ async fn entries_at(level: u32) -> usize {
     let open = |number: u8| Body::OpenSession {
         node: id(number),
         boot_id: "boot".into(),
-        description: Box::new(described(level)),
+        description: Box::new(described(FEATURE_LEVEL)),
         address: None,
         raft_lost: false,
         sandboxes: Vec::new(),
@@ -41,14 +41,6 @@ async fn entries_at(level: u32) -> usize {
         assert_eq!(outcome, Ok((epoch, Answer::Epoch(epoch))));
         entries.insert(epoch);
     }
+    assert!(entries.len() <= 3, "{entries:?}");
     manager.stop().await;
-    entries.len()
-}
-
-// With one thread, most bodies are queued before the first entry is proposed.
-#[tokio::test]
-async fn sessions_share_log_entries_once_all_managers_can_read_them() {
-    assert_eq!(entries_at(3).await, usize::from(NODES));
-    let entries = entries_at(4).await;
-    assert!(entries <= 3, "{entries}");
 }

@@ -24,6 +24,8 @@ use rswarm_types::assignment::LogId;
 use rswarm_types::cluster::{Cluster, JoinTokens};
 use rswarm_types::command::{Body, StackChange, StackService};
 use rswarm_types::host_network::HostNetwork;
+use rswarm_types::level::{FLOOR, version_of};
+use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::node::{NodeDescription, NodeState};
 use rswarm_types::service::RegistryAuth;
 use rswarm_types::session::{CloseReason, Down, Leaving, Open, Up};
@@ -59,6 +61,10 @@ async fn start(folder: &std::path::Path) -> (Manager, JoinTokens) {
 }
 
 async fn start_with_credentials(folder: &std::path::Path) -> (Manager, JoinTokens, Credentials) {
+    start_at(folder, FEATURE_LEVEL).await
+}
+
+async fn start_at(folder: &std::path::Path, level: u32) -> (Manager, JoinTokens, Credentials) {
     let environment = environment();
     let root = ca::new_root(environment.wall()).unwrap();
     let asked = ca::request().unwrap();
@@ -71,12 +77,12 @@ async fn start_with_credentials(folder: &std::path::Path) -> (Manager, JoinToken
         life: Duration::from_secs(3_600),
         serial: 1,
         as_of: LogId::default(),
-        level: 4,
     };
     let chain = ca::sign(&root, &checked, grant).unwrap();
     let credentials = Credentials::from_pem(&root.certificate, &chain, &asked.key).unwrap();
     let config = ManagerConfig {
         rest: Duration::ZERO,
+        level: rswarm_types::limits::FEATURE_LEVEL,
         cluster: CLUSTER,
         node: NODE,
         member: MemberId(77),
@@ -95,7 +101,7 @@ async fn start_with_credentials(folder: &std::path::Path) -> (Manager, JoinToken
         unlock_key: None,
         address: SocketAddr::from(([127, 0, 0, 1], 2377)),
         availability: Availability::Active,
-        description: described(1),
+        description: described(level),
         key_hash: checked.key_hash,
     };
     let tokens = manager.init(request).await.unwrap();
@@ -106,7 +112,7 @@ async fn start_with_credentials(folder: &std::path::Path) -> (Manager, JoinToken
 fn described(level: u32) -> NodeDescription {
     NodeDescription {
         hostname: "m1".into(),
-        engine_version: "0.1.0".into(),
+        engine_version: version_of(level).into(),
         data_path_address: Some([10, 0, 0, 1].into()),
         feature_range: (1, level),
         ..NodeDescription::default()
@@ -125,7 +131,7 @@ async fn listen(manager: &Manager, credentials: &Credentials, tasks: &TaskTracke
 /// Adds a worker to the cluster, and returns its certificate.
 async fn join(manager: &Manager, tokens: &JoinTokens) -> Credentials {
     let asked = ca::request().unwrap();
-    let joiner = joiner(&tokens.worker, None);
+    let joiner = joiner(&tokens.worker);
     let issued = issue(&manager.core().consensus, &asked.csr, joiner).await.unwrap();
     let snapshot = manager.core().consensus.local();
     Credentials::from_pem(&snapshot.state.cluster().unwrap().root.certificate, &issued.chain, &asked.key).unwrap()
@@ -152,7 +158,7 @@ async fn a_node_that_was_removed_while_it_was_away_is_told_so_when_it_comes_back
     assert!(message.contains("removed from the cluster"), "{message}");
 
     // Other calls are rejected as well.
-    let error = client.stream(tokio_stream::empty()).await.unwrap_err();
+    let error = client.carry(tokio_stream::empty()).await.unwrap_err();
     assert_eq!(error.code(), tonic::Code::PermissionDenied);
     // A certificate from the same root is rejected if it names another cluster.
     let asked = ca::request().unwrap();
@@ -164,7 +170,6 @@ async fn a_node_that_was_removed_while_it_was_away_is_told_so_when_it_comes_back
         life: Duration::from_secs(3_600),
         serial: 2,
         as_of: LogId::default(),
-        level: 4,
     };
     let root = manager.core().consensus.local().state.cluster().unwrap().root.clone();
     let chain = ca::sign(&root, &ca::check_request(&asked.csr).unwrap(), grant).unwrap();
@@ -181,7 +186,7 @@ fn expired(manager: &Manager, node: NodeId, key: &str) -> String {
     let month = Duration::from_secs(30 * 24 * 3_600);
     let now = TimestampMs(environment().wall().0 - u64::try_from(month.as_millis()).unwrap());
     let (life, as_of) = (Duration::from_secs(3_600), LogId::default());
-    let grant = Grant { cluster: CLUSTER, node, role: Role::Worker, now, life, serial: 3, as_of, level: 4 };
+    let grant = Grant { cluster: CLUSTER, node, role: Role::Worker, now, life, serial: 3, as_of };
     ca::sign(&root, &ca::check_request(&ca::request_again(key).unwrap().csr).unwrap(), grant).unwrap()
 }
 
@@ -191,7 +196,7 @@ async fn a_node_that_was_away_for_longer_than_its_certificate_comes_back_with_it
     let (manager, tokens) = start(folder.path()).await;
     let consensus = &manager.core().consensus;
     let asked = ca::request().unwrap();
-    let node = issue(consensus, &asked.csr, joiner(&tokens.worker, None)).await.unwrap().node;
+    let node = issue(consensus, &asked.csr, joiner(&tokens.worker)).await.unwrap().node;
     let old = expired(&manager, node, &asked.key);
     let returning = Applicant::Returning { expired: &old };
     let again = ca::request_again(&asked.key).unwrap();
@@ -210,7 +215,7 @@ async fn a_node_that_was_away_for_longer_than_its_certificate_comes_back_with_it
     let body = Body::OpenSession {
         node,
         boot_id: "boot".into(),
-        description: Box::new(described(1)),
+        description: Box::new(described(FEATURE_LEVEL)),
         address: None,
         raft_lost: false,
         sandboxes: Vec::new(),
@@ -227,16 +232,16 @@ async fn a_node_that_was_away_for_longer_than_its_certificate_comes_back_with_it
     manager.stop().await;
 }
 
-fn joiner(token: &str, data_path: Option<IpAddr>) -> Applicant<'_> {
+fn joiner(token: &str) -> Applicant<'_> {
     static NO_ROUTES: HostNetwork = HostNetwork { routes: Vec::new(), resolvers: Vec::new(), gateways: Vec::new() };
-    let (level, network) = (rswarm_types::limits::FEATURE_LEVEL, &NO_ROUTES);
-    Applicant::Joiner { token, address: None, data_path, availability: Availability::Active, level, network }
+    let (level, network) = (FEATURE_LEVEL, &NO_ROUTES);
+    Applicant::Joiner { token, address: None, availability: Availability::Active, level, network }
 }
 
 fn joiner_in<'a>(token: &'a str, network: &'a HostNetwork) -> Applicant<'a> {
-    match joiner(token, None) {
-        Applicant::Joiner { token, address, data_path, availability, level, .. } => {
-            Applicant::Joiner { token, address, data_path, availability, level, network }
+    match joiner(token) {
+        Applicant::Joiner { token, address, availability, level, .. } => {
+            Applicant::Joiner { token, address, availability, level, network }
         }
         other => other,
     }
@@ -255,22 +260,7 @@ async fn a_subnet_that_hides_the_dns_server_of_a_host_is_refused_and_other_overl
     host.resolvers = vec![[10, 0, 0, 53].into()];
     let refused = issue(consensus, &asked.csr, joiner_in(&tokens.worker, &host)).await.unwrap_err().to_string();
     assert!(refused.starts_with("this host's DNS server 10.0.0.53 is in subnet 10.0.0.0/24"), "{refused}");
-    assert!(refused.contains("rswarm network rm ingress"), "{refused}");
-    manager.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_data_path_uses_another_ip_version_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let (manager, tokens) = start(folder.path()).await;
-    let consensus = &manager.core().consensus;
-    let asked = ca::request().unwrap();
-    let six = IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 5]);
-    let refused = issue(consensus, &asked.csr, joiner(&tokens.worker, Some(six))).await.unwrap_err().to_string();
-    assert!(refused.contains("fd00::5, is an IPv6 address, but the cluster uses IPv4"), "{refused}");
-    assert!(refused.ends_with("specify an IPv4 address: --data-path-addr"), "{refused}");
-    assert_eq!(consensus.local().state.nodes().count(), 1, "nothing was admitted");
-    issue(consensus, &asked.csr, joiner(&tokens.worker, Some([10, 0, 0, 5].into()))).await.unwrap();
+    assert!(refused.contains("rswarm network update --subnet"), "{refused}");
     manager.stop().await;
 }
 
@@ -305,15 +295,15 @@ async fn a_worker_is_admitted_by_its_token_and_gets_its_assignments() {
     let (manager, tokens) = start(folder.path()).await;
     let core = manager.core();
     let asked = ca::request().unwrap();
-    let bad = issue(&core.consensus, &asked.csr, joiner("SWMTKN-1-x-y", None)).await.unwrap_err();
+    let bad = issue(&core.consensus, &asked.csr, joiner("SWMTKN-1-x-y")).await.unwrap_err();
     assert!(bad.to_string().contains("cut off"), "{bad}");
     let mut wrong = tokens.worker.clone();
     wrong.replace_range(wrong.len() - 3.., "aaa");
-    let bad = issue(&core.consensus, &asked.csr, joiner(&wrong, None)).await.unwrap_err();
+    let bad = issue(&core.consensus, &asked.csr, joiner(&wrong)).await.unwrap_err();
     assert!(bad.to_string().contains("secret is wrong"), "{bad}");
-    let issued = issue(&core.consensus, &asked.csr, joiner(&tokens.worker, None)).await.unwrap();
+    let issued = issue(&core.consensus, &asked.csr, joiner(&tokens.worker)).await.unwrap();
     assert_eq!(issued.role, Role::Worker);
-    let again = issue(&core.consensus, &asked.csr, joiner(&tokens.worker, None)).await.unwrap();
+    let again = issue(&core.consensus, &asked.csr, joiner(&tokens.worker)).await.unwrap();
     assert_eq!(again.node, issued.node, "the same key is the same node");
 
     let (up, up_receiver) = mpsc::channel(16);
@@ -321,12 +311,13 @@ async fn a_worker_is_admitted_by_its_token_and_gets_its_assignments() {
     let identity = Identity { cluster: CLUSTER, node: issued.node, role: Role::Worker, as_of: None };
     let address = Some(IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 5]));
     core.serve(Arrival { identity, address, up: up_receiver, down: down_sender });
-    let description = NodeDescription { control_address: Some(([10, 0, 0, 5], 2377).into()), ..described(2) };
+    let description =
+        NodeDescription { control_address: Some(([10, 0, 0, 5], 2377).into()), ..described(FEATURE_LEVEL) };
     let open = Open { node: issued.node, boot_id: "boot".into(), description, ..Open::default() };
     up.send(Up::Open(Box::new(open))).await.unwrap();
     assert!(matches!(next(&mut down).await, Down::Opened { .. }));
-    let assigned = until(&mut down, |d| matches!(d, Down::Assignments(_))).await;
-    let Down::Assignments(assigned) = assigned else { unreachable!() };
+    let orders = until(&mut down, |d| matches!(d, Down::Orders(_))).await;
+    let assigned = rswarm_api::orders::Received::default().follow(orders, true).unwrap();
     assert_eq!(assigned.node.id, issued.node);
     assert!(assigned.networks.iter().any(|n| n.ingress), "every node has the ingress network");
     let state = |id| core.consensus.local().state.node(id).map(|n| n.status.state);
@@ -354,7 +345,7 @@ async fn a_lease_does_not_wait_for_the_log_entries_of_its_session() {
     let (down_sender, mut down) = mpsc::channel(16);
     let identity = Identity { cluster: CLUSTER, node, role: Role::Worker, as_of: None };
     core.serve(Arrival { identity, address: None, up: up_receiver, down: down_sender });
-    let called = |number: usize| NodeDescription { hostname: format!("n{number}"), ..described(2) };
+    let called = |number: usize| NodeDescription { hostname: format!("n{number}"), ..described(FEATURE_LEVEL) };
     let open = Open { node, boot_id: "boot".into(), description: called(0), ..Open::default() };
     up.send(Up::Open(Box::new(open))).await.unwrap();
     until(&mut down, |message| matches!(message, Down::Opened { .. })).await;
@@ -398,9 +389,6 @@ async fn a_repeated_call_gets_the_first_answer_through_any_manager() {
     let (manager, tokens, credentials) = start_with_credentials(folder.path()).await;
     let tasks = TaskTracker::new();
     let address = listen(&manager, &credentials, &tasks).await;
-    let consensus = &manager.core().consensus;
-    consensus.propose_own(Body::DescribeNode { node: NODE, description: Box::new(described(2)) }).await.unwrap();
-    consensus.watch().wait_for(|snapshot| snapshot.state.level() == 2).await.unwrap();
     // The request is repeated through a worker with full control of the cluster.
     let worker = join(&manager, &tokens).await;
     let node = worker.identity().node;
@@ -481,8 +469,6 @@ async fn a_plan_changes_nothing_and_its_basis_expires_with_the_next_change() {
     let tasks = TaskTracker::new();
     let address = listen(&manager, &credentials, &tasks).await;
     let consensus = &manager.core().consensus;
-    consensus.propose_own(Body::DescribeNode { node: NODE, description: Box::new(described(4)) }).await.unwrap();
-    consensus.watch().wait_for(|snapshot| snapshot.state.level() == 4).await.unwrap();
     let mut control = pb::control_api_client::ControlApiClient::new(credentials.channel(address));
     let web = |replicas| {
         let mode = rswarm_types::spec::ServiceMode::Replicated { replicas };
@@ -518,62 +504,62 @@ async fn a_plan_changes_nothing_and_its_basis_expires_with_the_next_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_node_holds_back_the_feature_level_and_is_refused_after_it_rises() {
     let folder = tempfile::tempdir().unwrap();
-    let (manager, tokens) = start(folder.path()).await;
+    let (manager, tokens, _) = start_at(folder.path(), FLOOR).await;
     let core = manager.core();
     let consensus = &core.consensus;
     let cluster = || consensus.local().state.cluster().unwrap().as_ref().clone();
-    assert_eq!(cluster().feature_level, 1, "what its first node knows");
+    assert_eq!(cluster().feature_level, FLOOR, "what its first node knows");
     let newer = || Body::Init {
-        cluster: Box::new(Cluster { feature_level: 2, ..cluster() }),
+        cluster: Box::new(Cluster { feature_level: FEATURE_LEVEL, ..cluster() }),
         node: Box::default(),
         networks: Vec::new(),
     };
     let refused = consensus.propose_own(newer()).await.unwrap_err().to_string();
     assert!(
         refused
-            .contains("this needs version 0.2.0 on every node (feature level 2), but m1 runs 0.1.0 (feature level 1)"),
+            .contains("this needs version 0.8.0 on every node (feature level 8), but m1 runs 0.7.0 (feature level 7)"),
         "{refused}"
     );
-    let old = |token| match joiner(token, None) {
-        Applicant::Joiner { token, address, data_path, availability, network, .. } => {
-            Applicant::Joiner { token, address, data_path, availability, level: 1, network }
+    let old = |token| match joiner(token) {
+        Applicant::Joiner { token, address, availability, network, .. } => {
+            Applicant::Joiner { token, address, availability, level: FLOOR, network }
         }
         other => other,
     };
     let node = issue(consensus, &ca::request().unwrap().csr, old(&tokens.worker)).await.unwrap().node;
 
-    consensus.propose_own(Body::DescribeNode { node: NODE, description: Box::new(described(2)) }).await.unwrap();
+    consensus
+        .propose_own(Body::DescribeNode { node: NODE, description: Box::new(described(FEATURE_LEVEL)) })
+        .await
+        .unwrap();
     // All nodes support the level now. The proposal waits until the leader has raised it, and is then rejected for
     // another reason.
     let refused = consensus.propose_own(newer()).await.unwrap_err().to_string();
     assert!(refused.contains("this manager already belongs to cluster"), "{refused}");
-    assert_eq!(cluster().feature_level, 2);
+    assert_eq!(cluster().feature_level, FEATURE_LEVEL);
 
     let refused = issue(consensus, &ca::request().unwrap().csr, old(&tokens.worker)).await.unwrap_err().to_string();
-    assert!(refused.contains("install rswarm 0.2.0 or newer"), "{refused}");
+    assert!(refused.contains("install rswarm 0.8.0 or newer"), "{refused}");
     let (up, up_receiver) = mpsc::channel(16);
     let (down_sender, mut down) = mpsc::channel(16);
     let identity = Identity { cluster: CLUSTER, node, role: Role::Worker, as_of: None };
     core.serve(Arrival { identity, address: None, up: up_receiver, down: down_sender });
-    let description = NodeDescription { feature_range: (1, 1), ..NodeDescription::default() };
+    let description = NodeDescription { feature_range: (1, FLOOR), ..NodeDescription::default() };
     let open = Open { node, boot_id: "boot".into(), description, ..Open::default() };
     up.send(Up::Open(Box::new(open))).await.unwrap();
     let Down::Closed { reason, message, .. } = next(&mut down).await else { panic!("too old") };
     assert_eq!(reason, CloseReason::Stale, "it tries again, and is welcome once it is upgraded");
-    assert!(message.contains("install rswarm 0.2.0 or newer"), "{message}");
+    assert!(message.contains("install rswarm 0.8.0 or newer"), "{message}");
     manager.stop().await;
 }
 
-/// Returns a client with this node's certificate. The cluster uses the highest feature level.
+/// Returns a client with this node's certificate.
 async fn client_of(
     manager: &Manager,
     credentials: &Credentials,
     tasks: &TaskTracker,
 ) -> (pb::control_api_client::ControlApiClient<tonic::transport::Channel>, SocketAddr) {
     let address = listen(manager, credentials, tasks).await;
-    let consensus = &manager.core().consensus;
-    consensus.propose_own(Body::DescribeNode { node: NODE, description: Box::new(described(2)) }).await.unwrap();
-    consensus.watch().wait_for(|snapshot| snapshot.state.level() == 2).await.unwrap();
     (pb::control_api_client::ControlApiClient::new(credentials.channel(address)), address)
 }
 
@@ -605,7 +591,7 @@ async fn only_managers_and_administrators_get_the_unlock_key() {
     assert!(told.spec.unwrap().autolock && told.unlock_key.is_none());
 
     for (token, key) in [(&tokens.worker, None), (&tokens.manager, Some(keys[2].clone()))] {
-        let issued = issue(&manager.core().consensus, &ca::request().unwrap().csr, joiner(token, None)).await.unwrap();
+        let issued = issue(&manager.core().consensus, &ca::request().unwrap().csr, joiner(token)).await.unwrap();
         assert_eq!(issued.unlock_key.map(|key| key.text()), key);
     }
     let worker = join(&manager, &tokens).await;
@@ -640,13 +626,13 @@ async fn another_root_takes_over_once_the_last_node_has_its_certificate() {
     assert_eq!(told.root_change.unwrap().next.unwrap().key, "", "nobody is told the key");
 
     // Nodes that join during the change are accepted by nodes that only trust the old root.
-    let issued = issue(consensus, &ca::request().unwrap().csr, joiner(&tokens.worker, None)).await.unwrap();
+    let issued = issue(consensus, &ca::request().unwrap().csr, joiner(&tokens.worker)).await.unwrap();
     assert_eq!((issued.root, issued.chain.matches("BEGIN CERTIFICATE").count()), (old.clone(), 2));
     assert!(rswarm_api::expired::former_holder(&old, &issued.chain).is_ok());
     let roots = rswarm_api::roots::wanted(consensus.local().state.cluster().unwrap());
     for node in [NODE, issued.node] {
         assert_eq!(root(), old);
-        let description = Box::new(NodeDescription { roots: roots.clone(), ..described(2) });
+        let description = Box::new(NodeDescription { roots: roots.clone(), ..described(FEATURE_LEVEL) });
         consensus.propose_own(Body::DescribeNode { node, description }).await.unwrap();
     }
     consensus.watch().wait_for(|snapshot| snapshot.state.cluster().unwrap().root.certificate != old).await.unwrap();

@@ -1,4 +1,4 @@
-//! Opens many sessions at once over TLS, as workers of this and of the previous version.
+//! Opens many sessions at once over TLS.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
+use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::session::{CloseReason, Down, Open, Up};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,11 +17,11 @@ use tokio_util::task::TaskTracker;
 use super::{described, join, listen, start_with_credentials};
 
 /// Opens a session, sends three heartbeats and closes it. Returns the manager's messages, or `None` if it was busy.
-async fn visit(worker: &Credentials, manager: SocketAddr, level: u32) -> Option<Vec<Down>> {
+async fn visit(worker: &Credentials, manager: SocketAddr) -> Option<Vec<Down>> {
     let received = Arc::new(AtomicU64::new(0));
     let channel = worker.session_channel(manager, Arc::clone(&received));
     let mut client = pb::dispatcher_client::DispatcherClient::new(channel);
-    let (node, description) = (worker.identity().node, described(level));
+    let (node, description) = (worker.identity().node, described(FEATURE_LEVEL));
     let open = Open { node, boot_id: "boot".into(), description, ..Open::default() };
     let (up, receiver) = mpsc::channel(4);
     for message in [Up::Open(Box::new(open)), Up::Heartbeat, Up::Heartbeat, Up::Heartbeat] {
@@ -38,15 +39,15 @@ async fn visit(worker: &Credentials, manager: SocketAddr, level: u32) -> Option<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crowd_gets_in_and_only_new_workers_get_answers_to_heartbeats() {
+async fn a_crowd_gets_in_and_gets_answers_to_heartbeats() {
     let folder = tempfile::tempdir().unwrap();
     let (manager, tokens, credentials) = start_with_credentials(folder.path()).await;
     let tasks = TaskTracker::new();
     let address = listen(&manager, &credentials, &tasks).await;
     let workers = join_all((0..40).map(|_| join(&manager, &tokens))).await;
-    let visits = workers.iter().zip([3, 4].into_iter().cycle()).map(|(worker, level)| async move {
+    let visits = workers.iter().map(|worker| async move {
         let messages = loop {
-            if let Some(messages) = visit(worker, address, level).await {
+            if let Some(messages) = visit(worker, address).await {
                 break messages;
             }
         };
@@ -55,7 +56,7 @@ async fn a_crowd_gets_in_and_only_new_workers_get_answers_to_heartbeats() {
             Down::Opened { size_factor, .. } => Some(*size_factor),
             _ => None,
         });
-        assert_eq!((opened, answers), if level == 4 { (Some(1), 3) } else { (Some(0), 0) }, "{messages:?}");
+        assert_eq!((opened, answers), (Some(1), 3), "{messages:?}");
     });
     tokio::time::timeout(Duration::from_secs(60), join_all(visits)).await.unwrap();
     manager.stop().await;

@@ -3,7 +3,6 @@
 use pb::change_access_request::{Change, CreateToken};
 use pb::control_api_client::ControlApiClient;
 use rswarm_api::caller::{LIMIT_KEY, READ_ONLY, TOKEN_KEY};
-use rswarm_types::level::ACCESS_LEVEL;
 use rswarm_types::parse::parse_mount;
 use rswarm_types::spec::STACK_LABEL;
 use tonic::transport::Channel;
@@ -26,9 +25,6 @@ async fn team() -> Team {
     let folder = tempfile::tempdir().unwrap();
     let (manager, join_tokens, credentials) = start_with_credentials(folder.path()).await;
     let address = listen(&manager, &credentials, &TaskTracker::new()).await;
-    let (consensus, description) = (&manager.core().consensus, Box::new(described(ACCESS_LEVEL)));
-    consensus.propose_own(Body::DescribeNode { node: NODE, description }).await.unwrap();
-    consensus.watch().wait_for(|snapshot| snapshot.state.level() == ACCESS_LEVEL).await.unwrap();
     let mut client = ControlApiClient::new(credentials.channel(address));
     for (name, grant) in [("admin", "admin"), ("viewer", "viewer:shop"), ("deployer", "deployer:shop")] {
         let hash = ring::digest::digest(&ring::digest::SHA256, name.as_bytes()).as_ref().to_vec().into();

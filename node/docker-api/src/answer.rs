@@ -244,7 +244,6 @@ mod tests {
                 400,
                 "port 80/tcp is already published",
             ),
-            (Refusal::Denied("node \"w1\" is a worker and may not".into()), 503, "Worker nodes can't be used"),
             (Refusal::invalid("name", "it is empty"), 400, "desc = invalid name: it is empty"),
         ] {
             let refused = ApiError::from(status::from_refusal(&refusal));
@@ -256,10 +255,12 @@ mod tests {
     #[test]
     fn outside_a_swarm_clients_are_told_how_to_make_one() {
         let status = Status::failed_precondition("this node is not part of a swarm; make one with: rswarm init");
-        let refused = ApiError::from(status);
+        let refused = ApiError::from(Reason::NotInSwarm.on(status));
         assert!(refused.code == StatusCode::SERVICE_UNAVAILABLE && refused.text.contains("docker swarm init"));
+        let refused = ApiError::from(Reason::WorkerDenied.on(Status::permission_denied("w1 is a worker")));
+        assert!(refused.code == StatusCode::SERVICE_UNAVAILABLE && refused.text.contains("Worker nodes can't be used"));
         let locked = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"rswarm unlock\" to unlock it.";
-        let refused = ApiError::from(Status::failed_precondition(locked));
+        let refused = ApiError::from(Reason::Locked.on(Status::failed_precondition(locked)));
         assert!(refused.code == StatusCode::SERVICE_UNAVAILABLE && refused.text.contains("\"docker swarm unlock\""));
     }
 }

@@ -69,7 +69,7 @@ pub struct DaemonOptions {
     /// Use only bridges and nftables for container networks, without eBPF programs
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub no_fast_path: Option<bool>,
-    /// Keep the cluster at an older feature level, so that this node can return to an older version
+    /// Keep the cluster at the previous release's feature level, so that this node can return to that release
     #[arg(long, value_name = "LEVEL")]
     pub feature_level: Option<u32>,
     /// Advertised address, if "init" or "join" did not set one, or if that address no longer exists

@@ -10,7 +10,6 @@ use rswarm_netd::PublishedPort;
 use rswarm_netd::boot_hold::BootHold;
 use rswarm_netd::owners::{PortOwners, PortRecord};
 use rswarm_runtime::{blocking, uptime};
-use rswarm_types::level::BOOT_LEVEL;
 use rswarm_types::limits::BOOT_WAIT_MS;
 use tokio::time::{sleep, timeout};
 
@@ -120,9 +119,6 @@ impl Keeper {
             }
             record.others.extend(&self.saved.others);
             record.own.retain(|port| !record.others.iter().any(|other| other.meets(*port)));
-        }
-        if settings.feature_level < BOOT_LEVEL {
-            record = PortRecord::default();
         }
         if record == self.saved {
             return;

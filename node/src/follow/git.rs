@@ -10,7 +10,6 @@ use rswarm_stack::source::FOLDER;
 use rswarm_types::access::audit::printable;
 use rswarm_types::command::Body;
 use rswarm_types::follow::{Attempt, Follow, FollowReport, short_commit};
-use rswarm_types::level::COMMITS_LEVEL;
 use rswarm_types::{TokenId, backoff};
 use tokio::time::{Instant, timeout};
 
@@ -92,7 +91,7 @@ async fn deploy(
         .map_err(text)?;
     let head =
         timeout(POLL_TIMEOUT, repository.head(&follow.reference)).await.map_err(|_| "the server does not answer")??;
-    if head.reference != follow.reference && consensus.peek(|now| now.state.level()) >= COMMITS_LEVEL {
+    if head.reference != follow.reference {
         report.reference.clone_from(&head.reference);
     }
     if !follow.wants(&head.commit) {

@@ -11,7 +11,6 @@ use rswarm_manager::follow::{backed_up_volumes, changed_with, is_busy, next, unf
 use rswarm_types::access::audit::{Author, AuthorKind, printable};
 use rswarm_types::command::Body;
 use rswarm_types::follow::ImageReport;
-use rswarm_types::level::SOURCES_LEVEL;
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{Platform, Schedule, ServiceSpec};
@@ -83,9 +82,7 @@ impl Checker<'_> {
     /// Returns whether the check is done, or must be repeated soon. A late check of a busy service only notifies.
     async fn check(&mut self, id: ServiceId, is_late: bool) -> bool {
         let found = self.consensus.peek(|now| {
-            let own = now.state.service(id).filter(|own| {
-                !own.removing && own.spec.auto_update().is_some() && now.state.level() >= SOURCES_LEVEL
-            })?;
+            let own = now.state.service(id).filter(|own| !own.removing && own.spec.auto_update().is_some())?;
             Some((Arc::clone(own), is_busy(&now.state, own)))
         });
         self.has_passing_error = false;

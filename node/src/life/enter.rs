@@ -244,7 +244,8 @@ impl Life {
         }
         let (role, missing) = (settling.role, &settling.missing);
         let why = worker.removed.or(role_trouble);
-        let why = why.unwrap_or_else(|| format!("it waited {} s for {missing}", PROGRESS_TIMEOUT_MS / 1_000));
+        let trouble = worker.trouble.map(|trouble| format!("\n       {trouble}")).unwrap_or_default();
+        let why = why.unwrap_or_else(|| format!("it waited {} s for {missing}{trouble}", PROGRESS_TIMEOUT_MS / 1_000));
         let why = MembershipError::Refused(format!("this node did not become a {role}, and left again: {why}"));
         self.undo(Arc::new(why))
     }

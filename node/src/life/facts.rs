@@ -83,6 +83,8 @@ pub struct WorkerFacts {
     pub is_contested: bool,
     /// Why the cluster has removed this node, if it has.
     pub removed: Option<String>,
+    /// Why there is no session.
+    pub trouble: Option<String>,
     /// The known managers on other nodes.
     pub others: Vec<SocketAddr>,
     /// Whether networks and published ports were set up once.

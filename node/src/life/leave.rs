@@ -19,8 +19,6 @@ const GOODBYE_TIMEOUT_MS: u64 = 3_000;
 /// Interval of checks while the node waits, in milliseconds.
 const LOOK_MS: u64 = 20;
 
-/// This is Docker's message.
-const LOCKED: &str = "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.";
 const NO_MAJORITY: &str = "the others would be no majority of the managers, or do not answer";
 
 /// A node that is leaving its cluster.
@@ -94,7 +92,7 @@ impl Life {
             State::NoCluster if self.left_ms.is_some_and(|left| left >= asked_ms) => Some(Ok(())),
             State::NoCluster => Some(Err(MembershipError::NotIn)),
             _ if force => None,
-            State::Locked => refused(LOCKED.into()),
+            State::Locked => Some(Err(MembershipError::Locked)),
             State::Unusable => Some(Err(MembershipError::NotIn)),
             // Only a manager with a vote has the cluster's state. If this is the last one, the state would be lost.
             _ if facts.manager.as_ref().is_some_and(|manager| manager.voters == 1 && manager.lacks.is_none()) => {

@@ -9,7 +9,6 @@ use rswarm_api::{Wire, pb, status};
 use rswarm_types::RequestId;
 use rswarm_types::access::audit::Note;
 use rswarm_types::command::{Body, Caller};
-use rswarm_types::level::ACCESS_LEVEL;
 use rswarm_types::spec::{ClusterSpec, Role};
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
@@ -55,9 +54,6 @@ impl LocalApi {
         let view = self.daemon.membership.view();
         let (Some(member), Some(manager)) = (&view.member, view.manager()) else { return Ok(()) };
         let consensus = &manager.core().consensus;
-        if visitor.team.is_none() && consensus.local().state.level() < ACCESS_LEVEL {
-            return Ok(());
-        }
         if !consensus.hears_leader() {
             return Err("the cluster has no leader".to_owned());
         }

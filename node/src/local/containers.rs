@@ -8,7 +8,6 @@ use rswarm_api::{Reason, Wire, pb, status};
 use rswarm_runtime::all_mounts;
 use rswarm_types::assignment::AssignedNetwork;
 use rswarm_types::host_access::{HostAccess, joined_container};
-use rswarm_types::level::COMMANDS_LEVEL;
 use rswarm_types::limits::CONTAINER_NAME_LENGTH_MAX;
 use rswarm_types::network::{Addresses, SubnetBlock, bridge_name};
 use rswarm_types::parse::mount::driver_name;
@@ -246,7 +245,7 @@ impl LocalApi {
             image: reference,
             restart: restart.unwrap_or_default(),
             auto_remove: request.auto_remove,
-            closes_input: request.closes_input && self.daemon.settings.feature_level >= COMMANDS_LEVEL,
+            closes_input: request.closes_input,
             created: self.daemon.environment.wall(),
             ..Standalone::default()
         };

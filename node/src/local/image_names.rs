@@ -17,7 +17,7 @@ impl LocalApi {
     pub(super) async fn follow_name(&self, reference: &str) -> Result<(), Status> {
         let Some(images) = self.cluster_images() else { return Ok(()) };
         match Box::pin(images.fetch(reference, ImageUse::Command, |_| {})).await {
-            Ok(None) | Err(NewestError::Unsupported) => {}
+            Ok(None) => {}
             Ok(Some(_)) => self.tell("image", "pull", reference, &[("name", reference)]),
             Err(error @ NewestError::NoManager { .. }) => tracing::warn!(%error, "using this node's image"),
             // A registry may have the image with this digest, and the caller asks it next.
@@ -37,9 +37,8 @@ impl LocalApi {
     /// Waits until the cluster knows that these names were given or removed on this node.
     pub(super) async fn publish_names(&self, names: &[String]) {
         let Some(images) = self.cluster_images() else { return };
-        match Box::pin(images.publish(names)).await {
-            Ok(()) | Err(NewestError::Unsupported) => {}
-            Err(error) => tracing::warn!(%error, "other nodes learn the new image name later"),
+        if let Err(error) = Box::pin(images.publish(names)).await {
+            tracing::warn!(%error, "other nodes learn the new image name later");
         }
     }
 }

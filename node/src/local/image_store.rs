@@ -146,7 +146,9 @@ impl LocalApi {
         })
         .await?;
         let needed = self.needed_by_services(meant.iter().map(own_image).collect()).await.map_err(|why| {
-            Status::unavailable(format!("nothing was removed: services may need these images, and {why}"))
+            self.note_lock(Status::unavailable(format!(
+                "nothing was removed: services may need these images, and {why}"
+            )))
         })?;
         let (store, mut reply) = (self.daemon.images.clone(), pb::PruneImagesReply::default());
         let mut gone = Vec::new();

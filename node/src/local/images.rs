@@ -11,7 +11,6 @@ use rswarm_image::{
     Digest, ImageError, ImageId, ImageStore, ImageSummary, PullProgress, PullStep, Reference, RegistryAuth,
     RegistryError, Removed,
 };
-use rswarm_types::level::{HOME_LEVEL, TAGS_LEVEL};
 use rswarm_types::spec::Platform;
 use rswarm_types::tag::TagRecord;
 use tokio::io::AsyncWriteExt;
@@ -226,7 +225,7 @@ impl LocalApi {
     /// Tells the managers that a user has removed images, so that the next `up` asks the registry.
     async fn forget_images(&self, digests: Vec<String>) {
         let worker = self.daemon.running_worker().filter(|worker| worker.connected().is_some());
-        if digests.is_empty() || worker.is_none_or(|worker| worker.level() < HOME_LEVEL) {
+        if digests.is_empty() || worker.is_none() {
             return;
         }
         let daemon = rswarm_client::Daemon::new(socket_channel(&self.daemon.settings.run_dir.join("rswarm.sock")));
@@ -301,9 +300,7 @@ impl LocalApi {
         digest: Digest,
         mut platforms: Vec<(String, String)>,
     ) -> Option<String> {
-        let level = self.daemon.membership.view().worker().map(|worker| worker.level());
-        // The level is 0 until the first orders arrive.
-        if reference.digest().is_some() || level.is_none_or(|level| (1..TAGS_LEVEL).contains(&level)) {
+        if reference.digest().is_some() || self.daemon.running_worker().is_none() {
             return None;
         }
         let (images, name) = (self.daemon.images.clone(), reference.familiar());

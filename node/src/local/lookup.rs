@@ -29,6 +29,15 @@ impl LocalApi {
         }
     }
 
+    /// Adds the reason to the refusal of a call that needs managers, if this node is locked.
+    pub(super) fn note_lock(&self, refusal: Status) -> Status {
+        if self.daemon.membership.view().state == State::Locked {
+            rswarm_api::Reason::Locked.on(refusal)
+        } else {
+            refusal
+        }
+    }
+
     /// Asks the managers. Standalone containers do not need them, so without an answer, the node's own tasks decide.
     async fn ask_cluster(&self, request: pb::LookupRequest) -> pb::LookupReply {
         let Ok(Some(worker)) = self.cluster_worker() else { return pb::LookupReply::default() };

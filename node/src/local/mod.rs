@@ -60,7 +60,10 @@ fn refused(error: &MembershipError) -> Status {
         MembershipError::AlreadyIn => Code::AlreadyExists,
         MembershipError::NotIn | MembershipError::Files(FilesError::Sealed) => Code::FailedPrecondition,
         // The node is in a state that does not allow the command.
-        MembershipError::Refused(_) | MembershipError::LastManager | MembershipError::NotLocked => Code::Aborted,
+        MembershipError::Refused(_)
+        | MembershipError::LastManager
+        | MembershipError::Locked
+        | MembershipError::NotLocked => Code::Aborted,
         MembershipError::Address(_) | MembershipError::Invalid(_) | MembershipError::NoUnlockKey => {
             Code::InvalidArgument
         }
@@ -75,6 +78,8 @@ fn refused(error: &MembershipError) -> Status {
     };
     let status = Status::new(code, chain(error));
     match error {
+        MembershipError::NotIn => Reason::NotInSwarm.on(status),
+        MembershipError::Locked | MembershipError::Files(FilesError::Sealed) => Reason::Locked.on(status),
         MembershipError::LastManager => Reason::LastManager.on(status),
         MembershipError::Admission(AdmissionError::Token(_) | AdmissionError::Refused { is_about_token: true, .. }) => {
             Reason::WrongToken.on(status)
@@ -118,7 +123,7 @@ impl LocalApi {
             }
             return self.enter(Order::Force(init)).await;
         }
-        init.spec.traffic.encrypts_public = self.daemon.settings.feature_level >= rswarm_types::level::PROOF_LEVEL;
+        init.spec.traffic.encrypts_public = true;
         let mut warnings = port_warnings(Some(init.spec.data_path_port)).await;
         warnings.extend(rswarm_runtime::apparmor_warning());
         warnings.extend(crate::membership::choose_encrypted_port(&mut init));

@@ -9,7 +9,7 @@ use rswarm_client::Daemon;
 use rswarm_client::run_state::{has_stopped, start_result};
 use rswarm_types::TaskId;
 use rswarm_types::id::SHORT_ID_LENGTH;
-use rswarm_types::level::HOME_LEVEL;
+use rswarm_types::message::Cause;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::stack::StackVerb;
@@ -20,6 +20,7 @@ use tonic::{Code, Response, Status};
 
 use super::LocalApi;
 use super::containers::refused;
+use crate::errors::with_reason;
 
 /// Maximum time until the next task of a started service runs. It may wait for its dependencies.
 const STARTED_WITHIN: Duration = Duration::from_secs(300);
@@ -61,8 +62,7 @@ impl LocalApi {
 
     /// Returns whether the managers know a standalone container with this name.
     async fn is_standalone_name(&self, name: &str) -> bool {
-        // Managers of 0.6.0 take the name for a service, and so do not send all tasks.
-        let request = pb::ListTasksRequest { container: name.into(), service: name.into(), ..Default::default() };
+        let request = pb::ListTasksRequest { container: name.into(), ..Default::default() };
         let Ok(Some(list)) = look_up(name, self.managers().control().list_tasks(request)).await else { return false };
         list.tasks.into_iter().any(|task| Task::from_pb(task).is_ok_and(|task| task.spec.name == name))
     }
@@ -162,7 +162,7 @@ impl ProjectService {
     /// Returns the service's only container, if it is on this node and no manager answers.
     async fn alone(&self) -> Option<(&Worker, TaskId)> {
         let is_single = self.spec.mode != ServiceMode::Global && self.spec.tasks_at_most() <= 1;
-        let (worker, id) = self.here.as_ref().filter(|(worker, _)| is_single && worker.level() >= HOME_LEVEL)?;
+        let (worker, id) = self.here.as_ref().filter(|_| is_single)?;
         let (mut control, name) = (self.managers.control(), &self.spec.name);
         let is_alone = worker.connected().is_none()
             || look_up(name, control.get_service(pb::Ref { name: name.clone() })).await.is_err();
@@ -182,7 +182,7 @@ impl ProjectService {
                 let service = self.managers.service(name).await?.service;
                 let tasks = self.managers.tasks(pb::ListTasksRequest { service: name.clone(), ..Default::default() });
                 match result(&service, &tasks.await?) {
-                    Some(result) => return result.map_err(Status::aborted),
+                    Some(result) => return result.map_err(not_reached),
                     None => tokio::time::sleep(LOOK_PERIOD).await,
                 }
             }
@@ -210,6 +210,12 @@ impl ProjectService {
             done => done,
         }
     }
+}
+
+/// Converts a verdict's error.
+fn not_reached(why: String) -> Status {
+    let reason = Cause::NoProgram.is_in(&why).then_some(Reason::NotExecutable);
+    with_reason(Status::aborted(why), reason)
 }
 
 /// Docker's answer to a start has no place for warnings.

@@ -106,14 +106,8 @@ impl Visitor {
     async fn write_to_audit_log(&self, call: &str, objects: &[&str]) -> Result<(), Status> {
         let Some(team) = &self.team else { return Ok(()) };
         let object = format!("{} on {}", printable(objects.join(" ").trim()), describe::hostname()).trim().to_owned();
-        match team
-            .read(pb::NodeCall { call: call.into(), object }, |mut c, r| async move { c.note_node_call(r).await })
-            .await
-        {
-            // Managers before 0.5.0 do not know this call.
-            Err(status) if status.code() != Code::Unimplemented => Err(status),
-            _ => Ok(()),
-        }
+        let call = pb::NodeCall { call: call.into(), object };
+        team.read(call, |mut c, r| async move { c.note_node_call(r).await }).await.map(drop)
     }
 
     pub fn denial(&self, call: &str, role: &str) -> Status {

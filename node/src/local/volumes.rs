@@ -117,10 +117,10 @@ impl LocalApi {
             pb::VolumeNames { names: managed }
         });
         names.map_err(|why| {
-            Status::failed_precondition(format!(
+            self.note_lock(Status::failed_precondition(format!(
                 "cannot tell which volumes services need: {why}\n       \
                  try again when a manager answers, or remove volumes by name: rswarm volume rm VOLUME"
-            ))
+            )))
         })
     }
 

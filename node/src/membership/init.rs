@@ -48,7 +48,7 @@ pub async fn prepare(daemon: &Daemon, mut init: Init) -> Result<NewCluster, Memb
     if !violations.is_empty() {
         return Err(MembershipError::invalid(violations));
     }
-    init.site = super::site::checked(init.site.as_deref(), daemon.settings.feature_level)?;
+    init.site = super::site::checked(init.site.as_deref())?;
     let there = address::local_addresses();
     let network = rswarm_worker::host_network().unwrap_or_default();
     init.spec.address_pools = address::pools(std::mem::take(&mut init.spec.address_pools), &there, &network);
@@ -73,7 +73,6 @@ pub async fn prepare(daemon: &Daemon, mut init: Init) -> Result<NewCluster, Memb
         life: init.spec.cert_expiry,
         serial: environment.random(),
         as_of: LogId::default(),
-        level: daemon.settings.feature_level,
     };
     let chain = ca::sign(&root, &checked, grant)?;
     let files = CertificateFiles { root: root.certificate.clone(), chain, key: request.key };

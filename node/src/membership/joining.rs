@@ -9,6 +9,7 @@ use rswarm_api::pb;
 use rswarm_api::pb::control_api_client::ControlApiClient;
 use rswarm_api::tls::Credentials;
 use rswarm_runtime::Blocking;
+use rswarm_types::level::{FLOOR, version_of};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::Role;
 use rswarm_worker::Narrow;
@@ -108,7 +109,7 @@ pub struct NewNode {
 pub async fn prepare(daemon: &Daemon, join: Join) -> Result<NewNode, MembershipError> {
     kernel::ensure()?;
     describe::check_hostname()?;
-    site::checked(join.site.as_deref(), daemon.settings.feature_level)?;
+    site::checked(join.site.as_deref())?;
     let there = address::local_addresses();
     let mut given = given(daemon, join.advertise, join.listen, join.data_path);
     let port = address::told_port(&given.listen);
@@ -158,6 +159,15 @@ pub async fn prepare(daemon: &Daemon, join: Join) -> Result<NewNode, MembershipE
         given: Some(given),
     };
     let mut node = NewNode { file, admitted, credentials, findings: Findings::default() };
+    // The answer names no feature level. Only clusters up to 0.3.0 leave out both, and the worker refuses later ones.
+    if node.admitted.snapshot_interval.is_none() && node.admitted.neighbours.is_empty() {
+        node.withdraw().await;
+        return Err(MembershipError::Refused(format!(
+            "the cluster is below feature level {FLOOR}, which this node needs\n       \
+             upgrade the cluster first: all its nodes need rswarm {} or newer",
+            version_of(FLOOR)
+        )));
+    }
     match site::enter(daemon, &mut node.file, (&node.admitted, &node.credentials), join.site.as_deref()).await {
         Ok(findings) => node.findings = findings,
         Err(error) => {

@@ -30,6 +30,8 @@ pub enum MembershipError {
     AlreadyIn,
     #[error("this node is not part of a swarm")]
     NotIn,
+    #[error("Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.")]
+    Locked,
     #[error("swarm is not locked")]
     NotLocked,
     #[error("invalid key string: an unlock key begins with SWMKEY-1-")]

@@ -87,7 +87,7 @@ impl Owner {
             control: Control::None,
             address_trouble: None,
             starts: 0,
-            route: Route::Nowhere(String::new()),
+            route: Route::Nowhere(String::new(), None),
         }
     }
 
@@ -569,6 +569,7 @@ fn worker_facts(worker: &Worker, own: Option<SocketAddr>) -> WorkerFacts {
         is_session_elsewhere: session.is_some() && session != own,
         is_contested: worker.is_contested(),
         removed: worker.removed(),
+        trouble: worker.trouble(),
         others: worker.managers().into_iter().filter(|manager| Some(*manager) != own).collect(),
         has_networks: worker.has_settled(),
         has_network_trouble: worker.network_trouble().is_some(),

@@ -15,8 +15,7 @@ use crate::membership::MembershipError;
 use crate::membership::resume::Identity;
 
 /// Time after which to replace a certificate of feature level 1, which does not contain the time of the role.
-/// Certificates are valid from an hour before they were issued, so this is one hour after that. The managers may have
-/// been upgraded by then.
+/// Certificates are valid from an hour before they were issued, so this is one hour after that.
 const UNDATED_LIFE: Duration = Duration::from_secs(2 * 3_600);
 /// Maximum time that a starting manager needs to load its state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(10);

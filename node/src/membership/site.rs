@@ -7,7 +7,6 @@ use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
 use rswarm_netd::ping::{self, PROBE_TIMEOUT};
 use rswarm_types::assignment::Peer;
-use rswarm_types::level::{SITES_LEVEL, version_of};
 use rswarm_types::limits::GOSSIP_PORT;
 use rswarm_types::site;
 use tokio::net::TcpStream;
@@ -30,17 +29,8 @@ pub struct Findings {
 }
 
 /// Returns the stored form of `--site`.
-pub fn checked(name: Option<&str>, level: u32) -> Result<Option<String>, MembershipError> {
-    let name = name
-        .map(site::parse_name)
-        .transpose()
-        .map_err(|why| MembershipError::Invalid(format!("invalid --site {why}")))?;
-    match name {
-        Some(_) if level < SITES_LEVEL => {
-            Err(MembershipError::Refused(format!("--site needs version {} on every node", version_of(SITES_LEVEL))))
-        }
-        name => Ok(name),
-    }
+pub fn checked(name: Option<&str>) -> Result<Option<String>, MembershipError> {
+    name.map(site::parse_name).transpose().map_err(|why| MembershipError::Invalid(format!("invalid --site {why}")))
 }
 
 /// Gives a host with both IP versions the one of its manager, unless the user has chosen addresses.
@@ -79,7 +69,12 @@ pub async fn enter(
     let addresses: Vec<IpAddr> = there.iter().map(|own| own.address).collect();
     let router_of = |source: Option<String>| source?.parse().ok().filter(|one| site::is_translated(*one, &addresses));
     let Some(manager) = admitted.neighbours.first() else {
-        checked(wanted, 0)?;
+        if wanted.is_some() {
+            return Err(MembershipError::Refused(
+                "the manager names no site, so --site cannot be checked; try again, or join through another manager"
+                    .into(),
+            ));
+        }
         let asked = timeout(
             PROBE_TIMEOUT,
             CaClient::new(credentials.channel(admitted.dialled)).get_root_ca(pb::GetRootCaRequest {}),
@@ -88,8 +83,7 @@ pub async fn enter(
         let warning = router_of(asked.ok().and_then(|reply| reply.ok()?.into_inner().source)).map(|router| {
             format!(
                 "this node is behind a router ({router}), so container traffic may not pass\n         \
-                 after all nodes have version {}: rswarm node update --site NAME {}",
-                version_of(SITES_LEVEL),
+                 give it its own site: rswarm node update --site NAME {}",
                 describe::hostname()
             )
         });
@@ -158,7 +152,7 @@ pub async fn enter(
     if let Some(other) = neighbour.filter(|node| node.site == reply.site).map(|node| node.address) {
         let is_public = site::is_public(other) || site::is_public(own);
         is_apart = is_public && reply.encrypts_public;
-        // A node that was upgraded from 0.4.0 answers no pings until its netd restarts.
+        // A netd that 0.4.0 has started answers no pings, and may outlive a jump.
         if answered.is_none()
             && !matches!(timeout(PROBE_TIMEOUT, TcpStream::connect((other, GOSSIP_PORT))).await, Ok(Ok(_)))
         {

@@ -131,7 +131,9 @@ async fn refuse_if_majority(consensus: &Consensus) -> Result<(), MembershipError
         return Err(MembershipError::Refused(DISOWNED.into()));
     }
     let managers = consensus.local().membership.voters.len();
-    if managers < 2 || !matches!(timeout(MAJORITY_WITHIN, consensus.read()).await, Ok(Ok(_))) {
+    // Below the floor, no read succeeds even with a leader.
+    let is_led = || consensus.is_below_floor() && consensus.hears_leader();
+    if managers < 2 || !(matches!(timeout(MAJORITY_WITHIN, consensus.read()).await, Ok(Ok(_))) || is_led()) {
         return Ok(());
     }
     Err(MembershipError::Refused(format!(

@@ -38,7 +38,6 @@ fn certify(
         life: cluster.spec.cert_expiry,
         serial: daemon.environment.random(),
         as_of: LogId { era: cluster.era, term: saved.end.term, index: saved.end.at.index },
-        level: cluster.feature_level,
     };
     let chain = ca::sign_for(cluster, &ca::check_request(&request.csr)?, grant)?;
     Ok(CertificateFiles { root: cluster.root.certificate.clone(), chain, key: request.key })

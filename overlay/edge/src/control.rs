@@ -27,14 +27,13 @@ pub enum Request {
     /// Asks for copies of the listening sockets. The descriptors follow the response.
     GiveSockets,
     Metrics,
-    /// Asks for lines of the access log. The edge of version 0.3.0 closes the connection instead.
+    /// Asks for lines of the access log.
     Log(Query),
-    /// Asks for the requests of each service and task. The edge of version 0.3.0 closes the connection instead.
+    /// Asks for the requests of each service and task.
     Counts,
-    /// Asks for the attempts at canaries and old tasks. The edge of version 0.3.0 closes the connection instead.
+    /// Asks for the attempts at canaries and old tasks.
     SplitCounts,
-    /// Asks which sleeping services need a task. The response comes when there is one. The edge of version 0.3.0 closes
-    /// the connection instead.
+    /// Asks which sleeping services need a task. The response comes when there is one.
     Wakes,
     /// Makes the process stop accepting connections, and end after its last one.
     Retire,

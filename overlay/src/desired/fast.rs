@@ -8,7 +8,7 @@ use rswarm_types::assignment::{AssignedNetwork, AssignedTask};
 use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::network::Addresses;
 use rswarm_types::spec::NetworkDriver;
-use rswarm_types::{ClusterId, NetworkId, TaskId, level};
+use rswarm_types::{NetworkId, TaskId};
 
 use super::pools::Pool;
 use super::reach::Reach;
@@ -49,8 +49,6 @@ pub type VirtualAddresses = OrdMap<IpAddr, (u32, Pool<IpAddr>)>;
 pub struct FastPlan {
     pub data_path: Option<IpAddr>,
     pub udp_port: u16,
-    /// Whether programs may be attached with tcx, where version 0.3.0 would neither update nor remove them.
-    pub may_use_tcx: bool,
     /// Data path addresses of the other nodes.
     pub nodes: OrdSet<IpAddr>,
     pub networks: BTreeMap<NetworkId, FastNetwork>,
@@ -129,11 +127,9 @@ pub(super) fn add(view: &View<'_>, reach: &Reach, sandboxes: &Sandboxes, desired
     if !view.facts.fast.has_programs {
         return;
     }
-    let node = &view.assignments.node;
     let mut plan = FastPlan {
         data_path: Some(view.facts.data_path),
         udp_port: view.data_path_port(),
-        may_use_tcx: node.cluster == ClusterId::default() || node.level >= level::TCX_LEVEL,
         nodes: reach.nodes.vteps.all.clone(),
         virtual_addresses: reach.virtual_addresses.map.clone(),
         backends: reach.on_overlays.set.clone(),

@@ -103,7 +103,7 @@ impl Hooks {
         };
         let (sandboxes, members) = (Entries::read(pinned(SANDBOXES)?)?, Entries::read(pinned(MEMBERS)?)?);
         let (meetings, connections) = (pinned(MEETINGS)?, pinned(CONNECTIONS)?);
-        // The empty stand-in gets no file, because a daemon of version 0.3.0 would take it over.
+        // The empty stand-in needs no file, because nothing adds entries to it.
         let flows = match Map::open(&folder.join(FLOWS.name), FLOWS) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Map::create(FLOWS)?,
             opened => opened?,

@@ -19,9 +19,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use imbl::OrdSet;
+use rswarm_types::TaskId;
 use rswarm_types::assignment::Assignments;
 use rswarm_types::examination::{Detour, FastPathState};
-use rswarm_types::{ClusterId, TaskId, level};
 
 use crate::desired::fast::{FastFacts, FastPlan};
 use crate::model::sharing::members_beyond;
@@ -117,13 +117,8 @@ impl FastPath {
     }
 
     /// Decides which parts the next plan uses, and records this in `facts`.
-    pub fn decide(&mut self, assignments: &Assignments, facts: &mut FastFacts, world: &World, kernel: &mut Kernel) {
-        // An older release would leave the programs attached without updating them, so wait until going back to it is
-        // no longer possible.
-        let is_held =
-            assignments.node.cluster != ClusterId::default() && assignments.node.level < level::FAST_PATH_LEVEL;
-        let held = is_held.then_some("the cluster's feature level still allows nodes of version 0.2.0");
-        self.frames.decide(FRAMES, self.forbidden.as_deref().or(held), || {
+    pub fn decide(&mut self, facts: &mut FastFacts, world: &World, kernel: &mut Kernel) {
+        self.frames.decide(FRAMES, self.forbidden.as_deref(), || {
             kernel.cookie(NamespaceKey::Host).map_err(|_| io::Error::other("they need Linux 5.14 or newer"))?;
             Frames::load()
         });

@@ -32,9 +32,9 @@ fn unless_gone(result: io::Result<()>) -> Result<(), KernelError> {
 }
 
 /// Attaches the program, and then detaches our earlier ones.
-pub fn attach(socket: &mut Socket, index: u32, program: &Program, may_use_tcx: bool) -> Result<(), KernelError> {
+pub fn attach(socket: &mut Socket, index: u32, program: &Program) -> Result<(), KernelError> {
     let earlier = in_tcx(index)?;
-    if may_use_tcx && earlier.is_some() && !filters::has_others(socket, index)? {
+    if earlier.is_some() && !filters::has_others(socket, index)? {
         match Tcx(index).attach(program) {
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
                 return Ok(filters::detach(socket, index, Side::IngressV4)?);
@@ -51,9 +51,9 @@ pub fn attach(socket: &mut Socket, index: u32, program: &Program, may_use_tcx: b
 }
 
 /// Returns whether our program is where [`attach`] would put it.
-pub fn is_attached(socket: &mut Socket, index: u32, may_use_tcx: bool) -> Result<bool, KernelError> {
+pub fn is_attached(socket: &mut Socket, index: u32) -> Result<bool, KernelError> {
     match in_tcx(index)? {
-        Some(ours) if may_use_tcx && !filters::has_others(socket, index)? => Ok(!ours.is_empty()),
+        Some(ours) if !filters::has_others(socket, index)? => Ok(!ours.is_empty()),
         _ => Ok(filters::is_attached(socket, index, Side::IngressV4)?),
     }
 }

@@ -38,7 +38,7 @@ impl Shell {
         }
         self.decide_sealing();
         let Some(facts) = &mut self.facts else { return Desired::default() };
-        self.fast.decide(&self.assignments, &mut facts.fast, &self.mirror, &mut self.kernel);
+        self.fast.decide(&mut facts.fast, &self.mirror, &mut self.kernel);
         facts.foreign_drops.clone_from(&self.foreign_drops);
         facts.parents.clone_from(&self.parents);
         facts.used_elsewhere = used_elsewhere(self.assignments.networks.iter(), &self.host_routes).collect();

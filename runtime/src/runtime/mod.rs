@@ -44,7 +44,7 @@ use crate::host_path::DeployerFolders;
 use crate::logs::{self, LogLine, LogNews, LogQuery, LogSource};
 use crate::plan::{ContainerPlan, MountSource, PlannedResources};
 use crate::spec::Defaults;
-use crate::state::{Backend, FORMER_VOLUMES, Order, ProcessId, StateDir};
+use crate::state::{Backend, Order, ProcessId, StateDir};
 use crate::sys;
 use crate::user_map::UserMap;
 use crate::user_namespace::RemapError;
@@ -618,16 +618,8 @@ impl Runtime {
         Ok(names.filter(|id| is_good_id(id)).collect())
     }
 
-    /// Returns the names and folders of anonymous volumes that are still in the container's state folder, where
-    /// releases up to 0.2.0 stored them.
-    pub(crate) fn former_volumes(&self, id: &str) -> io::Result<Vec<(String, PathBuf)>> {
-        let dir = self.inner.dir(id);
-        let former = dir.join(FORMER_VOLUMES);
-        if !former.exists() {
-            return Ok(Vec::new());
-        }
-        let volumes = self.volumes_of(id)?.into_iter();
-        Ok(volumes.filter(|(_, path)| path.starts_with(&former) && !path.is_symlink()).collect())
+    pub(crate) fn state_dir(&self, id: &str) -> StateDir {
+        self.inner.dir(id)
     }
 
     /// Returns the names and paths of the volumes in a container's plan.

@@ -68,21 +68,11 @@ pub(super) fn start(
         },
     };
     hierarchies.limit_rest(&order.cgroup, plan).map_err(Failure::other)?;
-    save_for_older_release(order, &hooks, pid)?;
     let started_at_ns = now_ns();
     save_init(dir, pid, started_at_ns)?;
     child.start()?;
     hooks.run("poststart", "running", pid)?;
     Ok(Started { pid, started_at_ns, stdio })
-}
-
-/// Writes the file that 0.3.0 needs for `exec` and health checks, because a node can go back to that release.
-fn save_for_older_release(order: &Order, hooks: &Hooks<'_>, pid: u32) -> io::Result<()> {
-    let mut state = hooks.state("running", pid);
-    state["useSystemd"] = false.into();
-    let folder = order.run_dir.join(&order.plan.id);
-    fs::create_dir_all(&folder)?;
-    fs::write(folder.join("state.json"), state.to_string())
 }
 
 /// The first process of a container, which builds the container around itself.

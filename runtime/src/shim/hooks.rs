@@ -45,7 +45,7 @@ impl Hooks<'_> {
     }
 
     /// Returns the container's state in the format of the specification.
-    pub fn state(&self, status: &str, pid: u32) -> Value {
+    fn state(&self, status: &str, pid: u32) -> Value {
         json!({
             "ociVersion": "1.0.2",
             "id": self.plan.id,

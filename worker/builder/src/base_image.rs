@@ -53,13 +53,12 @@ async fn find(
             }
             None => Ok(None),
         };
-        let has_old_nodes = matches!(newest, Err(NewestError::Unsupported));
         match newest {
             Ok(Some(CopiedImage { id, node })) => {
                 log.note(&format!("using the image of node {node}"));
                 return pulled(build, &id.to_string()).await;
             }
-            Ok(None) | Err(NewestError::Unsupported) => {}
+            Ok(None) => {}
             // With a digest, the registry can only give the right image.
             Err(error) if reference.digest().is_some() || matches!(error, NewestError::NoManager { .. }) => {
                 log.note(&format!("warning: {}", chain(&error)));
@@ -72,9 +71,6 @@ async fn find(
         }
         if let Some(image) = stored(build, full).await?.filter(fits) {
             return Ok(image);
-        }
-        if has_old_nodes && let Some(id) = build.shared.cluster.copy_base_image(images, name, log).await? {
-            return pulled(build, &id).await;
         }
     }
     let header = build.client.ask(Wants::Credentials(reference.registry().to_owned()), SECRET_BYTES_MAX).await?;

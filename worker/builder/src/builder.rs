@@ -172,8 +172,8 @@ impl Builder {
             client.ended().cancel();
             // A prune may have removed records whose layers this build still held.
             shared.config.images.collect_later();
-            if let Ok(result) = &ended {
-                shared.cluster.publish(&here, &names, &result.digest).await;
+            if ended.is_ok() {
+                Cluster::publish(&here, &names).await;
             }
             match &ended {
                 Ok(result) => tracing::info!(image = result.id, "build succeeded"),

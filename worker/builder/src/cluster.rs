@@ -20,15 +20,14 @@ use rswarm_image::{
     Digest, ImageStore, Layer, NeighbourError, Neighbours, Piece, WantedPart, can_run, is_same_platform,
 };
 use rswarm_types::NodeId;
-use rswarm_types::level::{BUILD_LEVEL, CACHE_LOCATION_LEVEL};
 use rswarm_types::parse::ImageName;
-use rswarm_worker::{Caller, NewestError};
+use rswarm_worker::Caller;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::{Code, Streaming};
+use tonic::Streaming;
 
 use crate::base_image;
 use crate::build::Build;
@@ -36,7 +35,7 @@ use crate::builder::Shared;
 use crate::cache::CachedStep;
 use crate::client::Pieces;
 use crate::failure::{Failure, Result, blocking};
-use crate::limits::{CACHE_NODES_MAX, CLUSTER_TIMEOUT, IMAGE_POLL, PIECE_BYTES, TRANSFER_SILENCE_MAX};
+use crate::limits::{CACHE_NODES_MAX, CLUSTER_TIMEOUT, PIECE_BYTES, TRANSFER_SILENCE_MAX};
 use crate::progress::StepLog;
 use crate::request::platform;
 use crate::this_node::ThisNode;
@@ -50,10 +49,7 @@ pub struct Cluster(Daemon);
 pub struct Node {
     pub id: String,
     pub name: String,
-    /// Whether the node is up and can build.
     is_ready: bool,
-    /// Whether the node imports caches, and reports its steps for an export.
-    pub knows_cache_locations: bool,
     is_active: bool,
     is_self: bool,
     /// Whether the node may change the cluster. Only such nodes influence builds that do not name them.
@@ -83,8 +79,7 @@ impl Node {
         let (spec, description) = (node.spec?, node.description?);
         Some(Self {
             id: NodeId::from_pb(node.id).ok()?.to_string(),
-            is_ready: node.status?.state() == pb::NodeState::Ready && description.feature_max >= BUILD_LEVEL,
-            knows_cache_locations: description.feature_max >= CACHE_LOCATION_LEVEL,
+            is_ready: node.status?.state() == pb::NodeState::Ready,
             is_active: spec.availability() == pb::Availability::Active,
             is_self: view.is_self,
             is_trusted: node.membership?.role() == pb::Role::Manager || spec.control() == pb::Control::Full,
@@ -145,29 +140,11 @@ impl Cluster {
 
     /// Waits until the managers know the names of a new image. Otherwise, a service that is updated right after the
     /// build could get the previous image with such a name.
-    pub async fn publish(&self, here: &ThisNode, names: &[String], digest: &str) {
-        let (Some(images), Some(first)) = ((here.cluster_images)(), names.first()) else { return };
-        match Box::pin(images.publish(names)).await {
-            Ok(()) => {}
-            Err(NewestError::Unsupported) => self.await_image(first, digest).await,
-            Err(error) => tracing::warn!(%error, "other nodes learn the new image name later"),
+    pub async fn publish(here: &ThisNode, names: &[String]) {
+        let Some(images) = (here.cluster_images)() else { return };
+        if let Err(error) = Box::pin(images.publish(names)).await {
+            tracing::warn!(%error, "other nodes learn the new image name later");
         }
-    }
-
-    /// Like [`Cluster::publish`], in a cluster with nodes of an earlier version.
-    async fn await_image(&self, name: &str, digest: &str) {
-        let waiting = async {
-            loop {
-                match self.0.control().find_image(rswarm_client::reference(name)).await {
-                    Ok(found) if !found.get_ref().reference.ends_with(digest) => {}
-                    Err(status) if status.code() == Code::NotFound => {}
-                    // Without a cluster or the right to read it, no service can be updated from this node either.
-                    _ => return,
-                }
-                sleep(IMAGE_POLL).await;
-            }
-        };
-        let _ = timeout(CLUSTER_TIMEOUT, waiting).await;
     }
 
     /// Sends an order to a node, followed by `input`. The call stays open until its answers are dropped.
@@ -187,28 +164,6 @@ impl Cluster {
             let answers = control.enter(messages).await.map_err(|status| Failure::new(status.message()))?;
             Ok(Answers { messages: answers.into_inner(), _closes: closes })
         })
-    }
-
-    /// Copies an image that is in no registry from another node, if one has it. Returns the image's id.
-    pub async fn copy_base_image(
-        &self,
-        images: &ImageStore,
-        wanted: &rswarm_dockerfile::ImageName,
-        log: &StepLog,
-    ) -> Result<Option<String>> {
-        let name = ImageName::of(&wanted.reference);
-        for node in self.nodes().await.iter().filter(|node| node.is_trusted) {
-            let fits = |image: &&pb::HeldImage| {
-                image.is_local
-                    && name.digest.as_ref().is_none_or(|digest| *digest == image.digest)
-                    && is_same_platform(&platform_name(image.platform.as_ref()), &wanted.platform)
-            };
-            if let Some(image) = node.image(&name.name).filter(fits) {
-                log.note(&format!("using the image of node {}", node.name));
-                return self.copy_image(images, node, &image.digest, log).await.map(Some);
-            }
-        }
-        Ok(None)
     }
 
     /// Copies the image with this manifest digest from a node, without a name. Returns the image's id.

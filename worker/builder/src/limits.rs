@@ -61,8 +61,6 @@ pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
 pub const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of platforms in a build, and of the images in an index whose inline caches a build reads.
 pub const PLATFORMS_MAX: usize = 32;
-/// Time between two checks whether the managers know a new image.
-pub const IMAGE_POLL: Duration = Duration::from_millis(5);
 /// Maximum pause while another node sends a layer.
 pub const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(30);
 

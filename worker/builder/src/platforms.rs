@@ -9,7 +9,6 @@ use futures::future::try_join_all;
 use rswarm_api::pb;
 use rswarm_api::pb::build_context::Source;
 use rswarm_image::{ImageId, Layer, can_run};
-use rswarm_types::level::{CACHE_LOCATION_LEVEL, version_of};
 use tokio::sync::Barrier;
 
 use crate::build::Build;
@@ -50,7 +49,6 @@ pub async fn build(
     let mut running = Vec::new();
     for mut own in requests {
         let node = shared.cluster.choose(here, &own).await?;
-        check_version(node.as_ref(), &own, client)?;
         if gate.is_some() {
             // A name must not mean another image on each node.
             own.tags.clear();
@@ -101,20 +99,6 @@ fn split(request: &mut pb::BuildRequest) -> Result<Vec<pb::BuildRequest>> {
         _ => return Ok(requests),
     };
     Err(Failure::invalid(format!("invalid --platform \"{}\": {problem}", request.platform)))
-}
-
-/// Keeps a node of an earlier release from ignoring the cache options silently.
-fn check_version(node: Option<&Node>, request: &pb::BuildRequest, client: &Client) -> Result<()> {
-    let Some(node) = node.filter(|node| !node.knows_cache_locations) else { return Ok(()) };
-    let (name, version) = (&node.name, version_of(CACHE_LOCATION_LEVEL));
-    let message = format!("node {name} needs rswarm {version} to use caches in registries, folders and images");
-    if !request.cache_exports.is_empty() {
-        return Err(Failure::new(message));
-    }
-    if request.has_inline_cache || !request.cache_imports.is_empty() {
-        client.warn(message);
-    }
-    Ok(())
 }
 
 /// Builds for one platform. There is a gate if the request has several.

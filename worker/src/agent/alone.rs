@@ -5,6 +5,7 @@
 
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments, Endpoint};
+use rswarm_types::message::Cause;
 use rswarm_types::spec::{Control, Role};
 use rswarm_types::task::{EndpointState, Switch, TaskStatus};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -97,7 +98,8 @@ impl Agent {
     pub(super) fn check_start(&mut self, id: TaskId) -> Result<(), CallError> {
         let Local { status, was_seen_running, .. } = &*self.local(id);
         let has_failed = matches!(status.state, TaskState::Failed | TaskState::Rejected) && !was_seen_running;
-        if has_failed { Err(CallError::Conflict(status.error.clone())) } else { Ok(()) }
+        let error = if Cause::NoProgram.is_in(&status.error) { CallError::NotExecutable } else { CallError::Conflict };
+        if has_failed { Err(error(status.error.clone())) } else { Ok(()) }
     }
 
     /// Returns why a project's container that its policy would restart stays down.

@@ -478,7 +478,7 @@ impl Agent {
             }
             Step::Remove(id) => {
                 let (host, volumes) = (Arc::clone(&self.host), self.volume_removal(id));
-                let age = self.shared.cleanup.borrow().log_age();
+                let age = self.shared.cleanup.borrow().unwrap_or_default().log_age();
                 let local = self.local(id);
                 let (keeps_log, has_failed) = (!local.drops_log, local.status.state == TaskState::Failed);
                 self.spawn(id, async move {

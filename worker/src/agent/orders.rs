@@ -6,7 +6,7 @@ use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::Agent;
-use crate::ledger::may_follow;
+use crate::ledger::{is_of_cluster, may_follow};
 use crate::plan::Orders;
 
 impl Agent {
@@ -80,8 +80,7 @@ impl Agent {
         }
         self.follow_next_images(&orders, &last);
         self.shared.networks.send_replace(orders.networks.clone());
-        self.shared.cleanup.send_replace(orders.node.cleanup);
-        self.shared.level.store(orders.node.level, std::sync::atomic::Ordering::Relaxed);
+        self.shared.cleanup.send_replace(is_of_cluster(&orders).then_some(orders.node.cleanup));
         self.orders = Some(Arc::new(orders));
         self.merge_anew();
         self.table();

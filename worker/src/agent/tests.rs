@@ -2,7 +2,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_types::assignment::{AssignedTask, Assignments, LogId};
+use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::limits::{DRAIN_WAIT_MS, STOP_GRACE_MS};
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::session::{CloseReason, Down, Leaving, Settled};
@@ -23,7 +23,7 @@ const TASK: TaskId = TaskId(1);
 fn orders(index: u64, desired: DesiredState) -> Assignments {
     let task =
         AssignedTask { id: TASK, service: ServiceId(2), desired, state: TaskState::Assigned, ..Default::default() };
-    Assignments { log_id: LogId { era: 0, term: 1, index }, tasks: [task].into(), ..Default::default() }
+    Assignments { tasks: [task].into(), ..crate::fake::no_tasks(index) }
 }
 
 fn stop_at(index: u64, stop_at: u64) -> Assignments {
@@ -126,7 +126,6 @@ async fn crash_alone(change: impl FnOnce(&mut AssignedTask)) -> (Bench, Assignme
     let mut task = AssignedTask { is_pinned: true, ..orders.tasks.get(TASK).unwrap().clone() };
     change(&mut task);
     orders.tasks.insert(task);
-    orders.node.level = rswarm_types::level::PINNED_LEVEL;
     session.orders(orders.clone()).await;
     session.state(TASK, TaskState::Running).await;
     bench.link.refuses.lock().unwrap().insert(crate::fake::manager(1));
@@ -180,7 +179,6 @@ async fn begin_update(ledger: &MemoryLedger, edit: fn(&mut Assignments)) -> (Ben
     let (bench, mut session) = up_and_running(ledger).await;
     bench.host.world().ignores_stop = true;
     let mut orders = orders(2, DesiredState::Shutdown);
-    orders.node.level = rswarm_types::level::PINNED_LEVEL;
     let next = AssignedTask { id: NEXT, desired: DesiredState::Ready, ..orders.tasks.get(TASK).unwrap().clone() };
     orders.tasks.insert(next);
     change(&mut orders, TASK, |old| (old.state, old.is_pinned, old.may_resume) = (TaskState::Running, true, true));
@@ -252,7 +250,6 @@ async fn a_sidecar_resumes_only_beside_its_leader() {
     for may_resume in [true, false] {
         let (bench, mut session) = up_and_running(&MemoryLedger::default()).await;
         let mut orders = orders(2, DesiredState::Running);
-        orders.node.level = rswarm_types::level::PINNED_LEVEL;
         let leader = orders.tasks.get(TASK).unwrap().clone();
         orders.tasks.insert(AssignedTask { id: SIDECAR, service: ServiceId(9), ..leader });
         change(&mut orders, SIDECAR, |own| Arc::make_mut(&mut own.host).leader = TASK.to_string());

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use rswarm_metrics::recorded::HEALTH_CHECKS;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
-use rswarm_types::level::HOME_LEVEL;
 use rswarm_types::message::TaskFailure;
 use rswarm_types::task_state::TaskState;
 use tokio::sync::mpsc;
@@ -23,9 +22,7 @@ impl Agent {
     pub(super) fn take_wellness(&mut self, id: TaskId, wellness: Wellness) {
         self.tell_health(id, &wellness);
         let has_session = self.shared.news.borrow().connected.is_some();
-        let has_level = self.orders.as_ref().is_some_and(|orders| orders.node.level >= HOME_LEVEL);
-        let spec =
-            self.assigned.get(&id).map(|task| &task.spec).filter(|own| has_level && own.serves_while_unhealthy());
+        let spec = self.assigned.get(&id).map(|task| &task.spec).filter(|own| own.serves_while_unhealthy());
         let Some(local) = self.tasks.get_mut(id) else { return };
         match local.wellness {
             // The restart for its health has begun, so a late recovery must not make that end look like a normal one.

@@ -293,7 +293,7 @@ fn rename(root: &Path, from: &str, to: &str) -> io::Result<()> {
     }
 }
 
-/// Below level 5, returns the latest backup up to `at`. `all` has the oldest first.
+/// Returns the latest backup up to `at`, for a stored restore that names no snapshot. `all` has the oldest first.
 fn choose<'a>(
     all: &'a [pb::StoredBackup],
     volumes: &[String],

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use ipnet::Ipv4Net;
 use rswarm_api::Encoded as _;
 use rswarm_api::Wire as _;
-use rswarm_types::TaskId;
 use rswarm_types::assignment::{Assignments, LogId};
 use rswarm_types::errors::chain;
 use rswarm_types::task::TaskStatus;
+use rswarm_types::{ClusterId, TaskId};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::local::durable::{make_private, shortage_in};
@@ -345,6 +345,11 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         let entry = entry?;
         copy(&entry.path(), &to.join(entry.file_name()))
     })
+}
+
+/// Returns whether orders came from a manager. A node without a cluster gives itself empty ones.
+pub fn is_of_cluster(orders: &Assignments) -> bool {
+    orders.node.cluster != ClusterId::default()
 }
 
 /// Returns whether new orders may replace the known ones. The cluster's history never goes back.

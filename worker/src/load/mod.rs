@@ -16,7 +16,6 @@ use rswarm_metrics::Consumption;
 use rswarm_metrics::recorded::LOAD_SAMPLE;
 use rswarm_runtime::Runtime;
 use rswarm_types::assignment::AssignedTask;
-use rswarm_types::level::SYMPTOMS_LEVEL;
 use rswarm_types::load::{LoadQuestion, STEP_MS};
 use rswarm_types::node::{SYMPTOMS_MAX, Symptom};
 use rswarm_types::{Table, TimestampMs};
@@ -95,8 +94,7 @@ impl Samples {
             match rswarm_runtime::blocking(look).await {
                 Ok((now, closed, checked)) => {
                     listeners = checked;
-                    let table = edge.table();
-                    let counts = requests.read(&table).await;
+                    let counts = requests.read().await;
                     if let Some(before) = &last {
                         let missed = missed_steps(now.uptime.saturating_sub(before.uptime));
                         let sample = Sample::between(before, &now, counts);
@@ -116,9 +114,6 @@ impl Samples {
     /// Tells the managers about closed ports and failing requests, if these have changed.
     fn report(&self, worker: &Worker, closed: Vec<Symptom>) {
         let shared = &worker.inner.shared;
-        if worker.level() < SYMPTOMS_LEVEL {
-            return;
-        }
         shared.description.send_if_modified(|known| {
             let of = |service| Symptom { service, ..Symptom::default() };
             let failing = self.history().failing(&|service| known.symptoms.contains(&of(service)));

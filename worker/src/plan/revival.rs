@@ -183,7 +183,6 @@ fn is_overtaken(task: &AssignedTask, orders: &Assignments, tasks: &Locals, trust
 fn has_no_successor(task: &AssignedTask, orders: &Assignments) -> bool {
     let has_managed_volume = groups(task, orders).next().is_some();
     !task.is_standalone()
-        && orders.node.level >= rswarm_types::level::PINNED_LEVEL
         && (task.is_pinned || task.spec.mode.is_global() || has_managed_volume)
         && !has_lease(task, orders)
 }

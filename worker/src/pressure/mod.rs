@@ -13,7 +13,6 @@ use std::time::Duration;
 pub use disk::DiskRoom;
 use rswarm_metrics::Room;
 use rswarm_types::assignment::AssignedTask;
-use rswarm_types::level::PRESSURE_LEVEL;
 use rswarm_types::pressure::{CONSUMER_BYTES_MAX, Pressure, Resource, Shortage};
 use rswarm_types::task::Slot;
 use rswarm_types::task_state::DesiredState;
@@ -225,13 +224,11 @@ impl Node {
 
     /// Changes the node's description. Only a difference reaches the managers.
     fn tell(&self, change: impl FnOnce(&mut Pressure)) {
-        if self.worker.level() >= PRESSURE_LEVEL {
-            self.worker.inner.shared.description.send_if_modified(|known| {
-                let before = known.pressure.clone();
-                change(&mut known.pressure);
-                known.pressure != before
-            });
-        }
+        self.worker.inner.shared.description.send_if_modified(|known| {
+            let before = known.pressure.clone();
+            change(&mut known.pressure);
+            known.pressure != before
+        });
     }
 
     /// Saves new incidents, and the samples that led to them.

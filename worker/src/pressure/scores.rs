@@ -8,9 +8,9 @@ use rswarm_runtime::Runtime;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::pressure::{HIGH_PRIORITY_SCORE, LOW_PRIORITY_SCORE, Priority, oom_score};
 
+use crate::upgrade::FORMER_SCORES;
+
 const OWN_SCORE: &str = "/proc/self/oom_score_adj";
-/// The scores that 0.6.0 gave. Its containers keep running through an upgrade.
-const FORMER_SCORES: [i32; 5] = [0, 100, 500, 900, 950];
 
 /// Only an attempt can tell, because the kernel does not show a process's lower limit.
 static ALLOWS_NEGATIVE: LazyLock<bool> = LazyLock::new(|| {

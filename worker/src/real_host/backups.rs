@@ -47,7 +47,7 @@ impl RealHost {
         let backing_up = async {
             let run = group.backup.running.as_ref().ok_or_else(|| "the backup was cancelled".to_owned())?;
             let access = self.repository_access(group.id, false).await.map_err(|error| error.to_string())?;
-            let usage = if self.keeps_files { Some(volumes::usage(folder).await?) } else { None };
+            let usage = volumes::usage(folder).await?;
             let binds = live.map(|live| live.binds(folder)).unwrap_or_default();
             let mut repository = self.open_repository(&access, Files::ReadLive(folder, &binds)).await?;
             if let Some(live) = live {
@@ -56,10 +56,7 @@ impl RealHost {
             if !access.cluster.is_empty() {
                 repository.set_origin(&access.cluster, group.id, run.entry);
             }
-            if let Some(bytes) = usage {
-                repository
-                    .set_usage(bytes + live.iter().flat_map(|live| &live.items).map(|item| item.bytes).sum::<u64>());
-            }
+            repository.set_usage(usage + live.iter().flat_map(|live| &live.items).map(|item| item.bytes).sum::<u64>());
             let (pinned, in_place) = (&orders.pinned, &orders.in_place);
             let job = Job { group, run, settings, access: &access, folder, pinned, live, in_place };
             let done = volumes::back_up(&repository, &job, &mut result, &reporter(&progress)).await;

@@ -49,10 +49,7 @@ impl RealHost {
     }
 
     /// Records the disks to which a container writes. Fails if one has gone since the container was prepared.
-    pub(super) async fn remember_disks(&self, task: &AssignedTask) -> Result<(), String> {
-        if !self.keeps_files {
-            return Ok(());
-        }
+    pub(crate) async fn remember_disks(&self, task: &AssignedTask) -> Result<(), String> {
         for mount in task.spec.task.container.mounts.iter().filter(|mount| !mount.read_only) {
             let Some(folder) = self.host_folder(mount)? else { continue };
             if needs_same_disk(task, mount) {

@@ -84,7 +84,7 @@ impl RealHost {
             sleep(NEWEST_RETRY_PAUSE).await;
         };
         match fetched {
-            Ok(None) | Err(NewestError::Unsupported) => {}
+            Ok(None) => {}
             Ok(Some(_)) => self.tell_pull(reference),
             Err(NewestError::Copy { source, .. }) if is_disk_full(&*source) => {
                 return Err(FetchFailure { state: FetchState::NoSpace, text: chain(&*source) });

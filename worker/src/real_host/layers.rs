@@ -10,7 +10,6 @@ use rswarm_image::Image;
 use rswarm_runtime::{ContainerState, Identity, LayerSlot};
 use rswarm_types::ServiceId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
-use rswarm_types::level::HOME_LEVEL;
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{COMPOSE_LABEL, Mount, OnUpdate, Placement, TaskSpec, VolumeOptions, is_instance_of};
@@ -26,17 +25,11 @@ use crate::worker::Worker;
 const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 /// Time in which further removals join the same question.
 const SWEEP_DELAY: Duration = Duration::from_secs(1);
-/// Maximum delay of the daemon's start by the mounts of existing containers, which may be on a silent file server.
-const ADOPT_MAX: Duration = Duration::from_secs(5);
 
 impl RealHost {
     /// Returns whether the slot's next task may continue with this one's layer. Each run of a schedule starts fresh.
     pub(super) fn hands_layer_on(&self, task: &AssignedTask) -> bool {
-        self.keeps_files
-            && task.spec.is_compose()
-            && !task.is_standalone()
-            && task.spec.schedule.is_none()
-            && !task.spec.is_one_off()
+        task.spec.is_compose() && !task.is_standalone() && task.spec.schedule.is_none() && !task.spec.is_one_off()
     }
 
     /// Describes the layer that fits a task. Its templates must not be filled in, because they may contain its id.
@@ -75,7 +68,7 @@ impl RealHost {
         slot: Option<&LayerSlot>,
         orders: &Assignments,
     ) -> Result<Option<Identity>, String> {
-        let Some(slot) = slot.filter(|_| orders.node.level >= HOME_LEVEL) else { return Ok(None) };
+        let Some(slot) = slot else { return Ok(None) };
         if self.containers().contains_key(&task.id) {
             return Ok(self.identity(task.id));
         }
@@ -92,27 +85,8 @@ impl RealHost {
         next.map(Some).map_err(|error| format!("cannot keep the container's files: {error}"))
     }
 
-    /// Records the layers and disks of tasks that an earlier release has started.
-    pub(crate) async fn adopt_files(&self, orders: &Assignments) {
-        let containers = self.containers();
-        let started = |task: &&AssignedTask| containers.contains_key(&task.id) && !task.state.is_terminal();
-        let adopting = async {
-            for task in orders.tasks.iter().filter(started) {
-                let mut adopted = self.adopt_layer(task, orders).await;
-                if containers[&task.id].is_running() {
-                    adopted = adopted.and(self.remember_disks(task).await);
-                }
-                if let Err(error) = adopted {
-                    tracing::warn!(task.id = %task.id, error, "cannot record a container's files for its successor");
-                }
-            }
-        };
-        if timeout(ADOPT_MAX, adopting).await.is_err() {
-            tracing::warn!("cannot record the files of all containers in time");
-        }
-    }
-
-    async fn adopt_layer(&self, task: &AssignedTask, orders: &Assignments) -> Result<(), String> {
+    /// Records the layer of a container that has started without such a record.
+    pub(crate) async fn adopt_layer(&self, task: &AssignedTask, orders: &Assignments) -> Result<(), String> {
         if !self.hands_layer_on(task) {
             return Ok(());
         }

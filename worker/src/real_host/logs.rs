@@ -5,8 +5,7 @@ use futures::stream::{self, BoxStream};
 use rswarm_api::{Wire as _, pb};
 use rswarm_runtime::{KeptLog, LogNews, LogOwner};
 use rswarm_types::TaskId;
-use rswarm_types::assignment::{AssignedTask, Assignments};
-use rswarm_types::level::PRESSURE_LEVEL;
+use rswarm_types::assignment::AssignedTask;
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::session::{LogBatch, LogLine, LogSource, StreamRequest};
 use rswarm_types::task::Slot;
@@ -15,9 +14,9 @@ use super::RealHost;
 use crate::host::Host;
 
 /// Returns under which name a task's log may outlive its container.
-pub(super) fn owner(task: &AssignedTask, orders: &Assignments) -> Option<LogOwner> {
+pub(super) fn owner(task: &AssignedTask) -> Option<LogOwner> {
     let slot = if let Slot::Number(number) = task.slot { number } else { 0 };
-    let is_kept = orders.node.level >= PRESSURE_LEVEL && !task.is_standalone() && !task.spec.is_one_off();
+    let is_kept = !task.is_standalone() && !task.spec.is_one_off();
     is_kept.then(|| LogOwner { service: task.service.to_string(), slot })
 }
 

@@ -127,8 +127,6 @@ pub struct RealHost {
     pub builds: mpsc::Sender<BuildOrder>,
     /// Last known address and subnet of the containers' gateway.
     pub gateway: Mutex<Option<Ipv4Net>>,
-    /// Set if this node has [`rswarm_types::level::KEPT_FILES_LEVEL`].
-    pub keeps_files: bool,
     /// Notified after the removal of a container, which may have left its layer.
     pub removed: tokio::sync::Notify,
 }

@@ -68,7 +68,7 @@ impl RealHost {
             ..Labelled::default()
         };
         plan.log_to(&driver_of(task.spec.task.log_driver.as_ref(), self.runtime.log_driver()), container);
-        plan.log_owner = logs::owner(task, assignments);
+        plan.log_owner = logs::owner(task);
         plan.identity = identity;
         if let Some(held) = &held {
             plan.move_volumes(&held.places);

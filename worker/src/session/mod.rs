@@ -11,7 +11,7 @@ use rswarm_api::orders::Received;
 use rswarm_api::pb::EnterFailure;
 use rswarm_types::assignment::LogId;
 use rswarm_types::examination::ExamineRequest;
-use rswarm_types::level::{EDGE_CHANGES_LEVEL, PROOF_LEVEL};
+use rswarm_types::level::{FLOOR, version_of};
 use rswarm_types::limits::{HEARTBEAT_ANSWER_MS, HEARTBEAT_PERIOD_MS};
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::NodeDescription;
@@ -225,17 +225,17 @@ struct Session<'a> {
     outbox: Outbox,
     lease_asks: watch::Receiver<Option<Duration>>,
     began: Instant,
-    /// Whether the manager has accepted the session.
-    is_open: bool,
+    /// Set when the manager has accepted the session.
+    epoch: Option<u64>,
     heartbeat: Interval,
-    /// Whether the manager answers heartbeats. Version 0.3.0 does not, and gets a ping with each one.
-    is_answered: bool,
-    ping: JoinSet<()>,
     silence: Silence,
     /// Time at which unconfirmed statuses are sent again.
     resend_at: Instant,
-    /// Whether orders have arrived in this session.
+    /// Whether this node has taken orders in this session. Only orders name the cluster's feature level, so until then,
+    /// the node reports nothing and obeys nothing.
     has_orders: bool,
+    /// The messages that wait for the first orders.
+    early: Vec<Down>,
     examinations: JoinSet<()>,
     load_reports: JoinSet<()>,
     /// Streams of logs and of containers, which outlive the session.
@@ -264,13 +264,12 @@ impl<'a> Session<'a> {
             outbox: Outbox::default(),
             lease_asks: client.shared.volumes.asks.subscribe(),
             began: now,
-            is_open: false,
+            epoch: None,
             heartbeat: every(now, HEARTBEAT_PERIOD * client.size_factor()),
-            is_answered: false,
-            ping: JoinSet::new(),
             silence: Silence::default(),
             resend_at: now + RESEND_AFTER,
             has_orders: false,
+            early: Vec::new(),
             examinations: JoinSet::new(),
             load_reports: JoinSet::new(),
             streams,
@@ -289,9 +288,9 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Returns whether the session was open and has lasted for some time.
+    /// Returns whether the session had orders and has lasted for some time.
     fn has_lasted(&self) -> bool {
-        self.is_open && self.began.elapsed() >= RETRY_PAUSE_MAX
+        self.has_orders && self.began.elapsed() >= RETRY_PAUSE_MAX
     }
 
     fn send(&self, message: Up) -> Result<(), End> {
@@ -306,7 +305,7 @@ impl<'a> Session<'a> {
         let open = Open {
             node: client.shared.node,
             boot_id: client.shared.boot_id.clone(),
-            dialled: (client.shared.level.load(Ordering::Relaxed) >= PROOF_LEVEL).then_some(self.manager.ip()),
+            dialled: Some(self.manager.ip()),
             applied: *self.applied.borrow_and_update(),
             digests: Some(client.shared.received.lock().unwrap_or_else(PoisonError::into_inner).digests()),
             sandboxes: client.host.sandboxes().into_iter().collect(),
@@ -329,25 +328,23 @@ impl<'a> Session<'a> {
             () = client.stop.cancelled() => Err(End::Stopped),
             Ok(()) = self.leaving.changed() => self.leave().await,
             // Before the manager's messages, so that a flood of them cannot make this node seem silent.
-            _ = self.heartbeat.tick(), if self.is_open => {
+            _ = self.heartbeat.tick(), if self.epoch.is_some() => {
                 self.beat()?;
-                self.report_volumes()?;
-                // Send a batch that remained from before the session.
-                self.report()
+                if self.has_orders { self.report_all() } else { Ok(()) }
             }
             message = self.down.next() => match message {
                 Some(Ok(message)) => self.receive(message).await,
                 Some(Err(why)) => Err(End::Broken(why)),
                 None => Err(End::Broken("the manager ended the session".into())),
             },
-            Ok(()) = self.applied.changed(), if self.is_open => {
+            Ok(()) = self.applied.changed(), if self.has_orders => {
                 let index = self.applied.borrow_and_update().index;
                 self.send(Up::Applied { index })
             }
-            Ok(()) = self.description.changed(), if self.is_open => self.describe(),
-            () = reports.changed(), if self.is_open => self.report(),
-            Ok(()) = self.volumes.changed(), if self.is_open => self.report_volumes(),
-            Ok(()) = self.lease_asks.changed(), if self.is_open => {
+            Ok(()) = self.description.changed(), if self.has_orders => self.describe(),
+            () = reports.changed(), if self.has_orders => self.report(),
+            Ok(()) = self.volumes.changed(), if self.has_orders => self.report_volumes(),
+            Ok(()) = self.lease_asks.changed(), if self.has_orders => {
                 let uptime = *self.lease_asks.borrow_and_update();
                 uptime.map_or(Ok(()), |uptime| self.send(Up::AskLeases { uptime }))
             }
@@ -361,10 +358,10 @@ impl<'a> Session<'a> {
                     false => Ok(()),
                 }
             }
-            () = sleep_until(self.began + OPENED_TIMEOUT * client.size_factor()), if !self.is_open => {
+            () = sleep_until(self.began + OPENED_TIMEOUT * client.size_factor()), if self.epoch.is_none() => {
                 Err(End::Broken("the manager did not open the session in time".into()))
             }
-            () = sleep_until(self.resend_at), if self.is_open && reports.is_under_way() => {
+            () = sleep_until(self.resend_at), if self.has_orders && reports.is_under_way() => {
                 reports.resend();
                 self.report()
             }
@@ -376,23 +373,14 @@ impl<'a> Session<'a> {
         let now = self.description.borrow_and_update().clone();
         let mut last = std::mem::replace(&mut self.described, now.clone());
         let has_new_table = std::mem::replace(&mut last.edge.version, now.edge.version) != now.edge.version;
-        let has_level = self.is_answered && self.client.shared.level.load(Ordering::Relaxed) >= EDGE_CHANGES_LEVEL;
-        let is_enough = has_level && has_new_table && last == now;
+        let is_enough = has_new_table && last == now;
         self.send(if is_enough { Up::EdgeVersion(now.edge.version) } else { Up::Describe(Box::new(now)) })
     }
 
     /// Sends a heartbeat, and starts to wait for the answer.
     fn beat(&mut self) -> Result<(), End> {
         let client = self.client;
-        let bytes = client.link.bytes_received();
-        if self.is_answered || bytes.is_some() {
-            self.silence.asked(Instant::now() + HEARTBEAT_ANSWER * client.size_factor(), bytes);
-        }
-        while self.ping.try_join_next().is_some() {}
-        if !self.is_answered && bytes.is_some() && self.ping.is_empty() {
-            let (link, manager) = (Arc::clone(&client.link), self.manager);
-            self.ping.spawn(async move { link.ping(manager).await }.boxed());
-        }
+        self.silence.asked(Instant::now() + HEARTBEAT_ANSWER * client.size_factor(), client.link.bytes_received());
         self.send(Up::Heartbeat)
     }
 
@@ -417,6 +405,12 @@ impl<'a> Session<'a> {
         Err(End::Stopped)
     }
 
+    /// Sends the reports that managers lack, including those from before the session.
+    fn report_all(&mut self) -> Result<(), End> {
+        self.report_volumes()?;
+        self.report()
+    }
+
     /// Sends the next batch of statuses, unless another one is being sent.
     fn report(&mut self) -> Result<(), End> {
         let Some((number, statuses)) = self.client.shared.reports.batch() else { return Ok(()) };
@@ -432,14 +426,23 @@ impl<'a> Session<'a> {
 
     /// Handles a message from the manager.
     async fn receive(&mut self, message: Down) -> Result<(), End> {
-        let shared = &self.client.shared;
         self.silence.heard();
+        match message {
+            Down::Orders(_) => self.take_orders(message).await,
+            message => self.obey(message),
+        }
+    }
+
+    /// Handles any message but orders.
+    fn obey(&mut self, message: Down) -> Result<(), End> {
+        let shared = &self.client.shared;
         match message {
             Down::Opened { epoch, size_factor } => self.opened(epoch, size_factor),
             Down::Heartbeat { size_factor } => self.resize(size_factor),
             Down::Behind { at } => return Err(self.behind(at)),
             Down::Closed { reason, message, retry_after } => return Err(closed(reason, message, retry_after)),
-            Down::Assignments(_) | Down::Changes(_) | Down::Orders(_) => return self.take_orders(message).await,
+            Down::Orders(_) => {}
+            early if !self.has_orders => self.early.push(early),
             // A longer period in the cluster's settings only extends the leader's timeouts. The worker must still leave
             // a silent manager before the leases of its volumes end.
             Down::Node { role, member, control, heartbeat: _, is_leaving, roots } => {
@@ -472,15 +475,21 @@ impl<'a> Session<'a> {
     }
 
     fn opened(&mut self, epoch: u64, size_factor: u32) {
-        (self.is_open, self.is_answered) = (true, size_factor > 0);
+        self.epoch = Some(epoch);
         self.resize(size_factor);
-        self.volumes.mark_changed();
+    }
+
+    /// Begins to work with the manager, whose first orders have passed all checks.
+    fn accept(&mut self) -> Result<(), End> {
+        self.has_orders = true;
         self.lease_asks.mark_changed();
         let manager = self.manager;
-        tracing::info!(%manager, epoch, "session open");
+        tracing::info!(%manager, epoch = self.epoch, "session open");
         self.client.shared.news.send_modify(|news| {
             (news.connected, news.trouble, news.is_contested) = (Some(manager), None, false);
         });
+        std::mem::take(&mut self.early).into_iter().try_for_each(|message| self.obey(message))?;
+        self.report_all()
     }
 
     /// Returns the error for a manager that knows less of the log than this node.
@@ -497,13 +506,21 @@ impl<'a> Session<'a> {
     /// Passes new orders to the agent.
     async fn take_orders(&mut self, message: Down) -> Result<(), End> {
         let client = self.client;
-        let is_first = !std::mem::replace(&mut self.has_orders, true);
+        let is_first = !self.has_orders;
         let orders = client.shared.received.lock().unwrap_or_else(PoisonError::into_inner).follow(message, is_first);
         let orders = orders.map_err(End::Broken)?;
+        if orders.node.level < FLOOR {
+            // The next manager must not continue these rows.
+            *client.shared.received.lock().unwrap_or_else(PoisonError::into_inner) = Received::default();
+            return Err(below_floor());
+        }
         let seen = *client.shared.seen.borrow();
         if !may_follow(seen, orders.log_id) {
             let text = format!("outdated orders: log index {} after {}", orders.log_id.index, seen.index);
             return Err(End::Broken(text));
+        }
+        if is_first {
+            self.accept()?;
         }
         let applied = *client.shared.applied.borrow();
         if applied >= orders.log_id {
@@ -576,6 +593,14 @@ impl<'a> Session<'a> {
         };
         self.streams.spawn(sending.boxed());
     }
+}
+
+fn below_floor() -> End {
+    End::Broken(format!(
+        "its cluster is below feature level {FLOOR}, which this node needs\n       \
+         upgrade the cluster first: all its nodes need rswarm {}",
+        version_of(rswarm_types::limits::FEATURE_LEVEL)
+    ))
 }
 
 fn too_many_streams() -> String {

@@ -16,7 +16,7 @@ use crate::limits::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN};
 /// Returns the size factor of a restarted worker with these orders, until a manager names one.
 pub fn first_size_factor(node: NodeId, orders: &Assignments) -> u32 {
     let has_lease = orders.volumes.iter().any(|row| row.group.owner == Some(node) && row.group.renews_lease());
-    let factor = size_factor(orders.node.level, orders.peers.len());
+    let factor = size_factor(orders.peers.len());
     if has_lease || orders.node.role == Role::Manager { factor.min(FAVOURED_SIZE_FACTOR_MAX) } else { factor }
 }
 

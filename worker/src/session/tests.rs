@@ -9,7 +9,7 @@ use rswarm_types::{MemberId, NodeId, ServiceId, TaskId};
 
 use super::*;
 use crate::WorkerEvent;
-use crate::fake::{Bench, FakeHost, manager};
+use crate::fake::{Bench, FakeHost, manager, no_tasks};
 use crate::ledger::MemoryLedger;
 use crate::limits::RETRY_PAUSE_MIN;
 
@@ -20,12 +20,7 @@ fn at(index: u64) -> LogId {
 fn orders(index: u64) -> Assignments {
     let task =
         AssignedTask { id: TaskId(1), service: ServiceId(2), desired: DesiredState::Ready, ..Default::default() };
-    Assignments {
-        log_id: at(index),
-        tasks: [task].into(),
-        managers: vec![manager(1), manager(2)],
-        ..Default::default()
-    }
+    Assignments { tasks: [task].into(), managers: vec![manager(1), manager(2)], ..no_tasks(index) }
 }
 
 fn statuses(up: Up) -> Option<(u64, Vec<TaskState>)> {
@@ -42,8 +37,6 @@ async fn a_session_reports_its_state_and_sends_heartbeats() {
     let mut session = bench.session().await;
     assert_eq!((session.open.node.0, session.open.boot_id.as_str()), (5, "boot"));
     assert_eq!(session.open.description.hostname, "n5");
-    assert_eq!(bench.event().await, WorkerEvent::Connected(manager(1)));
-    assert_eq!(bench.worker.connected(), Some(manager(1)));
     let before = Instant::now();
     for _ in 0..5 {
         session.next(|up| matches!(up, Up::Heartbeat).then_some(())).await;
@@ -52,6 +45,8 @@ async fn a_session_reports_its_state_and_sends_heartbeats() {
     session.orders(orders(4)).await;
     let applied = session.next(|up| if let Up::Applied { index } = up { Some(index) } else { None }).await;
     assert_eq!(applied, 4);
+    assert_eq!(bench.event().await, WorkerEvent::Connected(manager(1)));
+    assert_eq!(bench.worker.connected(), Some(manager(1)));
     let period = Duration::from_secs(5);
     let (role, member, control) = (Role::Manager, MemberId(3), Control::Read);
     session.send(Down::Node { role, member, control, heartbeat: period, is_leaving: false, roots: None }).await;
@@ -60,8 +55,9 @@ async fn a_session_reports_its_state_and_sends_heartbeats() {
     assert_eq!(bench.worker.managers(), [manager(1), manager(2)]);
 }
 
-/// Waits for the next session, and accepts it as a manager that answers heartbeats.
+/// Waits for the next session, and accepts it as a manager that must answer heartbeats.
 async fn answered_session(bench: &mut Bench, size_factor: u32) -> crate::fake::Session {
+    bench.link.is_quiet.store(true, Ordering::Relaxed);
     let session = bench.arrival().await;
     session.send(Down::Opened { epoch: 1, size_factor }).await;
     session
@@ -87,13 +83,13 @@ async fn heartbeats_and_the_wait_for_their_answers_follow_the_size_of_the_cluste
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edge_confirms_a_table_with_only_its_version_if_the_managers_understand_that() {
+async fn an_edge_confirms_a_table_with_only_its_version_if_nothing_else_has_changed() {
     let ledger = MemoryLedger::default();
     let mut bench = Bench::start(&ledger, FakeHost::new(), 1).await;
-    let mut session = answered_session(&mut bench, 1).await;
+    let mut session = bench.session().await;
+    session.orders(no_tasks(1)).await;
     let shared = Arc::clone(&bench.worker.inner.shared);
-    for (level, version, error, is_short) in [(3, 1, "", false), (4, 2, "", true), (4, 3, "port", false)] {
-        shared.level.store(level, Ordering::Relaxed);
+    for (version, error, is_short) in [(1, "", false), (2, "", true), (3, "port", false)] {
         shared.description.send_modify(|known| {
             known.edge.version = version;
             known.edge.errors = vec![error.to_owned()];
@@ -108,28 +104,36 @@ async fn an_edge_confirms_a_table_with_only_its_version_if_the_managers_understa
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_manager_that_answers_no_heartbeats_keeps_its_session_while_it_answers_pings() {
-    let ledger = MemoryLedger::default();
-    let mut bench = Bench::start(&ledger, FakeHost::new(), 2).await;
-    *bench.link.received.lock().unwrap() = Some(0);
-    // Version 0.3.0 names no size factor.
-    let mut session = answered_session(&mut bench, 0).await;
-    for _ in 0..40 {
-        session.next(|up| matches!(up, Up::Heartbeat).then_some(())).await;
-    }
-    tokio::time::sleep(HEARTBEAT_PERIOD / 2).await;
-    assert_eq!((bench.link.bytes_received(), bench.link.tried.lock().unwrap().len()), (Some(40), 1));
+async fn a_manager_below_the_floor_gets_no_report_and_changes_nothing() {
+    // Clusters at levels 1 and 2 send level 0.
+    for level in [0, FLOOR - 1] {
+        let mut bench = Bench::start(&MemoryLedger::default(), FakeHost::new(), 2).await;
+        let mut session = bench.session().await;
+        session.orders(orders(4)).await;
+        // These statuses stay unconfirmed, so the worker has something to report.
+        session.next(statuses).await;
+        drop(session);
 
-    // The manager falls silent, but its connection stays open.
-    bench.link.frozen.lock().unwrap().insert(manager(1));
-    let before = Instant::now();
-    let mut next = answered_session(&mut bench, 1).await;
-    assert_eq!((next.manager, before.elapsed()), (manager(2), HEARTBEAT_PERIOD / 2 + HEARTBEAT_ANSWER));
-    for _ in 0..5 {
-        next.next(|up| matches!(up, Up::Heartbeat).then_some(())).await;
-        next.send(Down::Heartbeat { size_factor: 1 }).await;
+        let mut old = bench.session().await;
+        let (shared, done) = (Arc::clone(&bench.worker.inner.shared), bench.host.done());
+        let (role, member, control, heartbeat) = (Role::Manager, MemberId(3), Control::Read, Duration::ZERO);
+        old.send(Down::Node { role, member, control, heartbeat, is_leaving: true, roots: None }).await;
+        tokio::time::sleep(2 * RESEND_AFTER).await;
+        assert_eq!(bench.worker.connected(), None);
+        let mut removal = no_tasks(5);
+        removal.node.level = level;
+        old.orders(removal).await;
+        while let Some(up) = old.up.recv().await {
+            assert_eq!(up, Up::Heartbeat);
+        }
+
+        let mut session = bench.session().await;
+        assert_eq!((old.manager, session.manager), (manager(2), manager(1)));
+        assert!(bench.worker.trouble().unwrap().contains("upgrade the cluster first"));
+        assert_eq!((*shared.seen.borrow(), shared.news.borrow().orders, bench.host.done()), (at(4), None, done));
+        session.orders(orders(6)).await;
+        session.state(TaskId(1), TaskState::Ready).await;
     }
-    assert_eq!(bench.link.bytes_received(), Some(40), "a manager that answers heartbeats gets no pings");
 }
 
 #[test]
@@ -151,7 +155,7 @@ fn restarted_managers_and_owners_of_leases_do_not_take_the_long_pauses_of_a_larg
     let group = VolumeGroup { owner: Some(NodeId(5)), needs_lease: true, ..VolumeGroup::default() };
     let volumes = [VolumeOrders { group, ..VolumeOrders::default() }].into();
     let mut large = Assignments { peers: (0..5_000).map(peer).collect(), volumes, ..Assignments::default() };
-    (large.node.level, large.node.role) = (4, Role::Worker);
+    (large.node.level, large.node.role) = (FLOOR, Role::Worker);
     assert_eq!([5, 6].map(|node| first_size_factor(NodeId(node), &large)), [3, 10]);
     large.node.role = Role::Manager;
     assert_eq!(first_size_factor(NodeId(6), &large), 3);
@@ -193,14 +197,17 @@ async fn changes_apply_only_to_the_table_that_they_are_based_on() {
     session.orders(orders(4)).await;
     let mut next = orders(5);
     next.managers.push(manager(7));
-    session.send(Down::Changes(Box::new(Delta::between(&orders(4), &next)))).await;
+    let changes = |own| {
+        Down::Orders(Box::new(EncodedOrders { own, shared: Vec::new(), digests: Digests::default(), kept: None }))
+    };
+    session.send(changes(Delta::between(&orders(4), &next))).await;
     let applied = session.next(|up| if let Up::Applied { index: 5 } = up { Some(5) } else { None }).await;
     assert_eq!(applied, 5);
     assert_eq!(bench.worker.managers(), [manager(1), manager(2), manager(7)]);
     // The worker never received the orders to which these changes apply. The session therefore ends, and the next one
     // starts with the complete orders.
     let stray = Delta::between(&orders(6), &orders(7));
-    session.send(Down::Changes(Box::new(stray))).await;
+    session.send(changes(stray)).await;
     let session = bench.session().await;
     assert_eq!(session.open.applied, at(5));
     session.orders(orders(8)).await;
@@ -324,6 +331,7 @@ async fn a_goodbye_says_why_and_ends_the_session() {
     let ledger = MemoryLedger::default();
     let mut bench = Bench::start(&ledger, FakeHost::new(), 1).await;
     let mut session = bench.session().await;
+    session.orders(no_tasks(1)).await;
     bench.event().await;
     let worker = bench.worker.clone();
     let stopping = async move { worker.stop(Leaving::Restart).await };
@@ -344,6 +352,8 @@ async fn requested_logs_are_streamed_to_the_manager() {
     let mut bench = Bench::start(&ledger, FakeHost::new(), 1).await;
     let session = bench.session().await;
     session.send(Down::Stream(StreamRequest { id: 77, task: TaskId(1), ..Default::default() })).await;
+    // The request waits for the first orders.
+    session.orders(no_tasks(1)).await;
     let (to, id, lines) = bench.lines.recv().await.unwrap();
     assert_eq!((to, id, lines.len()), (session.manager, 77, 1));
     assert!(matches!(&lines[0], LogBatch::Lines(lines) if lines[0].text == b"hello"), "{lines:?}");
@@ -359,6 +369,7 @@ async fn an_examination_result_goes_to_the_manager_that_requested_it() {
     let ledger = MemoryLedger::default();
     let mut bench = Bench::start(&ledger, FakeHost::new(), 1).await;
     let session = bench.session().await;
+    session.orders(no_tasks(1)).await;
     let request = ExamineRequest { run: 9, managers: vec![manager(3)], ..ExamineRequest::default() };
     session.send(Down::Examine(Box::new(request))).await;
     let (told, run, found) = bench.examinations.recv().await.unwrap();

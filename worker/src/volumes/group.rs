@@ -168,14 +168,6 @@ impl Group {
     }
 }
 
-/// Removes what only some managers would store at this feature level.
-pub(super) fn at_level(mut report: VolumeReport, level: u32) -> VolumeReport {
-    if let Some((_, BackupWork::Ended(result))) = &mut report.backup {
-        result.is_gone &= level >= rswarm_types::level::ROUND_LEVEL;
-    }
-    report
-}
-
 /// Returns a report that only says what the disk has.
 pub(super) fn facts(holding: &Holding) -> VolumeReport {
     VolumeReport { mark: holding.mark.clone(), copy: holding.copy, kept: holding.kept.clone(), ..Default::default() }

@@ -75,7 +75,7 @@ pub struct Transfer {
     /// Hooks around the last pass, with the containers in which they run.
     pub before: Option<(TaskId, Hook)>,
     pub after: Option<(TaskId, Hook)>,
-    /// Set for the copy of a backup, from feature level 7 on.
+    /// Set for the copy of a backup.
     pub backup: Option<ForBackup>,
     /// The group's seat in its round.
     pub seat: Option<super::Seat>,

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use rswarm_types::assignment::AssignedTask;
-use rswarm_types::level::ROUND_LEVEL;
 use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::limits::{MAX_PAUSE_MS, STANDBY_EVERY_MS};
 use rswarm_types::message::Cause;
@@ -291,7 +290,7 @@ impl Start<'_> {
                 }
                 transfer.volumes.retain(|name| !is_only_for_backup || running.reading(name) != Reading::LeftOut);
                 transfer.label.is_unpaused |= transfer.volumes != group.volumes;
-                transfer.backup = (self.level >= ROUND_LEVEL).then(|| ForBackup {
+                transfer.backup = Some(ForBackup {
                     skips_missing: running.is_save_point && is_only_for_backup,
                     left_out: (self.level >= SAFE_DEFAULTS_LEVEL && is_only_for_backup)
                         .then_some(LeftOut { paths: running.except, has_disks: running.skips_disks }),

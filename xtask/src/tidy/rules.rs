@@ -63,6 +63,9 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("common/metrics/src/text", &[]),
 ];
 
+/// Folders that may use the feature levels up to the floor, because they replay old logs.
+const STORED_DATA: &[&str] = &["manager/store", "common/types"];
+
 /// Macros for unfinished code and for debugging.
 const UNFINISHED: &[&str] = &["todo!", "unimplemented!", "dbg!"];
 
@@ -94,6 +97,16 @@ pub fn check(path: &Path, text: &str) -> Vec<(usize, String)> {
                 found.push((line, format!("{word} in {core}, which must give the same result for the same input")));
             }
         }
+    }
+    if !STORED_DATA.iter().any(|folder| is_within(path, folder)) {
+        let reason = "a level up to the floor concerns only stored data: delete the check";
+        found.extend(
+            source
+                .uses("stored::")
+                .into_iter()
+                .filter(|(_, is_test)| !is_test)
+                .map(|(line, _)| (line, reason.to_owned())),
+        );
     }
     if !may_be_unsafe(path) {
         let reason = "unsafe belongs in its crate's sys.rs (or the reaper)";
@@ -168,6 +181,13 @@ mod tests {
     fn a_hash_map_is_refused_in_the_store_only() {
         assert_eq!(reasons("manager/store/src/tables.rs", "use std::collections::HashMap;\n").len(), 1);
         assert!(reasons("scheduler/src/tables.rs", "use std::collections::HashMap;\n").is_empty());
+    }
+
+    #[test]
+    fn a_level_up_to_the_floor_is_refused_outside_stored_data() {
+        let text = "use rswarm_types::level::stored::DATA_LEVEL;\n";
+        assert_eq!(reasons("worker/src/start.rs", text).len(), 1);
+        assert!(reasons("manager/store/src/state.rs", text).is_empty());
     }
 
     #[test]

@@ -9,16 +9,15 @@ use rswarm_types::follow::GitSpec;
 use super::prepare::Project;
 
 const DOCKER: &str = "docker -H unix:///run/rswarm/docker.sock";
-const RESTART: std::time::Duration = std::time::Duration::from_secs(60);
 
 #[test]
 fn a_project_keeps_its_data_through_every_entrance() {
-    let cluster = Cluster::with(1, 1, &["--feature-level", "5"]);
+    let cluster = Cluster::new(1, 1);
     cluster.run(&format!("create --name model {BUSYBOX} true"));
     for (tag, path) in [(1, "/site"), (2, "/site"), (3, "/moved")] {
         cluster.run(&format!("commit -c 'VOLUME {path}' -c 'ENV VERSION={tag}' model localhost:5999/app:{tag}"));
     }
-    projects_get_their_records_without_a_restart(&cluster);
+    a_project_that_is_down_keeps_its_record(&cluster);
     std::thread::scope(|scope| {
         for part in [
             every_entrance_refuses_only_a_second_database,
@@ -37,7 +36,7 @@ fn a_project_keeps_its_data_through_every_entrance() {
     down_spares_a_folder_in_the_group_of_a_volume(&cluster);
 }
 
-fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
+fn a_project_that_is_down_keeps_its_record(cluster: &Cluster) {
     let keys = "image: 'localhost:5999/app:1', volumes: ['./rows:/rows', 'db:/db']";
     let [running, down] = ["running", "down"].map(|name| Project::new(cluster, name, keys, "volumes: {db: {}}"));
     let in_task = |verb: &str| format!("rswarm exec $(basename $PWD)_web {verb} /rows/a /db/a /site/a");
@@ -46,12 +45,6 @@ fn projects_get_their_records_without_a_restart(cluster: &Cluster) {
     }
     down.says("rswarm down", "");
     let container = cluster.container("m1", "running_web");
-    for host in ["w1", "m1"].map(|name| cluster.host(name)) {
-        host.stop_daemon(RESTART).unwrap();
-        host.spawn("daemon", &["rswarm", "daemon"]).unwrap();
-        host.await_socket(RESTART).unwrap();
-    }
-    cluster.until("the level rises", || down.try_sh("rswarm stack rm --forget unknown").is_ok());
     down.says("rswarm stack data -q down | LC_ALL=C sort", "./rows\ndb\nweb:/site\n");
     down.says("sed 's,db:/db,/db,' compose.yml >changed.yml; rswarm up --dry-run -f changed.yml", "volume down_db");
     down.says("cd ..; mv down away; cd away; rswarm up --dry-run; cd ..; mv away down", "use -p down");

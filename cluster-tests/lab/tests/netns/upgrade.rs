@@ -1,28 +1,27 @@
-//! Tests that today's program reads everything that earlier releases stored, and that a cluster can be upgraded host by host.
+//! Tests that today's program reads everything that earlier releases stored. A cluster of the previous release is upgraded
+//! host by host, and an older one in one jump.
 //!
-//! `cluster-tests/fixtures/make` creates the disks. The old nodes run today's program with the feature level of that
-//! release. To use the release's own program instead, set `RSWARM_OLD` to its path.
+//! `cluster-tests/fixtures/make` creates the disks. An old node runs today's program with the previous release's feature
+//! level. To use that release's own program instead, set `RSWARM_OLD` to its path.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rswarm_lab::backup::restic;
 use rswarm_lab::cluster::{Cluster, must, refused, rswarm};
 use rswarm_lab::{Host, Lab, shown};
-use rswarm_types::level;
+use rswarm_types::level::{self, FLOOR};
 use rswarm_types::limits::FEATURE_LEVEL;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures");
+const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 const STOP: Duration = Duration::from_secs(30);
 
 /// A released version whose disks are in `cluster-tests/fixtures`.
 struct Release {
     level: u32,
-    /// Command that the cluster refuses until every node supports the next level, if there is one.
-    newer: Option<&'static str>,
 }
 
 impl Release {
@@ -40,30 +39,24 @@ impl Release {
     /// Gives a host restic, and a /srv of its own with this release's projects and backups.
     fn mount_projects(&self, host: &Host) {
         let folder = host.data_dir().with_file_name("srv");
-        std::fs::create_dir(&folder).unwrap();
-        self.unpack(host, "m1/srv", &folder);
-        host.exec(&["mount", "--bind", &shown(&folder), "/srv"]).unwrap().text().unwrap();
-        host.exec(&["ln", "-s", &shown(&restic().unwrap()), "/run/lab/bin/restic"]).unwrap().text().unwrap();
-    }
-
-    /// Starts the daemon of this release on a host.
-    fn start(&self, host: &Host) {
-        let program = std::env::var("RSWARM_OLD").ok().filter(|program| {
-            let output = Command::new(program).arg("--version").output().unwrap();
-            String::from_utf8_lossy(&output.stdout).contains(self.version())
-        });
-        match program {
-            Some(program) => {
-                // The fixture's folders are copies, so 0.6.0 would wait for the original disk and folders.
-                let records =
-                    "cd /var/lib/rswarm/containers 2>/dev/null && rm -rf .disks/srv.json .folders/srv.*; true";
-                host.exec(&["sh", "-c", records]).unwrap().text().unwrap();
-                host.spawn("daemon", &[&program, "daemon"]).unwrap();
-            }
-            None => host.start_daemon(&["--feature-level", &self.level.to_string()]).unwrap(),
+        if self.level < 6 {
+            return;
+        } else if !folder.exists() {
+            std::fs::create_dir(&folder).unwrap();
+            self.unpack(host, "m1/srv", &folder);
         }
-        host.await_socket(STOP).unwrap();
+        host.exec(&["mount", "--bind", &shown(&folder), "/srv"]).unwrap().text().unwrap();
+        host.exec(&["ln", "-sf", &shown(&restic().unwrap()), "/run/lab/bin/restic"]).unwrap().text().unwrap();
     }
+}
+
+/// Starts the daemon of the previous release.
+fn start_old(host: &Host) {
+    match std::env::var("RSWARM_OLD") {
+        Ok(program) => host.spawn("daemon", &[&program, "daemon"]).unwrap(),
+        Err(_) => host.start_daemon(&["--feature-level", &FLOOR.to_string()]).unwrap(),
+    }
+    host.await_socket(STOP).unwrap();
 }
 
 fn start_new(host: &Host) {
@@ -87,30 +80,30 @@ fn level_of(cluster: &Cluster, name: &str) -> String {
 
 #[test]
 #[ignore = "seldom fails alone: cargo xtask test --long, and release-check"]
-fn a_cluster_of_0_1_0_opens_completely_and_is_upgraded_host_by_host() {
-    let release = Release { level: 1, newer: Some("secret create key /etc/hostname") };
-    let cluster = open(&release);
+fn a_cluster_of_0_1_0_jumps_despite_faults() {
+    let release = Release { level: 1 };
+    let cluster = jump_despite_faults(&release);
     finds_everything(
         &cluster,
         &release,
         "agent 3/3, broken 0/1, db 1/1, idle 0/0, shop_back 1/1, shop_front 2/2, web 3/3",
     );
-    upgrades(&cluster, &release);
+    has_the_new_features(&cluster, &release);
 }
 
 #[test]
 #[ignore = "seldom fails alone: cargo xtask test --long, and release-check"]
-fn a_cluster_of_0_2_0_opens_completely_and_is_upgraded_host_by_host() {
-    let release = Release { level: 2, newer: None };
-    opens_locked_and_upgrades(&open(&release), &release, "");
+fn a_cluster_of_0_2_0_jumps_despite_faults() {
+    let release = Release { level: 2 };
+    finds_secrets_and_upgrades(&jump_despite_faults(&release), &release, "");
 }
 
 #[test]
 #[ignore = "seldom fails alone: cargo xtask test --long, and release-check"]
-fn a_cluster_of_0_3_0_opens_completely_and_is_upgraded_host_by_host() {
-    let release = Release { level: 3, newer: Some("network create --driver overlay --ipam-opt a=b new") };
-    let cluster = open(&release);
-    opens_locked_and_upgrades(&cluster, &release, "site 1/1");
+fn a_cluster_of_0_3_0_jumps_despite_faults() {
+    let release = Release { level: 3 };
+    let cluster = jump_despite_faults(&release);
+    finds_secrets_and_upgrades(&cluster, &release, "site 1/1");
     let m1 = cluster.host("m1");
     let site = cluster.container("m1", "site").unwrap();
     assert!(must(m1, &format!("cp {site}:/page -")).contains("built"));
@@ -123,61 +116,110 @@ fn a_cluster_of_0_3_0_opens_completely_and_is_upgraded_host_by_host() {
 
 #[test]
 #[ignore = "seldom fails alone: cargo xtask test --long, and release-check"]
-fn a_cluster_of_0_4_0_opens_completely_and_is_upgraded_host_by_host() {
-    let release = Release { level: 4, newer: None };
-    let cluster = open(&release);
-    opens_locked_and_upgrades(&cluster, &release, "site 1/1, till 1/1, twin2 1/1, twin3 1/1");
+fn a_cluster_of_0_4_0_jumps_despite_faults() {
+    let release = Release { level: 4 };
+    let cluster = jump_despite_faults(&release);
+    finds_secrets_and_upgrades(&cluster, &release, "site 1/1, till 1/1, twin2 1/1, twin3 1/1");
     finds_volumes_and_teams(&cluster);
 }
 
 #[test]
-fn a_cluster_of_0_5_0_opens_completely_and_is_upgraded_host_by_host() {
-    let release = Release { level: 5, newer: Some("stack data todo") };
-    let cluster = open(&release);
+fn a_cluster_of_0_5_0_jumps_despite_faults() {
+    let release = Release { level: 5 };
+    let cluster = jump_despite_faults(&release);
     let more = "site 1/1, till 1/1, todo_app 1/1, todo_side 1/1, twin2 1/1, twin3 1/1";
-    opens_locked_and_upgrades(&cluster, &release, more);
+    finds_secrets_and_upgrades(&cluster, &release, more);
     finds_volumes_and_teams(&cluster);
     finds_the_first_project(&cluster);
 }
 
 #[test]
-fn a_cluster_of_0_6_0_opens_completely_and_is_upgraded_host_by_host() {
-    opens_with_projects(&Release { level: 6, newer: None }, "");
+fn a_cluster_of_0_6_0_jumps() {
+    let release = Release { level: 6 };
+    finds_projects(&open(&release, start_new), &release, "");
+}
+
+#[test]
+#[ignore = "seldom fails alone: cargo xtask test --long, and release-check"]
+fn a_cluster_of_0_6_0_jumps_despite_faults() {
+    let release = Release { level: 6 };
+    finds_projects(&jump_despite_faults(&release), &release, "");
 }
 
 #[test]
 fn a_cluster_of_0_7_0_replays_its_long_log_and_is_upgraded_host_by_host() {
-    let cluster = opens_with_projects(&Release { level: 7, newer: None }, "books_app 1/1, ops_app 1/1, ");
+    let release = Release { level: 7 };
+    let cluster = open(&release, start_old);
+    finds_projects(&cluster, &release, "books_app 1/1, ops_app 1/1, ");
     cluster.await_owner("books_rows", "m3");
     assert!(cluster.run("cp books_app.1:/rows/page -").contains("attic newer"));
     assert!(cluster.run("stack sync --show ops").contains("ops.git"));
 }
 
+/// Jumps while the leader is still old, and cuts the power of all managers as soon as the new leader proposes the raise.
+fn jump_despite_faults(release: &Release) -> Cluster {
+    let cluster = unpack(release);
+    let hosts = MANAGERS.map(|name| cluster.host(name));
+    let (m1, log) = (hosts[0], |host: &Host| std::fs::read_to_string(host.log("daemon")).unwrap());
+    // Only today's program can be sure to leave the level as it is.
+    let start_held = |host: &Host| {
+        host.start_daemon(&["--feature-level", &FLOOR.to_string()]).unwrap();
+        host.await_socket(STOP).unwrap();
+    };
+    hosts[1..].iter().for_each(|host| start_unlocked(&cluster, host, start_held));
+    let leads = |host: &&Host| must(host, "info").contains(&format!("Leader: {}:", host.address()));
+    cluster.until("an old manager leads", || hosts[1..].iter().any(leads));
+    let (old, other) = if leads(&hosts[1]) { (hosts[1], hosts[2]) } else { (hosts[2], hosts[1]) };
+    start_unlocked(&cluster, m1, start_new);
+    let upgrading = format!("the cluster is upgrading from feature level {}", release.level);
+    std::thread::scope(|scope| {
+        for line in ["service ls", "service scale --detach web=1"] {
+            scope.spawn(|| refused(m1, line).says(5, &[&upgrading, "missing: m"]));
+        }
+    });
+
+    other.stop_daemon(STOP).unwrap();
+    start_unlocked(&cluster, other, start_new);
+    cluster.until("the raise is proposed", || hosts.iter().any(|host| log(host).contains("in one jump")));
+    std::thread::scope(|scope| hosts.iter().for_each(|host| drop(scope.spawn(|| host.power_off().unwrap()))));
+    hosts.iter().for_each(|host| host.power_on().unwrap());
+    release.mount_projects(m1);
+    start_unlocked(&cluster, old, start_held);
+    [m1, other].iter().for_each(|host| start_unlocked(&cluster, host, start_new));
+    cluster.until("the new managers are ready", || [m1, other].iter().all(|host| cluster.is_ready(host.name())));
+    assert_eq!(level_of(&cluster, "m1"), FEATURE_LEVEL.to_string());
+
+    let install = format!("install rswarm {} or newer", level::version_of(FEATURE_LEVEL));
+    cluster.until("the old manager is refused by name", || log(old).contains(&install));
+    assert!(!cluster.is_down(old.name()), "it keeps its tasks: {}", cluster.state());
+    old.stop_daemon(STOP).unwrap();
+    start_unlocked(&cluster, old, start_new);
+    cluster
+}
+
 /// Checks the objects that `cluster-tests/fixtures/make` creates from 0.6.0 on, and upgrades the cluster.
-fn opens_with_projects(release: &Release, later: &str) -> Cluster {
-    let cluster = open(release);
+fn finds_projects(cluster: &Cluster, release: &Release, later: &str) {
     let more =
         "diary_app 0/0 (stopped), site 1/1, till 1/1, todo_app 1/1, todo_side 1/1, twin2 1/1, twin3 1/1, wiki_app 1/1";
-    opens_locked_and_upgrades(&cluster, release, &format!("{later}{more}"));
-    finds_volumes_and_teams(&cluster);
-    finds_the_first_project(&cluster);
+    finds_secrets_and_upgrades(cluster, release, &format!("{later}{more}"));
+    finds_volumes_and_teams(cluster);
+    finds_the_first_project(cluster);
     assert_eq!(cluster.run("ps --quiet --filter name=diary"), "", "a stopped project stays stopped");
     cluster.run("compose --project-directory /srv/diary start");
     cluster.run("up --quiet --project-directory /srv/attic");
     for project in ["wiki", "diary", "attic"] {
-        has_pages(&cluster, project, "newer");
+        has_pages(cluster, project, "newer");
     }
-    cluster
 }
 
 #[test]
 fn the_backups_of_0_6_0_are_restored_on_a_new_machine() {
-    restores_backups(&Release { level: 6, newer: None }, "diary\nshop\ntodo\nwiki\n");
+    restores_backups(&Release { level: 6 }, "diary\nshop\ntodo\nwiki\n");
 }
 
 #[test]
 fn the_backups_of_0_7_0_are_restored_on_a_new_machine() {
-    restores_backups(&Release { level: 7, newer: None }, "books\ndiary\nops\nshop\ntodo\nwiki\n");
+    restores_backups(&Release { level: 7 }, "books\ndiary\nops\nshop\ntodo\nwiki\n");
 }
 
 fn restores_backups(release: &Release, stacks: &str) {
@@ -240,13 +282,8 @@ fn finds_volumes_and_teams(cluster: &Cluster) {
 
 /// Checks the objects that `cluster-tests/fixtures/make` creates from 0.2.0 on, and upgrades the cluster. `more` lists
 /// the services that only later releases have.
-fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
+fn finds_secrets_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
     let m1 = cluster.host("m1");
-    let key = std::fs::read_to_string(m1.data_dir().join("unlock-key")).unwrap();
-    for name in ["m1", "m2", "m3"] {
-        refused(cluster.host(name), "node ls").says(5, &["needs to be unlocked"]);
-        unlock(cluster.host(name), &key);
-    }
     let usual = "agent 3/3, broken 0/1, db 1/1, idle 0/0, queue 2/2, shop_back 1/1, shop_front 2/2, vault 1/1, web 3/3";
     let mut services: Vec<&str> = usual.split(", ").chain(more.split_terminator(", ")).collect();
     services.sort_unstable();
@@ -271,62 +308,63 @@ fn opens_locked_and_upgrades(cluster: &Cluster, release: &Release, more: &str) {
     assert!(must(m1, "service inspect yearly").contains("@yearly"));
     let nameless = "cp nameless:/data/note -";
     assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
-    // Turn autolock off, so that the restarts below do not need the unlock key.
-    must(m1, "swarm update --autolock=false");
-    // These releases have left private names open to the internet.
-    let has_open_name = (level::EDGE_LEVEL..level::LAN_NAMES_LEVEL).contains(&release.level);
-    if has_open_name {
-        must(m1, "service update --detach --domain-add old.lan,tls=off idle");
-    }
-    upgrades(cluster, release);
-    assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
-    if has_open_name {
-        an_old_name_refuses_the_internet(cluster);
+    if release.level == FLOOR {
+        // Turn autolock off, so that the restarts do not need the unlock key.
+        must(m1, "swarm update --autolock=false");
+        goes_on_host_by_host(cluster);
+        assert!(must(cluster.host("m2"), nameless).contains("in an anonymous volume"));
+    } else {
+        has_the_new_features(cluster, release);
     }
 }
 
-fn an_old_name_refuses_the_internet(cluster: &Cluster) {
-    const PUBLIC: &str = "203.0.113.100";
-    let (m1, client) = (cluster.host("m1"), cluster.lab.client());
-    client.exec(&["ip", "address", "add", PUBLIC, "dev", "eth0"]).unwrap().text().unwrap();
-    m1.exec(&["ip", "route", "add", PUBLIC, "dev", "eth0"]).unwrap().text().unwrap();
-    let status = |name: &str| {
-        let line =
-            format!("curl -sm30 -o /dev/null -w %{{http_code}} --interface {PUBLIC} -H Host:{name} {}", m1.address());
-        client.exec(&["sh", "-c", &line]).unwrap().stdout
-    };
-    cluster.until("the name is refused", || status("old.lan") == "403");
+/// Checks a cluster after a jump.
+fn has_the_new_features(cluster: &Cluster, release: &Release) {
+    let original = cluster.lab.client().data_dir();
+    release.unpack(cluster.lab.client(), "m1/data/raft/snapshot", &original);
+    let before = snapshot_of(cluster.lab.client());
+    cluster.run("volume update --drain wait notes");
+    cluster.await_owner("notes", "m1");
+    for name in MANAGERS {
+        cluster.until(&format!("{name} has a snapshot after the jump"), || snapshot_of(cluster.host(name)) > before);
+    }
 }
 
-fn unlock(host: &Host, key: &str) {
-    host.exec(&["sh", "-c", &format!("echo {} | rswarm unlock", key.trim())]).unwrap().text().unwrap();
+/// Returns the name of a manager's newest snapshot, which begins with its log index.
+fn snapshot_of(host: &Host) -> Option<String> {
+    let files = std::fs::read_dir(host.data_dir().join("raft/snapshot")).unwrap();
+    files.filter_map(|file| file.ok()?.file_name().into_string().ok()).filter(|name| name.ends_with(".snap")).max()
 }
 
-/// Starts three managers on the disks of a release.
-fn open(release: &Release) -> Cluster {
-    let lab = Lab::builder().build().unwrap();
-    for name in ["m1", "m2", "m3"] {
+/// Starts a manager on a fixture's disk, and unlocks it if its release has autolock.
+fn start_unlocked(cluster: &Cluster, host: &Host, start: impl Fn(&Host)) {
+    start(host);
+    if let Ok(key) = std::fs::read_to_string(cluster.host("m1").data_dir().join("unlock-key")) {
+        refused(host, "node ls").says(5, &["needs to be unlocked"]);
+        host.exec(&["sh", "-c", &format!("echo {} | rswarm unlock", key.trim())]).unwrap().text().unwrap();
+    }
+}
+
+/// Returns three managers with the disks of a release. No daemon runs yet.
+fn unpack(release: &Release) -> Cluster {
+    let workers = if release.level == FLOOR { &["w1", "w2"][..] } else { &[] };
+    let lab = Lab::builder().hosts(MANAGERS.iter().chain(workers).copied()).build().unwrap();
+    for name in MANAGERS {
         // Unpack the files into the existing data folder instead of replacing it, because the host has already mounted
         // it.
         release.unpack(lab.client(), &format!("{name}/data"), &lab.host(name).data_dir());
     }
-    if release.level >= 6 {
-        release.mount_projects(lab.host("m1"));
-    }
-    let cluster = Cluster::on_disks(lab);
-    for name in ["m1", "m2", "m3"] {
-        release.start(cluster.host(name));
-    }
-    cluster
+    release.mount_projects(lab.host("m1"));
+    Cluster::on_disks(lab)
 }
 
-fn upgrades(cluster: &Cluster, release: &Release) {
-    for name in ["w1", "w2"] {
-        release.start(cluster.host(name));
-        cluster.join(name).unwrap();
+/// Starts three managers on the disks of a release.
+fn open(release: &Release, start: fn(&Host)) -> Cluster {
+    let cluster = unpack(release);
+    for name in MANAGERS {
+        start_unlocked(&cluster, cluster.host(name), start);
     }
-    cluster.until("five nodes are ready", || cluster.names().all(|name| cluster.is_ready(name)));
-    goes_on_host_by_host(cluster, release);
+    cluster
 }
 
 /// Checks the objects that `cluster-tests/fixtures/make` creates for every release.
@@ -371,8 +409,12 @@ fn finds_everything(cluster: &Cluster, release: &Release, services: &str) {
 
 /// Upgrades all hosts but one, downgrades them again, and then upgrades all hosts. Meanwhile, a client changes the
 /// cluster, and no container may restart.
-fn goes_on_host_by_host(cluster: &Cluster, release: &Release) {
-    let start_old = |host: &Host| release.start(host);
+fn goes_on_host_by_host(cluster: &Cluster) {
+    for name in ["w1", "w2"] {
+        start_old(cluster.host(name));
+        cluster.join(name).unwrap();
+    }
+    cluster.until("five nodes are ready", || cluster.names().all(|name| cluster.is_ready(name)));
     let names: Vec<&str> = cluster.names().collect();
     let containers = cluster.processes("seed");
     assert!(containers.len() >= 12, "{containers:?}");
@@ -406,21 +448,9 @@ fn goes_on_host_by_host(cluster: &Cluster, release: &Release) {
         for name in others {
             change(name, &start_new);
         }
-        assert_eq!(level_of(cluster, "m1"), release.level.to_string(), "{last} is old");
-        if let Some(newer) = release.newer {
-            let needed = format!("this needs version {} on every node", level::version_of(release.level + 1));
-            refused(cluster.host("m1"), newer).says(1, &[&needed, "w2 runs 0."]);
-        }
-        let lines =
-            ["volume move notes m2", "volume update --standby 1 notes", "backup-target create spare /srv/spare"];
-        for line in lines.into_iter().filter(|_| release.level < level::VOLUMES_LEVEL) {
-            refused(cluster.host("m1"), line).says(1, &["this needs version 0.4.0 on every node", "w2 runs 0."]);
-        }
+        assert_eq!(level_of(cluster, "m1"), FLOOR.to_string(), "{last} is old");
         let told = must(cluster.host("m2"), "info");
-        assert!(
-            told.contains(&format!("Feature Level: {}, until all nodes are upgraded: w2 runs 0.", release.level)),
-            "{told}"
-        );
+        assert!(told.contains(&format!("Feature Level: {FLOOR}, until all nodes are upgraded: w2 runs 0.")), "{told}");
         for name in others {
             change(name, &start_old);
         }

@@ -82,7 +82,6 @@ fn credentials(cluster: &Cluster) -> anyhow::Result<Credentials> {
         life,
         serial: 1,
         as_of: Default::default(),
-        level: 1,
     };
     let chain = ca::sign(&root, &ca::check_request(&request.csr)?, grant)?;
     Ok(Credentials::from_pem(&root.certificate, &chain, &request.key)?)

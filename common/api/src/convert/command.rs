@@ -88,10 +88,11 @@ impl Wire for Body {
                 Pb::ChangeRoot(m::ChangeRoot { next: Some(next.to_pb()), cross: cross.clone() })
             }
             Self::AdoptRoot { tokens } => Pb::AdoptRoot(m::AdoptRoot { tokens: Some(tokens.to_pb()) }),
-            Self::RaiseLevel { level, open_names } => Pb::RaiseLevel(m::RaiseLevel {
+            Self::RaiseLevel { level, open_names, is_jump } => Pb::RaiseLevel(m::RaiseLevel {
                 level: *level,
                 version: version_of(*level).into(),
                 open_names: open_names.clone(),
+                is_jump: *is_jump,
             }),
             Self::SetGossipKeys { since, keys, primary } => {
                 Pb::SetGossipKeys(m::SetGossipKeys { since: since.to_pb(), keys: keys.to_pb(), primary: *primary })
@@ -226,7 +227,7 @@ impl Wire for Body {
             },
             Pb::ChangeRoot(m) => Self::ChangeRoot { next: required(m.next, "ChangeRoot.next")?, cross: m.cross },
             Pb::AdoptRoot(m) => Self::AdoptRoot { tokens: required(m.tokens, "AdoptRoot.tokens")? },
-            Pb::RaiseLevel(m) => Self::RaiseLevel { level: m.level, open_names: m.open_names },
+            Pb::RaiseLevel(m) => Self::RaiseLevel { level: m.level, open_names: m.open_names, is_jump: m.is_jump },
             Pb::SetGossipKeys(m) => {
                 Self::SetGossipKeys { since: Wire::from_pb(m.since)?, keys: Wire::from_pb(m.keys)?, primary: m.primary }
             }

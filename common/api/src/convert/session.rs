@@ -175,8 +175,6 @@ impl Wire for Down {
                 message: message.clone(),
                 retry_after: retry_after.to_pb(),
             }),
-            Self::Assignments(assignments) => Pb::Assignments(assignments.to_pb()),
-            Self::Changes(delta) => Pb::Changes(delta.to_pb()),
             Self::Orders(orders) => Pb::Orders(orders.to_pb()),
             Self::Node { role, member, control, heartbeat, is_leaving, roots } => Pb::Node(NodeChange {
                 role: role.to_pb(),
@@ -212,8 +210,6 @@ impl Wire for Down {
                 message: closed.message,
                 retry_after: Wire::from_pb(closed.retry_after)?,
             },
-            Pb::Assignments(assignments) => Self::Assignments(Wire::from_pb(assignments)?),
-            Pb::Changes(delta) => Self::Changes(Wire::from_pb(delta)?),
             Pb::Orders(orders) => Self::Orders(Wire::from_pb(orders)?),
             Pb::Node(node) => Self::Node {
                 role: Wire::from_pb(node.role)?,

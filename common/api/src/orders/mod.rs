@@ -10,7 +10,6 @@ use bytes::Bytes;
 use prost::Message;
 use rswarm_types::assignment::{AssignedService, Endpoint, Peer};
 use rswarm_types::delta::{Delta, EncodedOrders};
-use rswarm_types::session::Down;
 use rswarm_types::{NodeId, ServiceId, TaskId};
 
 use crate::pb;
@@ -57,16 +56,6 @@ pub fn endpoint_row(row: &Endpoint) -> Vec<u8> {
 /// Like [`service_row`], for a peer.
 pub fn peer_row(row: &Peer) -> Vec<u8> {
     pb::SharedRows { peers: vec![row.to_pb()], ..Default::default() }.encode_to_vec()
-}
-
-/// Returns the message for a worker of version 0.3.0 or older. Such a worker keeps no tables between sessions.
-///
-/// # Errors
-/// If the shared rows are not valid.
-pub fn for_older_worker(orders: EncodedOrders) -> Result<Down, WireError> {
-    let is_whole = orders.kept.is_some();
-    let delta = changes(orders)?;
-    Ok(if is_whole { Down::Assignments(Box::new(delta.changed)) } else { Down::Changes(Box::new(delta)) })
 }
 
 /// Decodes the shared rows, and returns them together with the node's own changes.

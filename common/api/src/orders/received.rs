@@ -25,17 +25,10 @@ impl Received {
     /// If the message is not valid or does not continue the last one. The next session then starts from nothing.
     pub fn follow(&mut self, message: Down, is_first: bool) -> Result<Assignments, String> {
         let last = std::mem::take(self);
-        let (orders, digests) = match message {
-            Down::Assignments(whole) => (Some(*whole), Digests::default()),
-            Down::Changes(delta) if !is_first => (last.orders.and_then(|last| delta.apply(last)), Digests::default()),
-            Down::Orders(encoded) => {
-                let (base, digests) = (last.base_of(&encoded, is_first), encoded.digests);
-                let delta = super::changes(*encoded).map_err(|error| error.to_string())?;
-                (base.and_then(|base| delta.apply(base)), digests)
-            }
-            _ => (None, Digests::default()),
-        };
-        let orders = orders.ok_or(MISMATCH)?;
+        let Down::Orders(encoded) = message else { return Err(MISMATCH.into()) };
+        let (base, digests) = (last.base_of(&encoded, is_first), encoded.digests);
+        let delta = super::changes(*encoded).map_err(|error| error.to_string())?;
+        let orders = base.and_then(|base| delta.apply(base)).ok_or(MISMATCH)?;
         *self = Self { orders: Some(orders.clone()), digests };
         Ok(orders)
     }

@@ -1,5 +1,6 @@
 use rswarm_types::assignment::{Assignments, LogId};
 use rswarm_types::delta::Digests;
+use rswarm_types::session::Down;
 
 use super::*;
 
@@ -80,12 +81,4 @@ fn a_worker_keeps_only_the_tables_that_the_manager_names() {
     assert_eq!(second(Digests { endpoints: 9, ..DIGESTS }), (None, Digests::default()));
     assert_eq!(second(Digests { edge: 9, ..DIGESTS }), (None, Digests::default()));
     assert_eq!(second(Digests { peers: 9, ..DIGESTS }), (None, Digests::default()));
-}
-
-#[test]
-fn orders_from_an_older_manager_clear_the_digests() {
-    let mut received = Received::default();
-    received.follow(message(first(3, Digests::default())), true).unwrap();
-    let orders = received.follow(for_older_worker(first(2, Digests::default())).unwrap(), true).unwrap();
-    assert_eq!((orders.services.len(), received.digests()), (2, Digests::default()));
 }

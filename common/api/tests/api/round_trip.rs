@@ -410,7 +410,7 @@ fn commands_survive() {
     let auth = RegistryAuth("secret".into());
     let bodies = [
         Body::Tick,
-        Body::RaiseLevel { level: 2, open_names: vec!["nas.lan".into()] },
+        Body::RaiseLevel { level: 2, open_names: vec!["nas.lan".into()], is_jump: true },
         Body::UpdateCluster { version: 1, spec: ClusterSpec::default(), unlock_key: Some(UnlockKey([7; 32])) },
         Body::ChangeRoot { next: Box::new(root()), cross: "x".into() },
         Body::AdoptRoot { tokens: JoinTokens { worker: "w".into(), manager: "m".into() } },
@@ -635,25 +635,28 @@ fn sessions_survive() {
             is_leaving: true,
             roots: Some(Roots { trusted: "a".into(), signed_by: "b".into() }),
         },
-        Down::Changes(Box::new(Delta {
-            from: LogId { era: 1, term: 2, index: 3 },
-            changed: Assignments { log_id: LogId { era: 1, term: 2, index: 4 }, ..Default::default() },
-            gone: Gone {
-                edge: true,
-                tasks: vec![TaskId(1)],
-                networks: vec![NetworkId(2)],
-                services: vec![ServiceId(3)],
-                endpoints: vec![TaskId(4)],
-                peers: vec![NodeId(5)],
-                payloads: vec![(PayloadId(6), 7)],
-                volumes: vec![GroupId(8)],
+        Down::Orders(Box::new(rswarm_types::delta::EncodedOrders {
+            own: Delta {
+                from: LogId { era: 1, term: 2, index: 3 },
+                changed: Assignments { log_id: LogId { era: 1, term: 2, index: 4 }, ..Default::default() },
+                gone: Gone {
+                    edge: true,
+                    tasks: vec![TaskId(1)],
+                    networks: vec![NetworkId(2)],
+                    services: vec![ServiceId(3)],
+                    endpoints: vec![TaskId(4)],
+                    peers: vec![NodeId(5)],
+                    payloads: vec![(PayloadId(6), 7)],
+                    volumes: vec![GroupId(8)],
+                },
+                edge: Some(std::sync::Arc::new(rswarm_types::edge::changes::EdgeChanges {
+                    from: 9,
+                    added: rswarm_types::edge::table::EdgeTable { version: 10, ..Default::default() },
+                    routes: vec![rswarm_types::edge::changes::Run { start: 1, kept: 2, added: 3 }],
+                    ..Default::default()
+                })),
             },
-            edge: Some(std::sync::Arc::new(rswarm_types::edge::changes::EdgeChanges {
-                from: 9,
-                added: rswarm_types::edge::table::EdgeTable { version: 10, ..Default::default() },
-                routes: vec![rswarm_types::edge::changes::Run { start: 1, kept: 2, added: 3 }],
-                ..Default::default()
-            })),
+            ..Default::default()
         })),
         Down::Settled(Settled { everywhere: u64::MAX, networks: vec![(NetworkId(1), 7), (NetworkId(2), 0)] }),
     ] {
@@ -843,9 +846,7 @@ fn managed_volumes_survive_a_round_trip() {
     ];
     let steps = steps.map(|step| VolumeChange::Step { group: GroupId(9), after: entry, step });
     for change in steps.into_iter().chain(others).map(Box::new) {
-        let level = if matches!(*change, VolumeChange::Step { step: Step::Split { .. }, .. }) { 5 } else { 4 };
         for body in [Body::Volume(change.clone()), Body::Reconcile(vec![Change::Volume(change)])] {
-            assert_eq!(body.needs_level(), level);
             check(&command(body));
         }
     }

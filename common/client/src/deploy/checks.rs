@@ -108,10 +108,14 @@ impl Daemon {
     /// # Errors
     /// Names the nodes that need an upgrade. Also fails if the managers do not answer.
     pub async fn check_upgraded(&self) -> Result<(), Status> {
-        let nodes = self.nodes(pb::ListNodesRequest { older_than: SAFE_DEFAULTS_LEVEL, ..Default::default() }).await?;
-        // A node below the floor cannot connect, so it holds nothing back.
-        let nodes = nodes.iter().map(|view| &view.node).filter(|node| !level::is_older(node, FLOOR));
-        level::lacking(SAFE_DEFAULTS_LEVEL, nodes).map_or(Ok(()), |refusal| Err(status::from_refusal(&refusal)))
+        self.check_level(SAFE_DEFAULTS_LEVEL).await
+    }
+
+    /// Like [`Self::check_upgraded`], for any feature level.
+    pub(super) async fn check_level(&self, needed: u32) -> Result<(), Status> {
+        let nodes = self.nodes(pb::ListNodesRequest { older_than: needed, ..Default::default() }).await?;
+        let lacking = level::lacking(needed, nodes.iter().map(|view| &view.node));
+        lacking.map_or(Ok(()), |refusal| Err(status::from_refusal(&refusal)))
     }
 
     /// Checks that all nodes support these specs.

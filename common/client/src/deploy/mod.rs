@@ -277,6 +277,8 @@ impl<C: Caller> Preparation<'_, C> {
         if !missing.is_empty() {
             return Err(Reason::Cluster(missing));
         }
+        // Managers below the floor would apply only a part of the request.
+        daemon.check_level(rswarm_types::level::FLOOR).await?;
         daemon.check_support(&stack.services).await?;
         let built = match &options.arriving {
             Some(arriving) => Some(arriving.versions(&stack)),

@@ -67,7 +67,7 @@ const MILD_CAPABILITIES: [&str; 7] =
 /// Devices that give no access to the host's disks or memory.
 const MILD_DEVICES: [&str; 4] = ["/dev/dri", "/dev/fuse", "/dev/net/tun", "/dev/snd"];
 
-/// Security options since [`crate::level::COMPOSE_LEVEL`]. Those that end with `=` take a value.
+/// Security options that give access to the host. Those that end with `=` take a value.
 const HOST_OPTIONS: [&str; 11] = [
     "annotation=",
     "cgroup-parent=",
@@ -84,22 +84,6 @@ const HOST_OPTIONS: [&str; 11] = [
 
 fn is_host_option(text: &str) -> bool {
     HOST_OPTIONS.iter().any(|known| *known == text || known.ends_with('=') && text.starts_with(known))
-}
-
-impl super::AccessChange {
-    pub(crate) fn names_port_clients(&self) -> bool {
-        let Self::Allow { add, remove, .. } = self else { return false };
-        add.iter().chain(remove).any(|one| matches!(one, Allowed::PortClients(_)))
-    }
-
-    pub(crate) fn names_priority(&self) -> bool {
-        matches!(self, Self::Allow { add, remove, .. } if add.iter().chain(remove).any(|one| *one == Allowed::HighPriority))
-    }
-
-    pub(crate) fn names_host_option(&self) -> bool {
-        let Self::Allow { add, remove, .. } = self else { return false };
-        add.iter().chain(remove).any(|one| matches!(one, Allowed::SecurityOption(text) if is_host_option(text)))
-    }
 }
 
 /// Everything that an admin has allowed for one stack.

@@ -6,7 +6,7 @@
 use super::audit::FieldChange;
 use super::fields::{Fields, joined};
 use super::hide;
-use crate::level::{SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL};
+use crate::level::{SAFE_DEFAULTS_LEVEL, stored::SETTINGS_LEVEL};
 use crate::settings::{self, Difference};
 use crate::sort::SortExt;
 use crate::spec::ServiceSpec;

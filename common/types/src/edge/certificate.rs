@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use super::table::Confidential;
 use crate::cluster::RootCa;
-use crate::level::ACME_LIMITS_LEVEL;
 use crate::units::TimestampMs;
 
 /// Value of [`Issued::authority`] for the cluster's own certificate authority.
@@ -25,28 +24,10 @@ pub struct ManagedCertificate {
     pub backoff: Option<Backoff>,
     /// Times at which the ACME authority issued certificates for this name during the last week, oldest first.
     pub history: Vec<TimestampMs>,
-    /// URL of the ACME directory that `backoff` and `order_times` belong to; empty = any. Needs [`ACME_LIMITS_LEVEL`].
+    /// URL of the ACME directory that `backoff` and `order_times` belong to; empty = any.
     pub directory: String,
-    /// Times of the recent orders that count towards the account's limit, oldest first. Needs [`ACME_LIMITS_LEVEL`].
+    /// Times of the recent orders that count towards the account's limit, oldest first.
     pub order_times: Vec<TimestampMs>,
-}
-
-impl ManagedCertificate {
-    /// Returns the record without the fields that a cluster at `level` cannot store.
-    #[must_use]
-    pub fn at_level(self, level: u32) -> Self {
-        if level >= ACME_LIMITS_LEVEL {
-            return self;
-        }
-        let backoff = self.backoff.map(|backoff| Backoff { settings: 0, failed_challenge: None, ..backoff });
-        Self { backoff, directory: String::new(), order_times: Vec::new(), ..self }
-    }
-
-    /// Returns the lowest feature level that can store this record.
-    #[must_use]
-    pub fn needs_level(&self) -> u32 {
-        if self.clone().at_level(3) == *self { 3 } else { ACME_LIMITS_LEVEL }
-    }
 }
 
 /// Certificate with its key.
@@ -125,9 +106,9 @@ pub struct Backoff {
     pub reason: String,
     pub retry_at: TimestampMs,
     /// Hash of the ACME settings and secrets of the attempt. The delay ends when they change; 0 = it does not depend on
-    /// them. Needs [`ACME_LIMITS_LEVEL`].
+    /// them.
     pub settings: u64,
-    /// The last challenge that failed. Needs [`ACME_LIMITS_LEVEL`].
+    /// The last challenge that failed.
     pub failed_challenge: Option<Method>,
 }
 

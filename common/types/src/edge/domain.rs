@@ -84,12 +84,6 @@ impl Domain {
         [own, &self.own.auth].into_iter().filter(|name| !name.is_empty())
     }
 
-    /// Returns whether the domain has a key that needs [`crate::level::EXTENDED_LEVEL`].
-    #[must_use]
-    pub fn is_extended(&self) -> bool {
-        self.is_tls_default.is_some() || self.own.is_extended()
-    }
-
     /// Returns whether both have the same name and path.
     #[must_use]
     pub fn meets(&self, other: &Self) -> bool {

@@ -66,12 +66,6 @@ impl Rule {
         read().map_err(|problem: String| ParseError::new(shortened(text), problem, allowed()))
     }
 
-    /// Returns whether the rule has a key that needs [`crate::level::EXTENDED_LEVEL`].
-    #[must_use]
-    pub fn is_extended(&self) -> bool {
-        self.compresses.is_some() || self.body_bytes_max.is_some()
-    }
-
     pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         match key {
             "allow" => self.allow.push(parse_clients(value)?),

@@ -153,19 +153,6 @@ impl Middleware {
             Self::BasicAuth(_) | Self::ForwardAuth(_) | Self::ExtendedForwardAuth(..) | Self::AllowClients(_)
         )
     }
-
-    /// Returns whether the step needs [`crate::level::EXTENDED_LEVEL`].
-    #[must_use]
-    pub fn is_extended(&self) -> bool {
-        matches!(
-            self,
-            Self::ExtendedForwardAuth(..)
-                | Self::RedirectUrl { .. }
-                | Self::ReplacePath(_)
-                | Self::Compress(_)
-                | Self::LimitBody(_)
-        )
-    }
 }
 
 /// Regular expression, and its replacement with groups as `$1` or `${name}`.

@@ -91,8 +91,6 @@ pub enum Cause {
     VxlanPortTaken,
     /// Only another program can change a table of the firewall.
     FirewallTableOwned,
-    /// A node with rswarm 0.2.0 does not know an order.
-    UnknownOrder,
 }
 
 impl Cause {
@@ -117,7 +115,6 @@ impl Cause {
             // Kernel versions report this error at different steps.
             Self::VxlanPortTaken => has(WHOSE_UDP_PORT) || has("Address already in use"),
             Self::FirewallTableOwned => has(OWNS_TABLE),
-            Self::UnknownOrder => error == "nothing was asked for",
         }
     }
 }

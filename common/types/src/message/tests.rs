@@ -44,7 +44,6 @@ fn released_errors_keep_their_causes() {
         ("set up interface vx, whose UDP port no other program may have", Cause::VxlanPortTaken),
         ("Address already in use (os error 98)", Cause::VxlanPortTaken),
         ("another program owns the table", Cause::FirewallTableOwned),
-        ("nothing was asked for", Cause::UnknownOrder),
     ] {
         assert!(cause.is_in(error) && !cause.is_in("task: non-zero exit (1)"), "{error}");
     }

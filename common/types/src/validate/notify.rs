@@ -30,13 +30,11 @@ pub(super) fn settings(found: &mut Found, notify: &NotifySpec) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::level::ALERTS_LEVEL;
     use crate::spec::ClusterSpec;
     use crate::validate::cluster_spec;
 
     fn problems(notify: NotifySpec) -> Vec<String> {
         let spec = ClusterSpec { notify, ..ClusterSpec::default() };
-        assert_eq!(spec.needs_level(), ALERTS_LEVEL);
         cluster_spec(&spec).iter().map(ToString::to_string).collect()
     }
 

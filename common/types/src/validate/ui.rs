@@ -57,7 +57,6 @@ mod tests {
         let spec = ClusterSpec { ui, ..ClusterSpec::default() };
         let found: Vec<String> = cluster_spec(&spec).into_iter().map(|violation| violation.field).collect();
         assert_eq!(found, fields, "{:?}", spec.ui);
-        assert_eq!(spec.needs_level(), crate::level::ACCESS_LEVEL);
     }
 
     #[test]

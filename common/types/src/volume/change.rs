@@ -128,33 +128,3 @@ pub enum Step {
         removes_data: bool,
     },
 }
-
-impl VolumeChange {
-    /// Returns the lowest feature level at which every manager applies this change correctly.
-    #[must_use]
-    pub fn needs_level(&self) -> u32 {
-        match self {
-            Self::AskRound { .. } | Self::StartRound(_) => crate::level::ROUND_LEVEL,
-            Self::SetPolicy(policy) if policy.settings.inherits_target() => crate::level::ROUND_LEVEL,
-            Self::SetTarget(target) if target.is_claimed => crate::level::ROUND_LEVEL,
-            Self::BeginOperation(_)
-            | Self::Operate { .. }
-            | Self::Step { step: Step::BeginRestore { source: RestoreSource::Volumes { .. }, .. }, .. } => {
-                crate::level::OPERATION_LEVEL
-            }
-            Self::Step { step: Step::BeginRestore { source: RestoreSource::Snapshot(source), .. }, .. }
-                if source.reader.is_some() =>
-            {
-                crate::level::DELIVERY_LEVEL
-            }
-            Self::Step {
-                step: Step::Split { .. } | Step::BeginRestore { source: RestoreSource::Snapshot(_), .. },
-                ..
-            } => crate::level::DATA_LEVEL,
-            Self::Step { step: Step::BeginRestore { source: RestoreSource::Folder { .. }, .. }, .. } => {
-                crate::level::IN_PLACE_LEVEL
-            }
-            _ => crate::level::VOLUMES_LEVEL,
-        }
-    }
-}

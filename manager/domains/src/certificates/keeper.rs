@@ -176,8 +176,7 @@ impl Keeper<'_> {
     }
 
     pub async fn put(&self, record: ManagedCertificate) -> Result<(), Stop> {
-        let level = self.cluster.view().0.level();
-        self.store(EdgeChange::SetCertificate(Box::new(record.at_level(level)))).await
+        self.store(EdgeChange::SetCertificate(Box::new(record))).await
     }
 
     pub async fn store(&self, change: EdgeChange) -> Result<(), Stop> {

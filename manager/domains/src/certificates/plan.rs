@@ -8,7 +8,6 @@ use rswarm_types::TimestampMs;
 use rswarm_types::edge::certificate::{Backoff, INTERNAL, Issued, ManagedCertificate, Method, Order};
 use rswarm_types::edge::settings::AcmeSpec;
 use rswarm_types::edge::table::{EdgeStatus, PortState};
-use rswarm_types::level::ACME_LIMITS_LEVEL;
 use rswarm_types::sort::SortExt;
 
 use super::{AcmeError, ErrorKind, Offer, Window};
@@ -61,7 +60,6 @@ pub struct Facts {
     pub settings: AcmeSpec,
     /// Hash of the settings and of the secrets that they name.
     pub settings_hash: u64,
-    pub level: u32,
     /// Times of the last [`ORDERS_MAX`] orders at the authority, newest first.
     pub order_times: Vec<TimestampMs>,
     /// Why no node can answer on port 80, and on port 443.
@@ -90,7 +88,6 @@ impl Facts {
         Self {
             settings_hash: settings_hash(state, &settings),
             settings,
-            level: state.level(),
             order_times,
             http_problem: problem(80, |status| &status.http),
             https_problem: problem(443, |status| &status.https),
@@ -239,11 +236,9 @@ pub fn choose<'a>(record: &ManagedCertificate, offers: &'a [Offer], facts: &Fact
     let usable: Vec<&Offer> = methods.iter().filter_map(|m| offers.iter().find(|offer| offer.method == *m)).collect();
     let placed = record.order.as_ref().and_then(|order| order.proof.as_ref());
     let begun = usable.iter().find(|offer| placed.map_or(offer.is_processing, |proof| proof.url == offer.url));
-    let after_failure = facts.backoff(record).and_then(|backoff| match facts.level < ACME_LIMITS_LEVEL {
-        // The state cannot store which challenge has failed.
-        true => usable.get(backoff.count as usize % usable.len().max(1)),
-        false => usable.iter().find(|offer| Some(offer.method) > backoff.failed_challenge),
-    });
+    let after_failure = facts
+        .backoff(record)
+        .and_then(|backoff| usable.iter().find(|offer| Some(offer.method) > backoff.failed_challenge));
     begun.or(after_failure).or(usable.first()).copied().ok_or_else(|| {
         let names: Vec<String> = methods.iter().map(ToString::to_string).collect();
         format!("the authority does not offer the challenge {}", names.join(" or "))

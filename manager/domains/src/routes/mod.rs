@@ -12,8 +12,7 @@ use rswarm_types::ServiceId;
 use rswarm_types::edge::domain::{self, Domain, Tls, covers, is_private};
 use rswarm_types::edge::path;
 use rswarm_types::edge::settings::EdgeSpec;
-use rswarm_types::edge::table::{Backend, Certificate, Matcher, Middleware, Route};
-use rswarm_types::level::{EDGE_LEVEL, EXTENDED_LEVEL, version_of};
+use rswarm_types::edge::table::{Backend, Certificate, Matcher, Route};
 use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Protocol, STACK_LABEL, ServiceSpec};
@@ -91,7 +90,7 @@ struct Context<'a> {
 
 impl Routing {
     pub fn of(state: &State) -> Self {
-        let Some(cluster) = state.cluster().filter(|_| state.level() >= EDGE_LEVEL) else { return Self::default() };
+        let Some(cluster) = state.cluster() else { return Self::default() };
         let context = Context { state, settings: &cluster.spec.edge };
         let mut services: Vec<&Service> = state.edge_services().map(AsRef::as_ref).filter(|s| !s.removing).collect();
         services.order_by_key(|service| (service.meta.created_at, &service.spec.name));
@@ -101,9 +100,6 @@ impl Routing {
         }
         if context.settings.is_off {
             entries.iter_mut().for_each(|entry| entry.refuse(EDGE_IS_OFF));
-        }
-        if state.level() < EXTENDED_LEVEL {
-            entries.iter_mut().for_each(refuse_extended);
         }
         claims::refuse_conflicts(&mut entries);
         claims::confine_unreadable(&mut entries);
@@ -237,8 +233,7 @@ impl Context<'_> {
         }
         let port = if port == 0 { self.default_port(service) } else { port };
         let (name, can_sleep) = (service.spec.name.clone(), service.spec.can_sleep());
-        let is_known = self.state.level() >= rswarm_types::level::SITES_LEVEL;
-        let balance = if is_known { service.spec.endpoint.balance } else { Default::default() };
+        let balance = service.spec.endpoint.balance;
         Ok(Backend { service: service.id, name, port, can_sleep, balance, ..Backend::default() })
     }
 
@@ -256,18 +251,6 @@ impl Context<'_> {
             Some(newest.map_or(service.image_port, |task| task.status.image_port)).filter(|port| *port != 0)
         };
         published.or_else(exposed).unwrap_or(80)
-    }
-}
-
-/// Keeps the steps that an edge of version 0.3.0 does not know out of the table.
-fn refuse_extended(entry: &mut Entry) {
-    let Some(route) = &mut entry.route else { return };
-    let needs = format!("needs version {} on every node", version_of(EXTENDED_LEVEL));
-    if route.middlewares.extract_if(.., |step| matches!(step, Middleware::Compress(_))).count() > 0 {
-        entry.notes.push(format!("compression is ignored: it {needs}"));
-    }
-    if route.middlewares.iter().any(Middleware::is_extended) {
-        entry.refuse(format!("one of the middlewares {needs}"));
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rswarm_types::TaskId;
 use rswarm_types::command::{Body, Change, NewTask};
-use rswarm_types::edge::table::{Compression, EdgeStatus, EntryPoints, PortState};
+use rswarm_types::edge::table::{Compression, EdgeStatus, EntryPoints, Middleware, PortState};
 use rswarm_types::parse::parse_autoscale;
 use rswarm_types::spec::ServiceMode;
 use rswarm_types::task::{Slot, TaskStatus};
@@ -444,8 +444,8 @@ fn a_longer_https_path_is_redirected_although_a_plain_route_matches() {
 }
 
 #[test]
-fn the_usual_labels_of_nextcloud_and_authelia_work_once_all_edges_know_them() {
-    let mut entry = only_entry(&[
+fn the_usual_labels_of_nextcloud_and_authelia_work() {
+    let entry = only_entry(&[
         "traefik.http.routers.r.middlewares=login,dav,zip,big",
         "traefik.http.routers.r.tls.options=default",
         "traefik.http.middlewares.login.forwardAuth.address=http://web:9091/api/authz/forward-auth",
@@ -462,10 +462,6 @@ fn the_usual_labels_of_nextcloud_and_authelia_work_once_all_edges_know_them() {
         matches!(steps, [Middleware::ForwardAuth(_), Middleware::RedirectUrl { .. }, rest @ ..] if rest == last),
         "{entry:?}"
     );
-    refuse_extended(&mut entry);
-    assert!(route(&entry).is_refused() && entry.refusal.is_some_and(|why| why.contains("0.4.0")));
-    let labels = [(domain::LABEL.to_owned(), "a.org,max_body=1m".to_owned())].into();
-    assert_eq!(ServiceSpec { labels, ..ServiceSpec::default() }.needs_level(), EXTENDED_LEVEL);
 }
 
 #[test]

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use rswarm_domains::Edge;
 use rswarm_types::assignment::Assignments;
 use rswarm_types::delta::{Delta, Digests, EncodedOrders};
-use rswarm_types::level::EDGE_CHANGES_LEVEL;
 use rswarm_types::session::Settled;
 use rswarm_types::{NetworkId, NodeId, ServiceId};
 
@@ -234,9 +233,7 @@ impl Catalog {
             (kept.edge, last.edge) = (known.edge, Arc::clone(&next.edge));
         }
         let mut own = Delta::between(&last, &next);
-        if state.level() >= EDGE_CHANGES_LEVEL {
-            self.edge_changes.shorten(&mut own, &last.edge);
-        }
+        self.edge_changes.shorten(&mut own, &last.edge);
         if !is_first && shared.is_empty() && own.is_empty(&last) {
             // Without a message, the worker still knows the previous log position.
             reader.sent = Some(Assignments { log_id: last.log_id, ..next });

@@ -1,4 +1,4 @@
-use rswarm_api::orders::{Received, for_older_worker};
+use rswarm_api::orders::Received;
 use rswarm_store::{Changed, State};
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::command::Body;
@@ -43,7 +43,6 @@ fn essence(orders: Assignments) -> Assignments {
 struct Worker {
     node: NodeId,
     reader: ReaderId,
-    is_older: bool,
     is_first: bool,
     received: Received,
     orders: Assignments,
@@ -52,7 +51,7 @@ struct Worker {
 impl Worker {
     fn new(catalog: &mut Catalog, node: NodeId) -> Self {
         let (reader, received) = (catalog.open(node, 1, Digests::default()), Received::default());
-        Self { node, reader, is_older: false, is_first: true, received, orders: Assignments::default() }
+        Self { node, reader, is_first: true, received, orders: Assignments::default() }
     }
 
     fn reconnect(&mut self, catalog: &mut Catalog) {
@@ -65,7 +64,7 @@ impl Worker {
     fn receive(&mut self, catalog: &mut Catalog) -> Option<usize> {
         let orders = catalog.take(self.reader)?;
         let bytes = orders.shared.iter().map(|bytes| bytes.len()).sum();
-        let message = if self.is_older { for_older_worker(orders).unwrap() } else { Down::Orders(Box::new(orders)) };
+        let message = Down::Orders(Box::new(orders));
         self.orders = self.received.follow(message, take(&mut self.is_first)).unwrap();
         catalog.confirm(self.reader, self.orders.log_id.index);
         assert_eq!(self.orders, self.whole(catalog), "node {}", self.node);
@@ -110,7 +109,6 @@ impl Workers {
         for node in state.nodes() {
             let number = u64::from(node.number);
             let worker = self.workers.entry(node.id).or_insert_with(|| Worker::new(catalog, node.id));
-            worker.is_older = number == 3;
             if (index + number).is_multiple_of(23) {
                 worker.reconnect(catalog);
             }

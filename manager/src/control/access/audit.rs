@@ -10,14 +10,13 @@ use rswarm_api::{Wire, pb};
 use rswarm_store::State;
 use rswarm_types::access::audit::AuditEntry;
 use rswarm_types::access::{AccessRole, Rights, hide};
-use rswarm_types::level::{self, ACCESS_LEVEL};
 use rswarm_types::limits::AUDIT_ENTRY_BYTES_MAX;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
 use super::visible::has_prefix;
 use crate::consensus::Consensus;
-use crate::control::{ControlService, refuse};
+use crate::control::ControlService;
 
 /// Maximum number of entries in one message. Clients accept 4 MiB.
 const BATCH_ENTRIES: usize = 100;
@@ -36,12 +35,6 @@ impl ControlService {
     ) -> Result<AuditStream, Status> {
         let permit = self.permit(&request, "ReadAudit")?;
         let state = self.read().await?.state;
-        // An empty log would read as if nobody had changed anything.
-        if state.level() < ACCESS_LEVEL
-            && let Some(refusal) = level::lacking(ACCESS_LEVEL, state.nodes().map(AsRef::as_ref))
-        {
-            return Err(refuse(refusal));
-        }
         let mut reader = Reader::new(request.into_inner(), permit.rights.clone());
         reader.start(&state);
         let first = reader.batch();

@@ -141,8 +141,12 @@ impl Ask {
 }
 
 impl ControlService {
-    /// Checks a call with a token or a limit before its handler runs, so that no handler can leave the check out.
+    /// Checks a call with a token or a limit before its handler runs, so that no handler can leave the check out. No
+    /// handler runs on a state below the floor either.
     pub(in crate::control) async fn admit(&self, claim: &Claim, call: &str) -> Result<(), Status> {
+        if self.core.consensus.is_below_floor() && !matches!(claim.peer, Peer::Anonymous(_)) {
+            self.read().await?;
+        }
         if !claim.is_limited() {
             return Ok(());
         }

@@ -7,7 +7,6 @@ use rswarm_api::pb;
 use rswarm_api::{Reason, status};
 use rswarm_types::access::audit::{Author, AuthorKind, Note};
 use rswarm_types::command::Body;
-use rswarm_types::level::ACCESS_LEVEL;
 use rswarm_types::spec::Control;
 use rswarm_types::{Refusal, RequestId, TimestampMs};
 use tonic::Request;
@@ -93,8 +92,7 @@ impl ControlService {
     /// Other callers continue, because they may have to repair the cluster.
     pub(in crate::control) async fn note(&self, permit: &Permit, note: Note) -> Result<(), Status> {
         let (consensus, author) = (&self.core.consensus, &permit.author);
-        let has_log = consensus.peek(|snapshot| snapshot.state.level()) >= ACCESS_LEVEL;
-        if !has_log || !self.notes.admit(author, &note, consensus.wall()) {
+        if !self.notes.admit(author, &note, consensus.wall()) {
             return Ok(());
         }
         let is_needed = author.token.is_some() && note.refusal.is_empty();

@@ -12,7 +12,6 @@ use rswarm_types::access::ui::UiSpec;
 use rswarm_types::access::{AccessChange, Holder, SubjectKind, Token};
 use rswarm_types::command::Body;
 use rswarm_types::edge::domain::Tls;
-use rswarm_types::level::{TEAMS_LEVEL, version_of};
 use rswarm_types::{Refusal, TimestampMs, TokenId};
 use tokio::time::Instant;
 use tonic::{Request, Status};
@@ -119,10 +118,6 @@ impl ControlService {
                 "you have not signed in with a password; admins set one with: rswarm user passwd NAME",
             ));
         };
-        if state.level() < TEAMS_LEVEL {
-            let why = format!("changing your own password needs {} on every node", version_of(TEAMS_LEVEL));
-            return Err(refuse(Refusal::Unsupported(why)));
-        }
         let proof = Password { user: name.clone(), password: current };
         // Clients take `Unauthenticated` for the end of their session.
         self.check_password(&state, &permit, proof, self.core.consensus.wall()).await.map_err(|status| match status

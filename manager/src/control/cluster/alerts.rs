@@ -219,7 +219,7 @@ impl ControlService {
         let consensus = &self.core.consensus;
         let status = consensus.engine().status();
         let mut look = Look { now: since(started), wall: consensus.wall(), ..Look::default() };
-        if status.voters.contains_key(&status.member) && !consensus.hears_leader() {
+        if status.voters.contains_key(&status.member) && !consensus.is_served() {
             look.known.push(no_leader(consensus.peek(|at| at.state.node_name(self.node))));
         }
         let spec = NotifySpec { after: Some(spec.delay().max(NO_LEADER_DELAY)), ..spec.clone() };

@@ -9,7 +9,6 @@ use rswarm_api::{Wire, pb};
 use rswarm_domains::probe::{self, Probed};
 use rswarm_store::State;
 use rswarm_types::examination::{Examination, ExaminePeer, ExamineRequest};
-use rswarm_types::level::LINKS_LEVEL;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::sort::SortExt;
 use tokio::sync::mpsc;
@@ -271,7 +270,7 @@ impl ControlService {
             .filter_map(|n| n.description.control_address)
             .collect();
         let (run, total) = (environment.random(), u32::try_from(nodes.len()).unwrap_or(u32::MAX));
-        let only_links = depth == Depth::Links && state.level() >= LINKS_LEVEL;
+        let only_links = depth == Depth::Links;
         let (groups, mut examined) = (groups(nodes), Vec::new());
         // Both ends of a path must listen at the same time, so a group always starts together.
         for wave in groups.chunks(GROUPS_AT_ONCE) {

@@ -59,7 +59,7 @@ impl ControlService {
         let ask = self.ask("UpdateCluster", &request)?;
         let message = request.into_inner();
         let spec = message.spec.ok_or_else(|| Status::invalid_argument("no spec"))?;
-        // Clients before version 0.3.0 do not send the edge's settings, nor those before 0.4.0 and 0.6.0 the others.
+        // Clients leave out groups of settings that they do not change, as the dashboard of 0.7.0 does.
         let keeps_edge = spec.edge.is_none();
         let keeps_ui = spec.ui.is_none();
         let keeps_notify = spec.notify.is_none();

@@ -6,12 +6,12 @@ use prost::Message as _;
 use rswarm_api::pb;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::pb::upkeep_order::Verb;
+use rswarm_types::NodeId;
 use rswarm_types::access::audit::Note;
 use rswarm_types::command::Body;
-use rswarm_types::{NodeId, level};
 use tonic::{Request, Status};
 
-use crate::control::{ControlService, node_named, refuse};
+use crate::control::{ControlService, node_named};
 use crate::images::names::order_node;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -24,14 +24,6 @@ impl ControlService {
         let (ask, order) = (self.ask("KeepUpNode", &request)?, request.into_inner());
         let state = self.read().await?.state;
         let node = node_named(&state, &order.node, ask.permit.node)?;
-        let needed = match order.verb() {
-            Verb::RemoveVolume => level::COMMANDS_LEVEL,
-            Verb::Clean | Verb::ListLeftovers => level::PRESSURE_LEVEL,
-            _ => level::SOURCES_LEVEL,
-        };
-        if let Some(refusal) = level::lacking(needed, [&**node]) {
-            return Err(refuse(refusal));
-        }
         let (name, action) = (
             node.display_name(),
             match order.verb() {

@@ -3,11 +3,11 @@
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::pb;
 use rswarm_store::State;
+use rswarm_types::Refusal;
 use rswarm_types::edge::domain;
 use rswarm_types::edge::network::edge_of;
 use rswarm_types::session::LogSource;
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{Refusal, level};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::{Request, Status};
@@ -28,10 +28,6 @@ impl ControlService {
         let mut wanted = request.into_inner();
         if !wanted.name.is_empty() {
             wanted.name = domain::check_name(&wanted.name).map_err(|why| refuse(Refusal::invalid("domain", why)))?;
-        }
-        let state = self.read().await?.state;
-        if let Some(refusal) = level::lacking(level::EXTENDED_LEVEL, state.nodes().map(AsRef::as_ref)) {
-            return Err(refuse(refusal));
         }
         let mut batches = self.start_reading(wanted, Target::Edges);
         if !permit.sees(None) {
@@ -69,8 +65,8 @@ impl Reading {
     /// Requests the log from each node with an edge that has not been asked yet.
     pub(super) fn ask_edges(&mut self, state: &State, is_first: bool, merge: &mut Merge, taps: &mut JoinSet<()>) {
         let Some(cluster) = state.cluster() else { return };
-        // A node that has never connected has no log, and may turn out to be too old for the request.
-        let nodes = state.nodes().filter(|node| node.description.feature_range.1 >= level::EXTENDED_LEVEL);
+        // A node that has never connected has no log.
+        let nodes = state.nodes().filter(|node| node.description.feature_range.1 > 0);
         for node in nodes.filter(|node| cluster.spec.edge.selects(node)).map(|node| node.id) {
             let task = edge_of(node);
             if self.asked.insert(task, Asked { at: TaskState::Running, is_early: false }).is_some() {
@@ -90,7 +86,6 @@ impl Reading {
                 node,
                 sources: [(task, source)].into(),
                 follow: self.wanted.follow,
-                is_merged: true,
                 with_details: false,
                 has_history: false,
                 selection: Default::default(),

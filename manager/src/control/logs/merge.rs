@@ -47,8 +47,6 @@ pub enum Order {
     ByTime,
     /// Sorted by time, but the merge does not wait for this stream.
     Current,
-    /// Before the lines of all other streams, because this stream must not be delayed.
-    AtOnce,
 }
 
 type Arrived = (usize, mpsc::Receiver<Item>, Order, Option<Item>);
@@ -92,8 +90,7 @@ impl Merge {
     fn put(&mut self, n: usize, ready: Ready) {
         match ready.lines.front() {
             Some(next) => {
-                let place = if ready.order == Order::AtOnce { 0 } else { next.at_ns };
-                self.heads.push(Reverse((place, n)));
+                self.heads.push(Reverse((next.at_ns, n)));
                 self.ready.insert(n, ready);
             }
             None => self.await_more(n, ready.receiver, ready.order),

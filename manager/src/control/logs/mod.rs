@@ -13,11 +13,11 @@ use rswarm_api::{Wire, pb};
 use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
 use rswarm_types::load::LoadQuestion;
-use rswarm_types::log::{self, Labelled};
+use rswarm_types::log;
 use rswarm_types::session::{LogBatch, LogSource};
-use rswarm_types::task::{Task, swarm_labels};
+use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs, level};
+use rswarm_types::{NodeId, ServiceId, TaskId, TimestampMs};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -66,23 +66,6 @@ fn may_have_lines(task: &Task) -> bool {
     is_started || task.running_since != TimestampMs(0) || task.status.exit_code.is_some()
 }
 
-/// Returns the labels, variables and tag that the task's log options select. The manager does not know the variables
-/// and labels of the image.
-fn details(task: &Task) -> BTreeMap<String, String> {
-    let Some(driver) = &task.spec.task.log_driver else { return BTreeMap::new() };
-    let container = &task.spec.task.container;
-    let of_swarm = task.node.map(|node| swarm_labels(task.service, &task.spec.name, task.id, task.name(), node));
-    let labelled = Labelled {
-        id: task.id.to_string(),
-        name: task.name(),
-        image: container.image.clone(),
-        env: container.env.clone(),
-        labels: container.labels.clone().into_iter().chain(of_swarm.into_iter().flatten()).collect(),
-        ..Labelled::default()
-    };
-    log::details(&driver.options, &labelled)
-}
-
 /// The object whose logs are read.
 #[derive(Clone, Copy, Debug)]
 enum Target {
@@ -118,8 +101,6 @@ struct Reading {
     wanted: pb::LogsRequest,
     target: Target,
     asked: BTreeMap<TaskId, Asked>,
-    /// Details of newly requested tasks that the client has not received yet.
-    details: Vec<LogBatch>,
     /// Tasks whose logs the nodes have kept, and that were not requested yet.
     former: Vec<(TaskId, NodeId)>,
 }
@@ -141,14 +122,7 @@ impl ControlService {
     }
 
     fn start_reading(&self, wanted: pb::LogsRequest, target: Target) -> LogStream {
-        let reading = Reading {
-            service: self.clone(),
-            wanted,
-            target,
-            asked: BTreeMap::new(),
-            details: Vec::new(),
-            former: Vec::new(),
-        };
+        let reading = Reading { service: self.clone(), wanted, target, asked: BTreeMap::new(), former: Vec::new() };
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let stop = self.core.stopping();
         self.core.tasks().spawn(async move {
@@ -183,11 +157,6 @@ impl Reading {
                 may_grow = self.ask(&consensus.local().state, is_first, &mut merge, &mut taps);
                 is_first = false;
                 look_at = Instant::now() + LOOK_PERIOD;
-            }
-            for details in self.details.drain(..) {
-                if out.send(Ok(details.to_pb())).await.is_err() {
-                    return;
-                }
             }
             let changed = async {
                 if !has_changed {
@@ -230,7 +199,7 @@ impl Reading {
         let (core, wanted) = (&self.service.core, &self.wanted);
         let state = core.consensus.local().state;
         let Target::Service(id) = self.target else { return pb::StreamData::default() };
-        if !wanted.with_history || state.level() < level::PRESSURE_LEVEL {
+        if !wanted.with_history {
             return pb::StreamData::default();
         }
         let question = LoadQuestion { services: vec![id], is_of_logs: true, ..LoadQuestion::default() };
@@ -254,10 +223,7 @@ impl Reading {
 
     /// Requests the logs of new tasks, with one request per node. Returns whether more tasks may follow.
     fn ask(&mut self, state: &State, is_first: bool, merge: &mut Merge, taps: &mut JoinSet<()>) -> bool {
-        let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
-        let is_merged = level >= level::MERGED_LOGS_LEVEL;
-        let with_details = self.wanted.with_details && level >= level::LOG_DETAILS_LEVEL;
-        let mut nodes: BTreeMap<(NodeId, Option<TaskId>), BTreeMap<TaskId, LogSource>> = BTreeMap::new();
+        let mut nodes: BTreeMap<NodeId, BTreeMap<TaskId, LogSource>> = BTreeMap::new();
         let tasks: Vec<_> = match self.target {
             Target::Service(id) => state.tasks_of_service(id).collect(),
             Target::Task(id) => state.task(id).into_iter().collect(),
@@ -271,31 +237,21 @@ impl Reading {
             let is_news = self.asked.get(&task.id).is_none_or(|asked| asked.is_early && asked.at != task.status.state);
             let Some(node) = task.node.filter(|_| is_news && may_have_lines(task)) else { continue };
             self.asked.insert(task.id, Asked { at: task.status.state, is_early: false });
-            if self.wanted.with_details && !with_details {
-                self.details.push(LogBatch::Details { task: task.id, details: details(task) });
-            }
             // `--tail` only applies to tasks that exist at the start. The logs of later tasks are shown from their
             // beginning.
             let tail = self.wanted.tail.filter(|_| is_first);
             let source = LogSource { task: task.id, tail, since_ns: self.wanted.since_ns, known: 0 };
-            let alone = (!is_merged).then_some(task.id);
-            nodes.entry((node, alone)).or_default().insert(task.id, source);
+            nodes.entry(node).or_default().insert(task.id, source);
         }
         let has_history = !self.former.is_empty();
         for (task, node) in self.former.drain(..) {
             let source = LogSource { task, tail: self.wanted.tail, since_ns: self.wanted.since_ns, known: 0 };
-            nodes.entry((node, None)).or_default().insert(task, source);
+            nodes.entry(node).or_default().insert(task, source);
         }
         self.asked.retain(|id, _| matches!(self.target, Target::Edges) || state.task(*id).is_some());
-        for ((node, _), sources) in nodes {
+        for (node, sources) in nodes {
             let (sender, receiver) = mpsc::channel(TAP_QUEUE);
-            let order = match (is_merged, is_first) {
-                // Older workers may send these lines over the connection of their session, which must not be delayed.
-                (false, _) => Order::AtOnce,
-                (true, true) => Order::ByTime,
-                (true, false) => Order::Current,
-            };
-            merge.add(receiver, order);
+            merge.add(receiver, if is_first { Order::ByTime } else { Order::Current });
             let (core, peers) = (self.service.core.clone(), self.service.peers.clone());
             taps.spawn(
                 Tap {
@@ -304,8 +260,7 @@ impl Reading {
                     node,
                     sources,
                     follow: self.wanted.follow,
-                    is_merged,
-                    with_details,
+                    with_details: self.wanted.with_details,
                     edge_domain: None,
                     has_history,
                     selection: (self.wanted.grep.clone(), self.wanted.until_ns.filter(|_| !self.wanted.follow)),

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures::future::ready;
 use futures::stream::{BoxStream, FuturesUnordered, StreamExt};
-use rswarm_api::Wire;
 use rswarm_types::node::NodeState;
 use rswarm_types::session::{Down, LogBatch, LogLine, LogSource, StreamRequest};
 use rswarm_types::{NodeId, TaskId};
@@ -32,8 +30,6 @@ pub struct Tap {
     /// The logs to read, each from the first line that has not arrived yet.
     pub sources: BTreeMap<TaskId, LogSource>,
     pub follow: bool,
-    /// Whether all nodes support requests for several logs (feature level 2). Otherwise, `sources` has only one entry.
-    pub is_merged: bool,
     /// Whether to request the labels, variables and tag that the tasks' log options select.
     pub with_details: bool,
     /// Set to read the access log of the node's edge; see [`StreamRequest::edge_domain`].
@@ -185,21 +181,11 @@ impl Tap {
             StreamRequest { id, follow: self.follow, with_details: self.with_details, ..StreamRequest::default() };
         request.edge_domain.clone_from(&self.edge_domain);
         (request.grep, request.until_ns) = self.selection.clone();
-        if self.is_merged {
-            request.sources = self.sources.values().copied().collect();
-        } else if let Some(only) = self.sources.values().next() {
-            // Feature level 1 cannot skip only some of the lines with the same timestamp, so skip all of them.
-            let since_ns = only.since_ns + u64::from(only.known > 0);
-            (request.task, request.tail, request.since_ns) = (only.task, only.tail, since_ns);
-        }
+        request.sources = self.sources.values().copied().collect();
         let mut expected = self.core.streams.expect(id, self.node);
         let is_here = self.core.sessions.pass(self.node, Down::Stream(request.clone())).await;
         if !is_here {
             let (own, others) = self.managers();
-            if !self.is_merged {
-                drop(expected);
-                return Ok((self.open_elsewhere(others, &request).await?, id));
-            }
             request.to = own;
             let mut asked: FuturesUnordered<_> =
                 others.into_iter().map(|manager| self.peers.pass_request(manager, self.node, &request)).collect();
@@ -223,22 +209,6 @@ impl Tap {
         let own = status.voters.get(&status.member).and_then(|address| address.parse().ok());
         let others = status.voters.iter().filter(|(member, _)| **member != status.member);
         (own, others.filter_map(|(_, address)| address.parse().ok()).collect())
-    }
-
-    /// Reads the logs through the manager that has the node's session. Feature level 1 only supports this way.
-    async fn open_elsewhere(
-        &self,
-        managers: Vec<SocketAddr>,
-        request: &StreamRequest,
-    ) -> Result<BoxStream<'static, LogBatch>, String> {
-        for manager in managers {
-            let Ok(messages) = self.peers.open_logs(manager, self.node, request).await else { continue };
-            // Managers of feature level 1 end a stream without `LogBatch::Last`, so add it.
-            let batches = messages.map(|message| LogBatch::from_pb(message.ok()?).ok());
-            let batches = batches.chain(futures::stream::iter([Some(LogBatch::Last)]));
-            return Ok(batches.take_while(|batch| ready(batch.is_some())).filter_map(ready).boxed());
-        }
-        Err("the node is not connected to any manager".into())
     }
 }
 

@@ -14,7 +14,6 @@ use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::follow::ImageReport;
-use rswarm_types::level::{self, PREFLIGHT_LEVEL};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
@@ -246,5 +245,5 @@ fn nodes_of(state: &State, service: &Service) -> BTreeSet<NodeId> {
     let all = of_tasks.chain(home).chain(state.home(service.id, Slot::Number(1), spec));
     let nodes =
         all.filter_map(|id| state.node(id)).filter(|node| node.status.state == NodeState::Ready && spec.allows(node));
-    nodes.filter(|node| level::lacking(PREFLIGHT_LEVEL, [&***node]).is_none()).map(|node| node.id).collect()
+    nodes.map(|node| node.id).collect()
 }

@@ -86,14 +86,13 @@ impl Review {
         };
         review.add(Code::Roles, deployers::lock_warnings(before, after, stack));
         review.add(Code::Data, data::warnings(before, after, services.iter().map(|service| service.id)));
-        let recorded = std::cell::LazyCell::new(|| before.with_records());
         for service in services.into_iter().filter(|service| !service.removing) {
             review.add(Code::Ports, port_access::warnings(before, after, service));
             if Code::OtherData.reaction(asker) != Reaction::Ignore {
                 review.add(Code::OtherData, commit::passable_obstacles(before, after, service));
             }
             if data::may_leave_data(before, service) {
-                review.add_left_databases(&recorded, after, service);
+                review.add_left_databases(before, after, service);
             }
         }
         review

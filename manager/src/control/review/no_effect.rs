@@ -27,7 +27,7 @@ pub(super) fn unchanged(state: &State, after: &State, change: &StackChange) -> V
 
 /// Returns warnings for the volumes that stay in their groups' backups despite `backup: none`.
 fn still_saved(after: &State, change: &StackChange) -> Vec<String> {
-    let Some(stack) = after.stack(&change.name).filter(|_| after.level() >= rswarm_types::level::ROUND_LEVEL) else {
+    let Some(stack) = after.stack(&change.name) else {
         return Vec::new();
     };
     let is_saved = |name: &&String| {

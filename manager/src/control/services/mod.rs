@@ -47,21 +47,10 @@ pub(super) fn prepare(
     own: &dyn Fn(&str) -> Option<String>,
     made: &[NewPayload],
 ) -> Result<ServiceSpec, Status> {
-    if state.level() < level::AS_GIVEN_LEVEL {
-        spec.as_given.clear();
-    }
-    if state.level() < level::COMMANDS_LEVEL && !spec.is_one_off() {
-        spec.compose = None;
-    }
-    if state.level() < level::PROJECT_LABELS_LEVEL {
-        spec.compose.iter_mut().for_each(|own| own.exposed.clear());
-    }
     if state.level() < level::SAFE_DEFAULTS_LEVEL {
         spec.compose.iter_mut().for_each(|own| (own.is_single, own.runs_once) = (false, false));
         spec.compose.take_if(|own| *own == Default::default());
     }
-    // Files for version 0.4.0 may say `prefer: any`, which makes no difference at one site.
-    spec.endpoint.balance.ignores_sites &= state.level() >= level::SITES_LEVEL;
     let mut violations = validate::service_spec(&spec);
     violations.extend(domain_violations(state, &spec, made));
     violations.extend(port_access::violation(&spec, state.unfiltered_network(&spec)));
@@ -142,13 +131,7 @@ pub(super) fn update_body(permit: &Permit, state: &State, message: pb::UpdateSer
     let spec = if message.rollback {
         Arc::clone(&service.spec)
     } else {
-        // Clients before version 0.6.0 do not know the lists of ports, and must not remove them.
-        let keeps_access = message.spec.iter().flat_map(|spec| &spec.endpoint).all(|own| own.access.is_none());
-        let mut spec = spec_from(message.spec)?;
-        if keeps_access {
-            spec.endpoint.access.clone_from(&service.spec.endpoint.access);
-        }
-        Arc::new(prepare(state, spec, &|_| None, &[])?)
+        Arc::new(prepare(state, spec_from(message.spec)?, &|_| None, &[])?)
     };
 
     port_capacity::check(state, [&*spec], &|other| other.id == service.id).map_err(refuse)?;

@@ -294,7 +294,7 @@ mod tests {
         loop {
             let mut page = list(&lab.state, &wanted, &Permit::with(&[grant]), lab.state.now(), 2).unwrap();
             assert!(wanted.from.is_none() || page.tasks.len() <= 2);
-            let has_more = turn_page(&mut wanted.from, page.next.take()).unwrap();
+            let has_more = turn_page(&mut wanted.from, page.next.take());
             tasks.extend(specs.tasks(page).unwrap());
             if !has_more {
                 return tasks;

@@ -29,7 +29,6 @@ impl ControlService {
         let (permit, stack) = (self.permit(&request, "GetStackHome")?, request.into_inner().name);
         permit.require("stack.deploy", AccessRole::Deployer, Some(&stack))?;
         let state = self.read().await?.state;
-        let (has_records, state) = (state.level() >= rswarm_types::level::COMMANDS_LEVEL, state.with_records());
         let needs_worker = !permit.rights.is_admin() && rules::needs_workers(&state, &stack);
         let nodes = state.nodes().filter(|node| !needs_worker || node.membership.role == Role::Worker);
         let first = nodes.max_by_key(|node| (node.is_schedulable(), node.id == permit.node));
@@ -41,7 +40,7 @@ impl ControlService {
         };
         let others = state.stacks().filter(is_other).map(brief).collect();
         let home = home(&state, &stack, first.map(|node| node.id).unwrap_or_default());
-        Ok(pb::StackHome { others, stays_together: home.stays_together && has_records, ..home })
+        Ok(pb::StackHome { others, ..home })
     }
 
     /// Refuses an external volume that no node has. A mistyped name would start a service on empty data.
@@ -152,11 +151,6 @@ pub(in crate::control) fn close_internal_ports(state: &State, change: &mut Stack
 
 /// Keeps the originals of unchanged files through a deploy from a client that cannot see them.
 pub(in crate::control) fn keep_originals(state: &State, change: &mut StackChange) {
-    if state.level() < rswarm_types::level::GENERATED_LEVEL
-        && crate::control::access::deployers::has_deployers(state, &change.name)
-    {
-        return;
-    }
     for new in &mut change.services {
         let Some(old) = state.service_named(new.spec.name_in_files()) else { continue };
         for file in old.spec.task.container.files.iter().filter(|file| file.original.is_some()) {

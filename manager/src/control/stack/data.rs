@@ -16,7 +16,7 @@ impl ControlService {
     pub(in crate::control) async fn stack_data(&self, request: Request<pb::Ref>) -> Result<pb::StackDataView, Status> {
         let (permit, name) = (self.permit(&request, "GetStackData")?, request.into_inner().name);
         permit.require("stack.data", AccessRole::Deployer, Some(&name))?;
-        let state = self.read().await?.state.with_records();
+        let state = self.read().await?.state;
         let stack = state.stack(&name).ok_or_else(|| refuse(Refusal::not_found("stack", &name)))?;
         let home = stack.home.and_then(|id| state.host_of(id)).map(|id| state.node_name(id)).unwrap_or_default();
         let removed = removed::of_stack(&state, stack).into_iter().map(Wire::to_pb).collect();
@@ -26,7 +26,7 @@ impl ControlService {
             rows: stack_list::rows(&state, stack),
             home,
             removed,
-            has_operations: state.level() >= rswarm_types::level::OPERATION_LEVEL,
+            has_operations: true,
             round: crate::volumes::rounds::progress(&state, stack),
             why_home_stays: crate::volumes::operations::why_home_stays(&state, stack).unwrap_or_default(),
         })

@@ -2,7 +2,6 @@
 
 use rswarm_store::State;
 use rswarm_types::command::NewPayload;
-use rswarm_types::level::HOME_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::spec::FileRef;
 use rswarm_types::stack::{ProjectOrigin, StackEdit};
@@ -13,7 +12,7 @@ use rswarm_types::stack::{ProjectOrigin, StackEdit};
 pub(super) fn choose(state: &State, edit: &mut StackEdit, origin: &ProjectOrigin) -> Vec<String> {
     let offered = std::mem::take(&mut edit.files);
     let deployed_from = state.stack(&edit.stack).and_then(|stack| stack.origin.as_ref());
-    let may_send = state.level() >= HOME_LEVEL && deployed_from.is_some_and(|own| own.is_same_folder(origin));
+    let may_send = deployed_from.is_some_and(|own| own.is_same_folder(origin));
     let services = edit.names.iter().filter_map(|name| state.service_named(name));
     let mut warnings = Vec::new();
     for service in services.filter(|service| service.spec.stack() == Some(&edit.stack)) {

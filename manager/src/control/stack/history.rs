@@ -8,7 +8,6 @@ use rswarm_types::Refusal;
 use rswarm_types::access::{AccessRole, hide};
 use rswarm_types::command::Body;
 use rswarm_types::history::{Deploy, DeployedService, StackRollback};
-use rswarm_types::level::{self, HISTORY_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::spec::{STACK_LABEL, ServiceSpec};
 use rswarm_types::volume::Origin;
@@ -73,11 +72,8 @@ fn is_of_stack(service: &Service, stack: &str) -> bool {
     !service.removing && service.spec.labels.get(STACK_LABEL).is_some_and(|name| name == stack)
 }
 
-/// Checks that stacks have a history in this cluster, and that the caller sees this stack.
+/// Checks that the caller sees this stack.
 fn check_stack(permit: &Permit, state: &State, stack: &str) -> Result<(), Status> {
-    if let Some(refusal) = level::lacking(HISTORY_LEVEL, state.nodes().map(AsRef::as_ref)) {
-        return Err(refuse(refusal));
-    }
     let exists = !state.deploys_of(stack).is_empty() || state.users_of_data(stack).next().is_some();
     match permit.sees(Some(stack)) && exists {
         true => Ok(()),

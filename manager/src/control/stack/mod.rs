@@ -67,8 +67,7 @@ impl ControlService {
         if let Some(project) = &mut change.project {
             project.vanished.retain(|stack| permit.sees_values(Some(stack)));
             // The node reads these files as root.
-            let has_level = self.core.consensus.local().state.level() >= rswarm_types::level::HOME_LEVEL;
-            project.source_files.retain(|file| has_level && permit.rights.is_admin() && file.node == permit.node);
+            project.source_files.retain(|file| permit.rights.is_admin() && file.node == permit.node);
         }
         self.check_external_volumes(&change).await?;
         self.await_removals(subnets(&change), false).await;
@@ -240,8 +239,6 @@ fn resolve(
 ) -> Result<(), Status> {
     compose::close_internal_ports(state, change);
     check_ports(state, change).map_err(refuse)?;
-    change.stop_grace.take_if(|_| state.level() < rswarm_types::level::REPLACE_LEVEL);
-    change.source.take_if(|_| state.level() < rswarm_types::level::SOURCES_LEVEL);
     // A deployer could otherwise keep any file out of a restore.
     change.own_files.retain(|_| is_admin);
     if state.level() < rswarm_types::level::SAFE_DEFAULTS_LEVEL {
@@ -282,7 +279,6 @@ fn resolve(
         let spec = prepare(state, spec, &|name| own.get(name).cloned(), &change.payloads)?;
         service.spec = Arc::new(spec);
     }
-    let state = &state.with_records();
     compose::keep_originals(state, change);
     compose::restart_ended(state, change, is_unattended);
     volumes::check(state, change).map_err(refuse)

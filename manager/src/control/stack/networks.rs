@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use rswarm_store::{State, rules};
 use rswarm_types::command::StackChange;
-use rswarm_types::level::REPLACE_LEVEL;
 use rswarm_types::network::Network;
 use rswarm_types::settings::{self, Difference, needs_empty_network, network_differences};
 use rswarm_types::spec::{NetworkDriver, NetworkSpec, STACK_LABEL};
@@ -101,7 +100,6 @@ fn must_stop(
             !is_own(&network.spec) || !is_own(wanted),
             "this stack has not created it; declare it as external, or give it another name",
         ),
-        (state.level() < REPLACE_LEVEL, "upgrade all nodes first, or give it another name"),
         (change.is_run(), "deploy the stack first"),
         (
             !is_admin && !may_deployer_replace(state, &change.name, &network.spec, wanted),

@@ -7,7 +7,6 @@ use rswarm_store::State;
 use rswarm_types::NodeId;
 use rswarm_types::command::Body;
 use rswarm_types::history::StackRollback;
-use rswarm_types::level::{self, OPERATION_LEVEL};
 use rswarm_types::volume::{OperationStep, VolumeChange};
 use rswarm_types::{GroupId, Refusal};
 use tonic::{Request, Status};
@@ -46,9 +45,6 @@ impl ControlService {
         let mut request = request.into_inner();
         let ask = Ask::new(permit.clone(), "ChangeStackData", &request);
         let state = self.read().await?.state;
-        if let Some(refusal) = level::lacking(OPERATION_LEVEL, state.nodes().map(AsRef::as_ref)) {
-            return Err(refuse(refusal));
-        }
         let Answers { replaced, occupied } = self.settle_host_paths(&state, &mut request, permit.node).await?;
         let mut surveyed = self.survey_all(&state, &request, &permit).await?;
         surveyed.iter_mut().for_each(|(one, seen, _)| seen.replaces = replaced.contains(&one.name));

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
 use rswarm_types::command::{Body, StackChange};
-use rswarm_types::level::VOLUMES_LEVEL;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::stack::NO_BACKUP;
@@ -89,7 +88,7 @@ pub(in crate::control) fn check_off_managers(state: &State, stack: &str, spec: &
 
 /// Returns the volumes and folders without a backup that the stack's services begin to write. Later deployments do not repeat them.
 pub(in crate::control) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
-    if state.level() < VOLUMES_LEVEL || has_target(state, change) {
+    if has_target(state, change) {
         return Vec::new();
     }
     let is_known = |name: &String| {

@@ -11,7 +11,7 @@ use rswarm_types::command::Body;
 use rswarm_types::message::Cause;
 use rswarm_types::payload::{Content, PayloadKind};
 use rswarm_types::volume::{BackupTarget, VolumeChange};
-use rswarm_types::{NodeId, Refusal, RequestId, level, validate};
+use rswarm_types::{NodeId, Refusal, RequestId, validate};
 use tonic::{Request, Status};
 
 use crate::cluster_backup::runner;
@@ -54,9 +54,6 @@ impl ControlService {
         let ask = self.ask("SetBackupTarget", &request)?;
         let (wanted, caller) = (request.into_inner(), ask.permit.node);
         let state = self.read().await?.state;
-        if let Some(refusal) = level::lacking(level::VOLUMES_LEVEL, state.nodes().map(AsRef::as_ref)) {
-            return Err(refuse(refusal));
-        }
         if wanted.saves_cluster {
             drop(state);
             let (name, own) = (&wanted.name, self.node);
@@ -185,7 +182,7 @@ impl ControlService {
         caller: NodeId,
     ) -> Result<Option<(pb::StoredBackup, Option<pb::StoredBackup>)>, Status> {
         let Some(pb::change_volume_request::Action::Restore(wanted)) = &request.action else { return Ok(None) };
-        if state.level() < level::DATA_LEVEL || !wanted.kept.is_empty() {
+        if !wanted.kept.is_empty() {
             return Ok(None);
         }
         let (name, group) = (&request.name, state.group_of_volume(&request.name).map(|group| &**group));
@@ -239,8 +236,8 @@ impl ControlService {
             return Err(failed("the node is down".to_owned()));
         }
         let access = Some(access(state, target, repository).map_err(Status::unknown)?);
-        let (is_read_only, allows_gaps) = (target.is_paused, state.level() >= level::ROUND_LEVEL);
-        let order = pb::RepositoryOrder { access, action: action.into(), is_read_only, allows_gaps };
+        let order =
+            pb::RepositoryOrder { access, action: action.into(), is_read_only: target.is_paused, allows_gaps: true };
         let answer = order_node(&self.core, &self.peers, node, What::Repository(order)).await.map_err(failed)?;
         pb::StoredBackupList::decode(answer.as_slice()).map_err(|error| failed(error.to_string()))
     }
@@ -319,7 +316,7 @@ fn changed(state: &State, wanted: &pb::SetBackupTargetRequest, caller: NodeId) -
     }
     if let Some(is_paused) = wanted.is_paused {
         target.is_paused = is_paused;
-        target.is_claimed = !is_paused && !wanted.is_new && state.level() >= level::ROUND_LEVEL;
+        target.is_claimed = !is_paused && !wanted.is_new;
     }
     target.is_default = wanted.is_default.unwrap_or(target.is_default);
     let violations = validate::backup_target(&target);

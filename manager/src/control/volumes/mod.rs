@@ -12,7 +12,6 @@ use rswarm_api::pb::enter_order::What;
 use rswarm_store::{State, rules};
 use rswarm_types::access::hide::HIDDEN;
 use rswarm_types::command::Body;
-use rswarm_types::level::{self, VOLUMES_LEVEL};
 use rswarm_types::node::Node;
 use rswarm_types::{GroupId, NodeId, Refusal, RequestId};
 use tonic::{Request, Status};
@@ -83,9 +82,6 @@ impl ControlService {
     async fn ask_node(&self, node: &Node, order: &pb::ListVolumesOrder) -> Result<Vec<pb::NodeVolume>, String> {
         if node.is_lost() {
             return Err("it is down".into());
-        }
-        if level::is_older(node, VOLUMES_LEVEL) {
-            return Err(format!("its version is older than {}", level::version_of(VOLUMES_LEVEL)));
         }
         let asked = order_node(&self.core, &self.peers, node.id, What::ListVolumes(order.clone()));
         let answer = tokio::time::timeout(Duration::from_millis(order.measure_ms + ANSWER_MS), asked).await;
@@ -168,9 +164,6 @@ impl ControlService {
         let request = request.into_inner();
         let ask = |permit| Ask::new(permit, "ChangeVolume", &request);
         let mut state = self.read().await?.state;
-        if let Some(refusal) = level::lacking(VOLUMES_LEVEL, state.nodes().map(AsRef::as_ref)) {
-            return Err(refuse(refusal));
-        }
         let seen = self.survey(&state, &request, permit.node).await?;
         if seen.is_some() {
             state = self.read().await?.state;

@@ -292,23 +292,6 @@ fn volumes_that_cannot_or_should_not_move_stay_unmanaged_in_a_drain() {
 }
 
 #[test]
-fn below_level_4_a_drain_leaves_the_volume() {
-    let mut lab = Lab::new(0);
-    let Body::Init { mut cluster, node, networks } = crate::orchestrate::harness::init() else { panic!("an init") };
-    cluster.feature_level = 3;
-    lab.state = rswarm_store::State::empty();
-    lab.run(Body::Init { cluster, node, networks }).expect("a first entry");
-    lab.join(SOURCE.0);
-    let db = lab.create(50, database(1));
-    lab.settle();
-    lab.join(TARGET.0);
-    assert!(matches!(&whats(&lab)[..], [What::Leaves { why }] if why.contains("0.4.0")));
-    lab.avail(SOURCE, Availability::Drain);
-    lab.settle();
-    assert_eq!((lab.running_nodes(db), lab.state.volume_groups().count()), (vec![3], 0));
-}
-
-#[test]
 fn with_wait_the_task_stops_and_with_leave_the_record_is_released() {
     let (mut lab, db) = managed(database(1));
     lab.on_drain(DATA, DrainPolicy::Wait);

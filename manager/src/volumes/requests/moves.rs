@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rswarm_api::pb::change_volume_request as asked;
-use rswarm_types::level::{self, IN_PLACE_LEVEL, OPERATION_LEVEL};
 use rswarm_types::stack::{FolderState, ProjectFolder};
 use rswarm_types::volume::{Phase, Purpose, RestoreSource, Step, VolumeChange, VolumeGroup};
 use rswarm_types::{Bytes, NodeId, Refusal};
@@ -21,9 +20,6 @@ impl Planner<'_> {
 
     /// Turns a folder in place into a real volume on its node.
     pub(super) fn convert(&mut self) -> Result<Option<VolumeChange>, Refusal> {
-        if let Some(refusal) = level::lacking(IN_PLACE_LEVEL, self.state.nodes().map(|node| &**node)) {
-            return Err(refusal);
-        }
         let (group, volume) = (self.group_with_data("create")?, self.name.to_owned());
         if self.state.folders_in_place(&group).iter().all(|folder| folder.volume != volume) {
             self.note(format!("{volume} is already a volume"));
@@ -49,7 +45,7 @@ impl Planner<'_> {
             Phase::Unconfirmed { .. } => !has_mark && group.owner != Some(to),
             _ => folder.state == FolderState::Away || group.owner.is_none(),
         };
-        let Some((stack, folder)) = named.filter(takes).filter(|_| state.level() >= OPERATION_LEVEL) else {
+        let Some((stack, folder)) = named.filter(takes) else {
             return Ok(step(&group, Step::Confirm { owner: to }));
         };
         let (name, host) = (&stack.name, state.node_name(to));
@@ -138,9 +134,8 @@ impl Planner<'_> {
         let in_place = self.state.folders_in_place(group);
         for folder in &in_place {
             let (path, volume, node) = (&folder.path, &folder.volume, self.state.node_name(owner));
-            let until = if self.state.level() >= OPERATION_LEVEL { " until the data returns" } else { "" };
             self.note(format!(
-                "{path} becomes volume {volume}; the original stays on {node}, and is no longer used{until}"
+                "{path} becomes volume {volume}; the original stays on {node}, and is no longer used until the data returns"
             ));
         }
         let stays = |folder: &String| in_place.iter().all(|moving| !Path::new(folder).starts_with(&moving.path));

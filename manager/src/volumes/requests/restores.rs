@@ -1,7 +1,6 @@
 //! Requests that back a volume up or restore it.
 
 use rswarm_api::pb::change_volume_request as asked;
-use rswarm_types::level::{self, DATA_LEVEL, DELIVERY_LEVEL};
 use rswarm_types::stack::StackRecord;
 use rswarm_types::validate;
 use rswarm_types::volume::{Phase, RestoreSource, SnapshotSource, Step, VolumeChange, VolumeGroup};
@@ -104,7 +103,7 @@ impl Planner<'_> {
             );
             return Err(self.cannot("restore", &why));
         }
-        let can_deliver = matches!(source, RestoreSource::Snapshot(_)) && self.state.level() >= DELIVERY_LEVEL;
+        let can_deliver = matches!(source, RestoreSource::Snapshot(_));
         if !can_deliver && let Some(node) = source_node.filter(|node| given.is_some_and(|given| given != *node)) {
             let why = format!(
                 "only node {} can read that data; restore it there, and then move it",
@@ -114,7 +113,7 @@ impl Planner<'_> {
         }
         let fits = |node: NodeId| target::fits(&self.state, &group.volumes, node).map(|()| node);
         let has_data = snapshots::has_data(&group);
-        // Other volumes go to the node with the backups, as in 0.5.0.
+        // Other volumes go to the node with the backups.
         let must_stay = wanted.keeps_node
             || self.is_protected_by_stack(&group)
             || source_node.is_some_and(|node| fits(node).is_err());
@@ -173,14 +172,15 @@ impl Planner<'_> {
             }
         }
         if let Some((node, copy)) = group.newest_copy().filter(|_| !has_data) {
-            let fate = if self.state.level() >= DATA_LEVEL { "stay as a kept copy" } else { "be overwritten" };
             let (node, time) = (self.state.node_name(node), time(copy.wall));
             self.note(match self.wish.seen.backup.as_ref().is_some_and(|backup| backup.at >= copy.wall.0) {
-                true => format!("the copy of {time} on {node} is not newer; it will {fate}"),
-                false => format!("warning: {node} has a copy of {time}, which may be newer; it will {fate}"),
+                true => format!("the copy of {time} on {node} is not newer; it will stay as a kept copy"),
+                false => {
+                    format!("warning: {node} has a copy of {time}, which may be newer; it will stay as a kept copy")
+                }
             });
         }
-        if wanted.kept.is_empty() && !paths.is_empty() {
+        if !paths.is_empty() {
             if has_data {
                 let why = format!(
                     "only {} is backed up, so its tasks would start without their other files\n       \
@@ -237,10 +237,7 @@ impl Planner<'_> {
         let contained = match backup {
             _ if !wanted.new_name.is_empty() => &group.volumes,
             Some(backup) => &backup.volumes,
-            None if !wanted.kept.is_empty() && self.state.level() >= DATA_LEVEL => {
-                &find_kept(&self.state, &wanted.kept)?.1.volumes
-            }
-            None => &group.volumes,
+            None => &find_kept(&self.state, &wanted.kept)?.1.volumes,
         };
         let (mut volumes, mut others): (Vec<_>, Vec<_>) =
             group.volumes.iter().cloned().partition(|name| contained.contains(name) && !wanted.skipped.contains(name));
@@ -325,12 +322,8 @@ impl Planner<'_> {
 
     /// Returns the paths that the backup has of these volumes; none = it has everything.
     fn backed_up_paths(&self, volumes: &[String]) -> Vec<String> {
-        if let Some(backup) = &self.wish.seen.backup {
-            return volumes.iter().flat_map(|name| snapshots::parts(backup, name)).collect();
-        }
-        let paths = repositories::of_volume(&self.state, self.name).0.map(|backup| backup.paths).unwrap_or_default();
-        let is_whole = |path: &String| path.split('/').all(|part| matches!(part, "" | "."));
-        if paths.iter().any(is_whole) { Vec::new() } else { paths }
+        let Some(backup) = &self.wish.seen.backup else { return Vec::new() };
+        volumes.iter().flat_map(|name| snapshots::parts(backup, name)).collect()
     }
 
     /// Returns the data to restore, and its node if no other one can read it.
@@ -350,7 +343,7 @@ impl Planner<'_> {
             }
             return Ok((RestoreSource::Kept { id: kept.id, volume }, Some(kept.node)));
         }
-        let (settings, repository) = repositories::of_volume(state, name);
+        let (settings, _) = repositories::of_volume(state, name);
         let given = Some(wanted.target.clone()).filter(|target| !target.is_empty());
         let target = given.or(settings.map(|backup| backup.target)).ok_or_else(|| {
             let meant = usage::suggestion(state, name);
@@ -369,19 +362,15 @@ impl Planner<'_> {
             );
             return Err(self.cannot("restore", &why));
         }
-        if let Some(backup) = &self.wish.seen.backup {
-            let paths = wanted.paths.iter().map(|path| inner_path(path)).collect::<Result<_, _>>()?;
-            let (repository, id) = (backup.repository.clone(), backup.id.clone());
-            let source =
-                SnapshotSource { target, repository, id, volumes: Vec::new(), volume, paths, ..Default::default() };
-            return Ok((RestoreSource::Snapshot(source), record.node));
-        }
-        // The dashboard also sends the time of its snapshot, which older nodes understand.
-        if !wanted.snapshot.is_empty() && wanted.at.is_none() || !wanted.paths.is_empty() {
-            let version = level::version_of(DATA_LEVEL);
-            return Err(Refusal::Unsupported(format!("--snapshot and --path need {version} on every node")));
-        }
-        Ok((RestoreSource::Backup { target, repository, at: wanted.at.map(TimestampMs), volume }, record.node))
+        // The target was not usable yet when the backups were listed.
+        let Some(backup) = &self.wish.seen.backup else {
+            return Err(self.cannot("restore", &format!("backup target {target} has just changed; try again")));
+        };
+        let paths = wanted.paths.iter().map(|path| inner_path(path)).collect::<Result<_, _>>()?;
+        let (repository, id) = (backup.repository.clone(), backup.id.clone());
+        let source =
+            SnapshotSource { target, repository, id, volumes: Vec::new(), volume, paths, ..Default::default() };
+        Ok((RestoreSource::Snapshot(source), record.node))
     }
 }
 

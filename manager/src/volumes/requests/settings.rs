@@ -140,16 +140,6 @@ impl Planner<'_> {
 
     /// Checks the copies that end with a group, although they also contain the `spared` volumes that leave it.
     fn check_copies(&mut self, group: &VolumeGroup, spared: &str) -> Result<(), Refusal> {
-        let is_older = self.state.level() < rswarm_types::level::OPERATION_LEVEL;
-        if let Some(kept) = group.kept.iter().find(|kept| !kept.is_removing && is_older) {
-            let why = format!(
-                "a kept copy may contain data of {} that exists nowhere else\n       \
-                 if you no longer need that copy: rswarm volume rm --kept {}",
-                kept.volumes.join(", "),
-                kept.id.short()
-            );
-            return Err(self.cannot("remove", &why));
-        }
         if let Some(replica) = group.replicas.iter().find(|replica| group.protects(replica.copy)) {
             let why = format!(
                 "its copy on node {} also has data of {spared} that may exist nowhere else\n       \

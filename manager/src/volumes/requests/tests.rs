@@ -18,6 +18,12 @@ pub(crate) fn planned(state: &State, name: &str, action: Action, seen: &Seen) ->
     plan(state, wish).map_err(|refusal| refusal.to_string())
 }
 
+/// Returns what a request knows after it has found a whole backup of these volumes.
+fn with_backup(volumes: &[&str]) -> Seen {
+    let volumes: Vec<String> = volumes.iter().map(ToString::to_string).collect();
+    Seen { backup: Some(pb::StoredBackup { paths: volumes.clone(), volumes, ..Default::default() }), ..Seen::default() }
+}
+
 fn move_to(node: NodeId) -> Action {
     Action::BeginMove(asked::Move { node: node.to_string(), limit: 0 })
 }
@@ -114,7 +120,7 @@ fn a_backup_of_some_paths_does_not_replace_a_volume_that_has_data() {
     let restore = |path: &str, has_data: bool, new_name: &str| {
         let (mut lab, home, _) = with_database();
         let target = BackupTarget { name: "far".into(), url: "/backups".into(), ..BackupTarget::default() };
-        let backup = Some(BackupSettings { paths: vec![path.into()], ..BackupSettings::new("far".into()) });
+        let backup = Some(BackupSettings::new("far".into()));
         let settings = VolumeSettings { backup, ..VolumeSettings::default() };
         for change in [
             VolumeChange::SetTarget(Box::new(target)),
@@ -124,10 +130,15 @@ fn a_backup_of_some_paths_does_not_replace_a_volume_that_has_data() {
             lab.run(Body::Volume(Box::new(change))).unwrap();
         }
         let wanted = asked::Restore { new_name: new_name.into(), node: home.to_string(), ..Default::default() };
-        planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen::default()).err()
+        let backup =
+            pb::StoredBackup { volumes: vec!["pgdata".into()], paths: vec![path.into()], ..Default::default() };
+        planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen { backup: Some(backup), ..Seen::default() }).err()
     };
-    assert!(restore("dump", true, "").unwrap().contains("only dump is backed up"));
-    assert_eq!([restore("./", true, ""), restore("dump", false, ""), restore("dump", true, "new")], [None, None, None]);
+    assert!(restore("pgdata/dump", true, "").unwrap().contains("only dump is backed up"));
+    assert_eq!(
+        [restore("pgdata", true, ""), restore("pgdata/dump", false, ""), restore("pgdata/dump", true, "new")],
+        [None, None, None]
+    );
 }
 
 #[test]
@@ -191,7 +202,8 @@ fn a_dry_run_says_which_volumes_the_restore_of_a_stack_leaves_out() {
     }
     let action = Some(Action::Restore(asked::Restore { target: "far".into(), ..Default::default() }));
     let request = pb::ChangeVolumeRequest { name: "shop_data".into(), is_dry_run: true, action };
-    let wish = Wish { request: &request, seen: &Seen::default(), call: Call::default(), new_group: GroupId(9) };
+    let seen = with_backup(&["blog_data", "shop_data"]);
+    let wish = Wish { request: &request, seen: &seen, call: Call::default(), new_group: GroupId(9) };
     let mut notes = plan(&lab.state, wish).unwrap().answer.notes;
     notes.retain(|note| note.contains("stack restore"));
     assert_eq!(notes, ["but \"stack restore shop\" leaves blog_data as it is: it is not that stack's data"]);
@@ -226,14 +238,14 @@ fn a_restore_is_refused_while_another_node_than_the_lost_owner_has_the_newest_da
     });
     let state = State::from_records(records).unwrap();
     let wanted = asked::Restore { target: "far".into(), ..Default::default() };
-    let text = planned(&state, "pgdata", Action::Restore(wanted), &Seen::default()).unwrap_err();
+    let seen = with_backup(&["pgdata"]);
+    let text = planned(&state, "pgdata", Action::Restore(wanted), &seen).unwrap_err();
     assert!(text.contains("--confirm"), "{text}");
 }
 
 /// Returns the node on which a backup from the target "far" is restored, and the node that delivers its data.
 fn restoring_nodes(lab: &Lab, name: &str, wanted: asked::Restore) -> Result<(NodeId, Option<NodeId>), String> {
-    let backup = pb::StoredBackup { volumes: vec![name.into()], paths: vec![name.into()], ..Default::default() };
-    let seen = Seen { backup: Some(backup), ..Seen::default() };
+    let seen = with_backup(&[name]);
     let wanted = asked::Restore { target: "far".into(), ..wanted };
     match planned(&lab.state, name, Action::Restore(wanted), &seen)?.change {
         Some(VolumeChange::Step {
@@ -280,7 +292,7 @@ fn a_restore_of_missing_data_leaves_a_volume_that_a_node_has() {
         }
         let node = home.to_string();
         let wanted = asked::Restore { target: "far".into(), node, only_if_missing: true, ..Default::default() };
-        let plan = planned(&lab.state, "pgdata", Action::Restore(wanted), &Seen::default()).unwrap();
+        let plan = planned(&lab.state, "pgdata", Action::Restore(wanted), &with_backup(&["pgdata"])).unwrap();
         assert_eq!((plan.change.is_none(), plan.answer.is_unchanged), (has_data, has_data));
     }
 }
@@ -315,7 +327,7 @@ fn with_project(host_paths: &[&str]) -> Lab {
 
 fn restore_on_target(lab: &Lab) -> Result<Plan, String> {
     let wanted = asked::Restore { target: "far".into(), node: NodeId(3).to_string(), ..Default::default() };
-    planned(&lab.state, "shop_folder.data", Action::Restore(wanted), &Seen::default())
+    planned(&lab.state, "shop_folder.data", Action::Restore(wanted), &with_backup(&["shop_folder.data"]))
 }
 
 #[test]

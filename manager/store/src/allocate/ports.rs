@@ -90,7 +90,7 @@ impl Draft {
     }
 
     fn free_port(&self, own: &[PortConfig], port: PortConfig) -> Result<u16, Refusal> {
-        let cluster = self.state.cluster().filter(|_| self.state.level() >= rswarm_types::level::SITES_LEVEL);
+        let cluster = self.state.cluster().filter(|_| self.state.level() >= rswarm_types::level::stored::SITES_LEVEL);
         let is_free = |number: &u16| {
             self.state.services_of_port(*number, port.protocol).next().is_none()
                 && cluster.is_none_or(|cluster| cluster.spec.encrypted_port != *number)

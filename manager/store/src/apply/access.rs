@@ -8,7 +8,7 @@ use rswarm_types::access::audit::printable;
 use rswarm_types::access::{AccessChange, Grant, Holder, Subject, SubjectKind, Token};
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
-use rswarm_types::level::TEAMS_LEVEL;
+use rswarm_types::level::stored::TEAMS_LEVEL;
 use rswarm_types::limits::{
     ALLOWED_MAX, GRANTS_MAX, OIDC_NAME_BYTES_MAX, SIGN_IN_GROUPS_MAX, SIGN_INS_MAX, SIGN_INS_PER_USER_MAX,
     SUBJECTS_MAX, TOKENS_MAX,

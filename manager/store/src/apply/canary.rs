@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, NewTask};
 use rswarm_types::edge::domain;
-use rswarm_types::level::ROLLBACK_LEVEL;
+use rswarm_types::level::stored::ROLLBACK_LEVEL;
 use rswarm_types::message::StopReason;
 use rswarm_types::service::{NOT_PROMOTED, Service, Trial, UpdateState, UpdateStatus};
 use rswarm_types::spec::{ServiceMode, ServiceSpec};

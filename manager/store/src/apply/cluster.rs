@@ -63,7 +63,8 @@ impl Draft {
         let mut cluster = self.cluster()?;
         check_version("cluster", &cluster.spec.name, cluster.meta.version, version)?;
         let fixed = |spec: &ClusterSpec| {
-            let ports = (spec.data_path_port, (self.state.level() < level::SITES_LEVEL).then_some(spec.encrypted_port));
+            let ports =
+                (spec.data_path_port, (self.state.level() < level::stored::SITES_LEVEL).then_some(spec.encrypted_port));
             (spec.name.clone(), spec.address_pools.clone(), spec.subnet_bits, ports)
         };
         if fixed(&cluster.spec) != fixed(spec) {
@@ -99,44 +100,6 @@ impl Draft {
             self.put_cluster(cluster);
         }
         Ok(Answer::Done)
-    }
-
-    /// Raises the cluster's feature level. Never lowers it.
-    pub(super) fn raise_level(&mut self, level: u32, open_names: &[String]) -> Result<Answer, Refusal> {
-        let mut cluster = self.cluster()?;
-        if let Some(refusal) = level::lacking(level, self.state.nodes().map(AsRef::as_ref)) {
-            return Err(refusal);
-        }
-        if cluster.feature_level < level {
-            if (cluster.feature_level + 1..=level).contains(&level::DATA_LEVEL) {
-                self.locate_all();
-            }
-            if (cluster.feature_level + 1..=level).contains(&level::LAN_NAMES_LEVEL) {
-                cluster.open_names = open_names.to_vec();
-            }
-            let gets_records = (cluster.feature_level + 1..=level).contains(&level::RECORD_LEVEL);
-            let gets_safe_defaults = (cluster.feature_level + 1..=level).contains(&level::SAFE_DEFAULTS_LEVEL);
-            if gets_safe_defaults && !cluster.spec.traffic.encrypts_public && !self.has_chosen_encryption() {
-                cluster.spec.traffic.awaits_tunnels = true;
-                self.touch(&mut cluster.meta);
-            }
-            cluster.feature_level = level;
-            self.put_cluster(cluster);
-            if gets_records {
-                self.write_first_records();
-            }
-            if gets_safe_defaults {
-                self.note_first_admin_lists();
-            }
-        }
-        Ok(Answer::Done)
-    }
-
-    /// Returns whether an admin has switched the encryption between public addresses. Before level 8, only the audit log
-    /// tells that from the default of an older release.
-    fn has_chosen_encryption(&self) -> bool {
-        let mut changes = self.state.audit_log().flat_map(|entry| &entry.changes);
-        changes.any(|change| change.field == "Encryption between public addresses")
     }
 
     pub(super) fn rotate_tokens(
@@ -217,12 +180,12 @@ impl Draft {
         Ok(Answer::Done)
     }
 
-    fn cluster(&self) -> Result<Cluster, Refusal> {
+    pub(super) fn cluster(&self) -> Result<Cluster, Refusal> {
         let cluster = self.state.cluster().ok_or_else(|| Refusal::not_found("cluster", "default"))?;
         Ok(cluster.as_ref().clone())
     }
 
-    fn put_cluster(&mut self, cluster: Cluster) {
+    pub(super) fn put_cluster(&mut self, cluster: Cluster) {
         self.changed.cluster = true;
         self.state.put_cluster(cluster);
     }

@@ -77,7 +77,7 @@ impl Draft {
     /// Below feature level 6, refuses to return to a project's folder whose data has moved since. From then on, the
     /// restored spec follows the data.
     pub(super) fn check_restored_folders(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
-        if self.state.level() >= rswarm_types::level::RECORD_LEVEL {
+        if self.state.level() >= rswarm_types::level::stored::RECORD_LEVEL {
             return Ok(());
         }
         let stack = spec.stack().unwrap_or_default();

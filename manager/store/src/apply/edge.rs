@@ -37,7 +37,7 @@ impl Draft {
     /// Refuses domains that this entry gives to a service while another service has them. The check runs after the
     /// whole entry, so that services of a stack can swap domains.
     pub(super) fn check_domains(&self, before: &State) -> Result<(), Refusal> {
-        if self.state.level() < level::EDGE_LEVEL {
+        if self.state.level() < level::stored::EDGE_LEVEL {
             return Ok(());
         }
         let domains = |service: &Service| match service.removing {
@@ -114,7 +114,7 @@ impl Draft {
 
     /// Refuses the removal of a secret that the edge or one of the cluster's settings needs.
     pub(super) fn check_edge_secret(&self, name: &str) -> Result<(), Refusal> {
-        let Some(cluster) = self.state.cluster().filter(|_| self.state.level() >= level::EDGE_LEVEL) else {
+        let Some(cluster) = self.state.cluster().filter(|_| self.state.level() >= level::stored::EDGE_LEVEL) else {
             return Ok(());
         };
         let edge = &cluster.spec.edge;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rswarm_types::NodeId;
 use rswarm_types::command::StackChange;
-use rswarm_types::level::HOME_LEVEL;
+use rswarm_types::level::stored::HOME_LEVEL;
 use rswarm_types::stack::Starting;
 use rswarm_types::task::{Failover, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use rswarm_types::NodeId;
 use rswarm_types::command::StackChange;
-use rswarm_types::level::OPERATION_LEVEL;
 use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
+use rswarm_types::level::stored::OPERATION_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{BindOptions, Mount, MountKind, ServiceSpec};
 use rswarm_types::stack::{FolderBind, FolderState, ProjectFolder, StackRecord};

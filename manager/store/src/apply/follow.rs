@@ -12,7 +12,7 @@ use rswarm_types::follow::{
     VARIABLES_BYTES_MAX, remember, short_commit,
 };
 use rswarm_types::history::{Deploy, DeployState};
-use rswarm_types::level::{COMMITS_LEVEL, TAGS_LEVEL};
+use rswarm_types::level::stored::{COMMITS_LEVEL, TAGS_LEVEL};
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
 use rswarm_types::source::StackSource;

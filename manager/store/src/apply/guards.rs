@@ -7,7 +7,7 @@ use rswarm_types::ServiceId;
 use rswarm_types::edge::domain::{self, Domain};
 use rswarm_types::edge::guards::{self, Opened, Routes};
 use rswarm_types::edge::typed_guards;
-use rswarm_types::level::{ROLLBACK_LEVEL, SAFE_DEFAULTS_LEVEL};
+use rswarm_types::level::{SAFE_DEFAULTS_LEVEL, stored::ROLLBACK_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::spec::port_access::ALL_SITES;
 use rswarm_types::spec::{Clients, EndpointSpec, PortConfig, PortRule, ServiceSpec};

@@ -9,7 +9,7 @@ use rswarm_types::access::audit::{AuditEntry, FieldChange};
 use rswarm_types::access::changes::of_service;
 use rswarm_types::command::{Answer, NetworkSpecWithId};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, FATE_FIELD, IMAGE_FIELD, Origin};
-use rswarm_types::level::HISTORY_LEVEL;
+use rswarm_types::level::stored::HISTORY_LEVEL;
 use rswarm_types::limits::{DEPLOY_BYTES_MAX, DEPLOYS_KEPT, STACK_HISTORY_BYTES_MAX};
 use rswarm_types::service::Service;
 use rswarm_types::sort::{CollectExt, SortExt};

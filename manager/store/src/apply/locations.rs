@@ -2,11 +2,10 @@
 //! it is gone.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use rswarm_types::NodeId;
 use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
-use rswarm_types::level::{DATA_LEVEL, RECORD_LEVEL};
+use rswarm_types::level::stored::{DATA_LEVEL, RECORD_LEVEL};
 use rswarm_types::node::NodeDescription;
 use rswarm_types::sort::SortExt;
 use rswarm_types::task::{Slot, Task};
@@ -24,7 +23,7 @@ pub(super) fn has_started(task: &Task) -> bool {
         || [TaskState::Starting, TaskState::Complete].contains(&task.status.state)
 }
 
-fn is_on_its_node(task: &Task) -> bool {
+pub(super) fn is_on_its_node(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }
 
@@ -115,7 +114,7 @@ impl Draft {
     }
 
     /// Claims the node of a task for its new volumes, or gives it up if the task has ended without a start.
-    fn note_claim(&mut self, task: &Task) {
+    pub(super) fn note_claim(&mut self, task: &Task) {
         for new in self.new_locations(task, self.at) {
             let known = self.state.location(&new.volume, &new.service, new.slot);
             if let Some(known) = known.filter(|known| known.has_run).cloned() {
@@ -138,7 +137,7 @@ impl Draft {
     }
 
     /// Records that a task uses its volumes on its node. With `may_leave`, also records the data that it lacks there.
-    fn note_start(&mut self, task: &Task, at: TimestampMs, may_leave: bool) {
+    pub(super) fn note_start(&mut self, task: &Task, at: TimestampMs, may_leave: bool) {
         for mut new in self.new_locations(task, at) {
             let (state, node) = (&self.state, new.node);
             let is_here =
@@ -315,32 +314,5 @@ impl Draft {
             self.state.locations.remove(&key(one));
             self.forget_missing_data(&one.service);
         }
-    }
-
-    /// Fills the record from what level 4 knows, so that every task stays with the data that it has.
-    pub(super) fn locate_all(&mut self) {
-        let state = self.state.clone();
-        let mut starts: Vec<Arc<Task>> = Vec::new();
-        for service in state.services().filter(|service| service.spec.named_volumes().next().is_some()) {
-            for history in state.restarts_of_service(service.id) {
-                let Some(home) = &history.home else { continue };
-                let (mut spec, slot, running_since) = (Arc::clone(&service.spec), history.slot, home.at);
-                Arc::make_mut(&mut spec).task.container.mounts.retain(|mount| home.sources.contains(&mount.source));
-                starts.push(Arc::new(Task {
-                    service: service.id,
-                    slot,
-                    node: Some(home.node),
-                    spec,
-                    running_since,
-                    ..Task::default()
-                }));
-            }
-        }
-        let is_user = |task: &&Arc<Task>| !task.spec.task.container.mounts.is_empty() && !task.is_attachment();
-        starts.extend(state.tasks().filter(is_user).filter(|task| has_started(task)).cloned());
-        starts.order_by_key(|task| (task.is_live() && is_on_its_node(task), task.running_since));
-        starts.iter().for_each(|task| self.note_start(task, task.running_since, true));
-        state.tasks().filter(is_user).filter(|task| is_on_its_node(task)).for_each(|task| self.note_claim(task));
-        state.volume_groups().for_each(|group| self.locate_group(group));
     }
 }

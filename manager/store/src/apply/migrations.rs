@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rswarm_types::history::{Deploy, DeployState};
-use rswarm_types::level::MIGRATIONS_LEVEL;
+use rswarm_types::level::stored::MIGRATIONS_LEVEL;
 use rswarm_types::service::{Revision, Service};
 use rswarm_types::spec::{DependencyCondition, ServiceSpec};
 use rswarm_types::task::Task;

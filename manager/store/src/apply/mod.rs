@@ -9,7 +9,6 @@ mod container_networks;
 mod edge;
 mod edge_network;
 mod failover;
-pub(crate) mod first_records;
 mod folders;
 mod follow;
 mod guards;
@@ -36,6 +35,7 @@ mod stack_rollback;
 mod tag_records;
 mod task;
 mod traefik_guards;
+pub(crate) mod upgrade;
 mod volume;
 
 use std::collections::BTreeSet;
@@ -114,7 +114,7 @@ impl State {
                 level::version_of(command.needs_level),
             )));
         }
-        let author = command.author.as_deref().filter(|_| level >= level::ACCESS_LEVEL);
+        let author = command.author.as_deref().filter(|_| level >= level::stored::ACCESS_LEVEL);
         let token = author.and_then(|author| author.token);
         if let Some(result) = self.answered(command.caller.node, command.request, body_hash, token) {
             return Applied { result, changed: Changed::default(), audit: None };
@@ -268,7 +268,8 @@ impl Draft {
             }
             Body::SetGossipKeys { since, keys, primary } => self.set_gossip_keys(*since, keys, *primary),
             Body::SetAlerts(alerts) => self.set_alerts(alerts),
-            Body::RaiseLevel { level, open_names } => self.raise_level(*level, open_names),
+            Body::RaiseLevel { level, open_names, is_jump: false } => self.raise_level(*level, open_names),
+            Body::RaiseLevel { level, is_jump: true, .. } => self.jump_to_level(*level),
             Body::RotateTokens { tokens, worker, manager } => self.rotate_tokens(tokens, *worker, *manager),
             Body::ChangeRoot { next, cross } => self.change_root(next, cross),
             Body::AdoptRoot { tokens } => self.adopt_root(tokens),

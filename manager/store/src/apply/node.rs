@@ -252,16 +252,16 @@ impl Draft {
     /// level that introduced them.
     fn understood(&self, description: &NodeDescription) -> NodeDescription {
         let mut known = NodeDescription { volumes: None, ..description.clone() };
-        known.symptoms.truncate(if self.state.level() < level::SYMPTOMS_LEVEL { 0 } else { SYMPTOMS_MAX });
+        known.symptoms.truncate(if self.state.level() < level::stored::SYMPTOMS_LEVEL { 0 } else { SYMPTOMS_MAX });
         known.pressure.limit();
-        if self.state.level() < level::PRESSURE_LEVEL {
+        if self.state.level() < level::stored::PRESSURE_LEVEL {
             known.pressure = Default::default();
         }
         known.site_paths.truncate(if self.state.has_far_nodes() { self.state.nodes.len() } else { 0 });
         if self.state.level() < 4 {
             known.ports_max = 0;
         }
-        if self.state.level() < level::IMAGE_NAMES_LEVEL {
+        if self.state.level() < level::stored::IMAGE_NAMES_LEVEL {
             known.images.iter_mut().for_each(|image| image.namings.clear());
         }
         if self.state.level() < 3 {

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, Fate, NewPayload, StackOutcome};
 use rswarm_types::conflict::NameInUse;
-use rswarm_types::level::{KEPT_PAYLOADS_LEVEL, ROLLBACK_LEVEL, SAFE_DEFAULTS_LEVEL};
+use rswarm_types::level::{
+    SAFE_DEFAULTS_LEVEL,
+    stored::{KEPT_PAYLOADS_LEVEL, ROLLBACK_LEVEL},
+};
 use rswarm_types::limits::{PAYLOAD_VERSIONS_KEPT, PAYLOAD_VERSIONS_MAX};
 use rswarm_types::message::USED_BY;
 use rswarm_types::payload::{Content, Payload, PayloadKind, Version};

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use rswarm_types::NetworkId;
-use rswarm_types::level::REPLICAS_LEVEL;
+use rswarm_types::level::stored::REPLICAS_LEVEL;
 use rswarm_types::network::Addresses;
 use rswarm_types::service::KeptAddresses;
 use rswarm_types::spec::ServiceSpec;

@@ -2,7 +2,7 @@
 //! in its latest session.
 
 use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
-use rswarm_types::level::{FETCH_LEVEL, HEALING_LEVEL, HOME_LEVEL, RECORD_LEVEL};
+use rswarm_types::level::stored::{FETCH_LEVEL, HEALING_LEVEL, HOME_LEVEL, RECORD_LEVEL};
 use rswarm_types::limits::{FAULT_THRESHOLD, FAULT_WINDOW_MS};
 use rswarm_types::service_data::IMAGE_VOLUMES_MAX;
 use rswarm_types::spec::{Control, Role};

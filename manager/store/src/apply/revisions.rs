@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::service::Rollback;
-use rswarm_types::level::{ALERTS_LEVEL, ROLLBACK_LEVEL};
+use rswarm_types::level::stored::{ALERTS_LEVEL, ROLLBACK_LEVEL};
 use rswarm_types::limits::REVISIONS_KEPT;
 use rswarm_types::message::{ROLLBACK_REFUSED, ROLLED_BACK};
 use rswarm_types::service::{Revision, Service, UpdateState, UpdateStatus};

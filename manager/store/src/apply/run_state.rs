@@ -1,7 +1,7 @@
 //! Stops, starts and restarts the services of a stack.
 
 use rswarm_types::command::{RestartHistory, StackChange, StackOutcome};
-use rswarm_types::level::HOME_LEVEL;
+use rswarm_types::level::stored::HOME_LEVEL;
 use rswarm_types::service::{RunState, Service};
 use rswarm_types::stack::{StackEdit, StackVerb, Starting};
 use rswarm_types::standalone::StopOrder;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::Body;
 use rswarm_types::history::Deploy;
-use rswarm_types::level::ROUND_LEVEL;
+use rswarm_types::level::stored::ROUND_LEVEL;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{SAME_UPGRADE, SavePoint, SavedGroup, StackRecord};
 use rswarm_types::volume::{BackupResult, VolumeGroup};

@@ -8,8 +8,11 @@ use std::sync::Arc;
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::edge::network::EDGE_NETWORK;
-use rswarm_types::level::TEAMS_LEVEL;
-use rswarm_types::level::{ROLLBACK_LEVEL, SAFE_DEFAULTS_LEVEL, SLEEP_LEVEL};
+use rswarm_types::level::stored::TEAMS_LEVEL;
+use rswarm_types::level::{
+    SAFE_DEFAULTS_LEVEL,
+    stored::{ROLLBACK_LEVEL, SLEEP_LEVEL},
+};
 use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::message::UpdateResult;
 use rswarm_types::network::bridge_name;
@@ -305,7 +308,7 @@ impl Draft {
             self.state.level() >= ROLLBACK_LEVEL && service.has_open_update() && !self.is_unproven(&service);
         let was_on_trial = self.state.spec_beside_canaries(&service).is_some();
         self.remember_previous(&mut service, &spec);
-        if rollback.is_some() && self.state.level() >= rswarm_types::level::SOURCES_LEVEL {
+        if rollback.is_some() && self.state.level() >= rswarm_types::level::stored::SOURCES_LEVEL {
             super::follow::reject_image(&mut service, &spec);
         }
         if service.spec.task.container.image != spec.task.container.image {
@@ -419,7 +422,7 @@ impl Draft {
         let placed = self.state.tasks_of_service(id).filter(|task| task.is_live() && !task.is_unplaced());
         let slots: std::collections::BTreeSet<_> = placed.map(|task| task.slot).collect();
         let count = unfinished.and_then(|own| own.placed).unwrap_or(0).max(slots.len() as u64);
-        (self.state.level() >= rswarm_types::level::PRESSURE_LEVEL).then_some(count)
+        (self.state.level() >= rswarm_types::level::stored::PRESSURE_LEVEL).then_some(count)
     }
 
     fn started_update(&self, id: ServiceId, rollback: Option<Rollback<'_>>, rejected: Vec<u64>) -> UpdateStatus {
@@ -440,7 +443,7 @@ impl Draft {
             rejected,
             placed: self.placed_slots(id),
             stop_grace: None,
-            result: (self.state.level() >= rswarm_types::level::KINDS_LEVEL).then_some(result),
+            result: (self.state.level() >= rswarm_types::level::stored::KINDS_LEVEL).then_some(result),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
-use rswarm_types::level::{DROPPED_VOLUME_LEVEL, RECORD_LEVEL};
+use rswarm_types::level::stored::{DROPPED_VOLUME_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk, ServiceData, accepted_paths};
 use rswarm_types::spec::{Healthcheck, Mount, STACK_LABEL, ServiceMode, ServiceSpec};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, Fate, StackChange, StackOutcome, StackService};
 use rswarm_types::conflict::NameInUse;
-use rswarm_types::level::ROLLBACK_LEVEL;
+use rswarm_types::level::stored::ROLLBACK_LEVEL;
 use rswarm_types::limits::BATCH_CHANGES_MAX;
 use rswarm_types::network::Network;
 use rswarm_types::payload::Payload;

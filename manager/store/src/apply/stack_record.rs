@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rswarm_types::command::{Answer, StackChange};
 use rswarm_types::history::Deploy;
 use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
-use rswarm_types::level::{HOME_LEVEL, OPERATION_LEVEL, PROJECT_LABELS_LEVEL, RECORD_LEVEL};
+use rswarm_types::level::stored::{HOME_LEVEL, OPERATION_LEVEL, PROJECT_LABELS_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::ServiceData;
 use rswarm_types::sort::SortExt;

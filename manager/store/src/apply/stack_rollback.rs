@@ -8,7 +8,7 @@ use super::service::Rollback;
 use rswarm_types::access::audit::printable;
 use rswarm_types::command::{Answer, NetworkSpecWithId, StackChange, StackOutcome, StackService};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin, StackRollback};
-use rswarm_types::level::ROLLBACK_LEVEL;
+use rswarm_types::level::stored::ROLLBACK_LEVEL;
 use rswarm_types::message::ROLLED_BACK;
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{Answer, StackChange};
 use rswarm_types::follow::ImageWatch;
-use rswarm_types::level::TAGS_LEVEL;
+use rswarm_types::level::stored::TAGS_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::ServiceSpec;

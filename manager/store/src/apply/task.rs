@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rswarm_types::command::{NewTask, RestartHistory};
 use rswarm_types::constraint::Constraint;
-use rswarm_types::level::HEALING_LEVEL;
+use rswarm_types::level::stored::HEALING_LEVEL;
 use rswarm_types::message::{StopReason, TaskFailure};
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::spec::{Availability, Placement, RestartPolicy, ServiceSpec};

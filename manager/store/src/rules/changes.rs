@@ -7,7 +7,7 @@ use rswarm_types::access::allowance::{Allowed, repository};
 use rswarm_types::access::confine::{Reference, Review, has_prefix, is_limited_to};
 use rswarm_types::edge::domain;
 use rswarm_types::edge::rule::Rule;
-use rswarm_types::level::{GENERATED_LEVEL, TEAMS_LEVEL};
+use rswarm_types::level::stored::{GENERATED_LEVEL, TEAMS_LEVEL};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::service::{RegistryAuth, Revision, Service};
 use rswarm_types::spec::{Role, ServiceSpec};
@@ -96,7 +96,7 @@ impl Findings<'_> {
     /// can make an update fail.
     fn revisions(&mut self, service: &Service, login_of: Option<&str>) {
         let (state, spec) = (self.state, &service.spec);
-        let updates_itself = self.state.level() >= rswarm_types::level::SOURCES_LEVEL && spec.updates_itself();
+        let updates_itself = self.state.level() >= rswarm_types::level::stored::SOURCES_LEVEL && spec.updates_itself();
         if !rolls_back(spec) && spec.canary.is_none() && !updates_itself {
             return;
         }

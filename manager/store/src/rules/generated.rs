@@ -3,7 +3,7 @@
 //!
 //! A service keeps those that it has when its stack gets deployers, and they lock nothing. Deployers can add none.
 
-use rswarm_types::level::GENERATED_LEVEL;
+use rswarm_types::level::stored::GENERATED_LEVEL;
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::task::Slot;

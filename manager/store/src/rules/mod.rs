@@ -17,7 +17,7 @@ use rswarm_types::access::confine;
 use rswarm_types::access::fields::joined;
 use rswarm_types::access::{AccessChange, AccessRole, Rights};
 use rswarm_types::command::{Body, StackChange};
-use rswarm_types::level::TEAMS_LEVEL;
+use rswarm_types::level::stored::TEAMS_LEVEL;
 use rswarm_types::spec::{Role, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenId, validate};

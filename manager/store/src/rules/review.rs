@@ -162,7 +162,7 @@ fn network(state: &State, review: &mut Review<'_>, target: &str, names: &[String
     let name = &network.spec.name;
     match network.spec.driver {
         NetworkDriver::Null => {}
-        NetworkDriver::Host if state.level() >= rswarm_types::level::COMPOSE_LEVEL => {
+        NetworkDriver::Host if state.level() >= rswarm_types::level::stored::COMPOSE_LEVEL => {
             review.need(format!("network {name:?}"), &Allowed::SecurityOption("network=host".into()));
         }
         NetworkDriver::Host | NetworkDriver::Bridge | NetworkDriver::Macvlan => {

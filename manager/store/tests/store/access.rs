@@ -334,7 +334,7 @@ fn below_level_4_an_author_leaves_no_trace() {
     plain.run(create(spec("web"))).unwrap();
     assert_eq!(named.state.digest(), plain.state.digest());
     for body in [Body::Note(Box::default()), Body::Access(Box::new(create_user("ops", &[])))] {
-        let command = Command { needs_level: body.needs_level(), ..plain.command(body) };
+        let command = Command { needs_level: rswarm_types::level::stored::ACCESS_LEVEL, ..plain.command(body) };
         assert!(matches!(plain.run_command(&command, [0; 32]), Err(Refusal::Unsupported(_))));
     }
 }

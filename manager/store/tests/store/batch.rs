@@ -84,6 +84,6 @@ fn a_cluster_with_older_managers_refuses_a_batch() {
     }
     cell.run(init).expect("a first entry is accepted");
     let body = Body::Batch(vec![open(common::MANAGER, "boot", FEATURE_LEVEL)]);
-    let command = Command { needs_level: body.needs_level(), ..cell.command(body) };
+    let command = Command { needs_level: 4, ..cell.command(body) };
     assert!(matches!(cell.run_command(&command, [0; 32]), Err(Refusal::Unsupported(_))));
 }

@@ -67,7 +67,6 @@ fn a_container_gets_the_address_that_its_user_requests_if_it_is_free() {
         wanted.networks[0].driver_opts = [(ADDRESS_OPTION.to_owned(), addresses.to_owned())].into();
         Body::SetPlace(wanted)
     };
-    assert_eq!(at(500, "10.0.1.77").needs_level(), 3);
     cell.run(at(500, "10.0.1.77")).unwrap();
     assert_eq!(addresses(&cell), ["10.0.1.77, fd00:0:7:1::2"]);
     cell.run(at(500, "10.0.1.77")).unwrap();

@@ -308,7 +308,6 @@ fn the_history_ends_with_the_stack_or_its_last_service_and_needs_level_4() {
     cell.state = State::from_records(cell.state.records().map(older)).unwrap();
     deploy(&mut cell, "web:1");
     assert!(numbers(&cell).is_empty());
-    assert_eq!(StackChange { rolls_back_on_failure: true, ..StackChange::default() }.needs_level(), 4);
 }
 
 /// Deploys `web` with canaries and a secret, and starts a task of this version in a slot of its own.

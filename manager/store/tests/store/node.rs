@@ -47,19 +47,16 @@ fn node_numbers_increase_and_are_reused_only_after_an_hour() {
 }
 
 #[test]
-fn the_heartbeat_period_grows_with_the_cluster_from_level_4() {
-    for (level, setting_ms, nodes, period_ms) in [
-        (4, None, 500, 500),
-        (4, None, 501, 1_000),
-        (4, None, 1_001, 1_500),
-        (4, Some(1_200), 501, 1_200),
-        (4, Some(1_200), 1_001, 1_500),
-        (3, None, 1_001, 500),
+fn the_heartbeat_period_grows_with_the_cluster() {
+    for (setting_ms, nodes, period_ms) in [
+        (None, 500, 500),
+        (None, 501, 1_000),
+        (None, 1_001, 1_500),
+        (Some(1_200), 501, 1_200),
+        (Some(1_200), 1_001, 1_500),
     ] {
         let heartbeat = setting_ms.map(std::time::Duration::from_millis);
-        let mut init = init_body(ClusterSpec { heartbeat, ..ClusterSpec::default() });
-        let Body::Init { cluster, .. } = &mut init else { panic!("{init:?}") };
-        cluster.feature_level = level;
+        let init = init_body(ClusterSpec { heartbeat, ..ClusterSpec::default() });
         let joins = (2..=nodes).map(|n: u128| {
             let mut key_hash = [0xff; 32];
             key_hash[..16].copy_from_slice(&n.to_be_bytes());
@@ -71,7 +68,7 @@ fn the_heartbeat_period_grows_with_the_cluster_from_level_4() {
             state.apply(state.index() + 1, &cell.command(body), [0; 32]).result.expect("accepted");
         }
         let found = (state.heartbeat_period().as_millis(), state.patience(3_000).as_millis());
-        assert_eq!(found, (period_ms, 6 * period_ms), "level {level}, {nodes} nodes");
+        assert_eq!(found, (period_ms, 6 * period_ms), "{nodes} nodes");
     }
 }
 
@@ -370,12 +367,12 @@ fn the_level_rises_once_every_node_knows_it_and_then_older_builds_are_refused() 
     };
     let next = FEATURE_LEVEL + 1;
     cell.run(open(FEATURE_LEVEL)).expect("new enough");
-    let text = cell.refused(Body::RaiseLevel { level: next, open_names: Vec::new() });
+    let text = cell.refused(Body::RaiseLevel { level: next, open_names: Vec::new(), is_jump: false });
     assert!(text.contains("on every node (feature level") && text.contains("n2 runs"), "{text}");
     assert_eq!(cell.state.level(), FEATURE_LEVEL);
     cell.run(open(next)).expect("upgraded");
-    cell.run(Body::RaiseLevel { level: next, open_names: Vec::new() }).expect("every node knows it");
-    cell.run(Body::RaiseLevel { level: 1, open_names: Vec::new() }).expect("changes nothing");
+    cell.run(Body::RaiseLevel { level: next, open_names: Vec::new(), is_jump: false }).expect("every node knows it");
+    cell.run(Body::RaiseLevel { level: 1, open_names: Vec::new(), is_jump: false }).expect("changes nothing");
     assert_eq!(cell.state.level(), next, "it never sinks");
     let text = cell.refused(open(FEATURE_LEVEL));
     assert!(text.contains("install rswarm"), "{text}");
@@ -398,7 +395,7 @@ fn an_upgraded_cluster_awaits_its_tunnels_unless_an_admin_has_turned_encryption_
         off.author = Some(Default::default());
         cell.run_command(&off, [0; 32]).unwrap();
         assert!(!cell.state.tries_tunnels());
-        cell.run(Body::RaiseLevel { level, open_names: Vec::new() }).unwrap();
+        cell.run(Body::RaiseLevel { level, open_names: Vec::new(), is_jump: false }).unwrap();
         assert_eq!(cell.state.tries_tunnels(), !was_on);
     }
 }

@@ -336,7 +336,6 @@ fn a_deploy_is_refused_if_its_stack_has_changed_since_the_plan_but_not_if_only_t
     };
     let mut cell = Cell::new();
     let empty = cell.state.stack_basis("shop");
-    assert_eq!(based(&empty, 60).needs_level(), rswarm_types::level::BASIS_LEVEL);
     cell.run(based(&empty, 60)).expect("the stack is still empty");
     assert!(cell.refused(based(&empty, 61)).contains("has changed since this plan was made"));
 

@@ -1,27 +1,23 @@
 //! Nodes and services are found by their properties, and no longer when these change.
 
-use std::net::IpAddr;
-
 use crate::common::{Cell, description, spec_on};
 use rswarm_types::command::Body;
 use rswarm_types::node::NodeDescription;
 use rswarm_types::spec::STACK_LABEL;
 
 #[test]
-fn a_node_is_found_by_its_ip_version_and_its_former_id() {
+fn a_node_is_found_by_its_former_id() {
     let mut cell = Cell::new();
     let (old, new) = (cell.worker(2), cell.worker(3));
     cell.down(old);
-    let with_ipv6 = |cell: &Cell| cell.state.node_with_data_path(false).map(|(node, address)| (node.id, address));
-    assert_eq!((with_ipv6(&cell), cell.state.host_of(old)), (None, Some(old)));
+    assert_eq!(cell.state.host_of(old), Some(old));
 
-    let address: IpAddr = "fd00::3".parse().expect("an address");
-    let described = NodeDescription { data_path_address: Some(address), former: vec![old], ..description("n3") };
+    let described = NodeDescription { former: vec![old], ..description("n3") };
     cell.run(Body::DescribeNode { node: new, description: Box::new(described) }).expect("the node exists");
-    assert_eq!((with_ipv6(&cell), cell.state.host_of(old)), (Some((new, address)), Some(new)));
+    assert_eq!(cell.state.host_of(old), Some(new));
 
     cell.run(Body::RemoveNode { node: new, force: true }).expect("a worker");
-    assert_eq!((with_ipv6(&cell), cell.state.host_of(old)), (None, Some(old)));
+    assert_eq!(cell.state.host_of(old), Some(old));
 }
 
 #[test]

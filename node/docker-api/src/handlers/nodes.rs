@@ -54,7 +54,7 @@ struct Listing {
 impl Pages for Listing {
     async fn write_page(&mut self, list: &mut List) -> Result<bool, ApiError> {
         let page = self.daemon.read(self.request.clone(), |mut c, r| async move { c.list_nodes(r).await }).await?;
-        let has_more = turn_page(&mut self.request.from, page.next)?;
+        let has_more = turn_page(&mut self.request.from, page.next);
         for view in page.nodes {
             let view = NodeView::read(view)?;
             if passes(&self.filters, &view) {

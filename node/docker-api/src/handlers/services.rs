@@ -110,7 +110,7 @@ struct Listing {
 impl Pages for Listing {
     async fn write_page(&mut self, list: &mut List) -> Result<bool, ApiError> {
         let page = self.daemon.read(self.request.clone(), |mut c, r| async move { c.list_services(r).await }).await?;
-        let has_more = turn_page(&mut self.request.from, page.next)?;
+        let has_more = turn_page(&mut self.request.from, page.next);
         let mut views = page.services.into_iter().map(ServiceView::read).collect::<Result<Vec<_>, _>>()?;
         views.retain(|view| self.filters.service(view));
         let networks = networks(&self.daemon, networks_of(&views, &[])).await?;

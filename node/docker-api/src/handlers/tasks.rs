@@ -115,7 +115,7 @@ impl Listing {
 impl Pages for Listing {
     async fn write_page(&mut self, list: &mut List) -> Result<bool, ApiError> {
         let mut page = self.daemon.read(self.request.clone(), |mut c, r| async move { c.list_tasks(r).await }).await?;
-        let has_more = turn_page(&mut self.request.from, page.next.take())?;
+        let has_more = turn_page(&mut self.request.from, page.next.take());
         let mut tasks = self.specs.tasks(page)?;
         if let Some(request) = self.unknown_services(&tasks) {
             let views = self.daemon.read(request, lists::services).await?;

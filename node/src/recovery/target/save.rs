@@ -14,7 +14,6 @@ use rswarm_manager::recover::write_state;
 use rswarm_runtime::blocking;
 use rswarm_types::NodeId;
 use rswarm_types::command::Body;
-use rswarm_types::level::ROUND_LEVEL;
 use rswarm_types::volume::{BackupResult, BackupTarget, CHECK_REPOSITORY, Retention, VolumeChange};
 use rswarm_worker::ImageUse;
 use rswarm_worker::backup::{Files, Repository, ResticError};
@@ -55,7 +54,7 @@ fn manager(daemon: &Daemon) -> Option<(NodeId, Consensus)> {
     let view = daemon.membership.view();
     let consensus = &view.manager()?.core().consensus;
     let node = view.member.as_ref()?.identity().node;
-    (consensus.leads() || consensus.hears_leader()).then(|| (node, consensus.clone()))
+    (consensus.leads() || consensus.is_served()).then(|| (node, consensus.clone()))
 }
 
 /// Takes the next step for each target.
@@ -138,7 +137,7 @@ async fn save(
     let mut repository = open(daemon, &access, Files::Read(folder)).await?;
     repository.forget_only(&cluster);
     let storing = async {
-        claim(&repository, &access, (target, &cluster), snapshot.state.level() >= ROUND_LEVEL).await?;
+        claim(&repository, &access, (target, &cluster)).await?;
         result.has_repository = true;
         let problems = write_files(daemon, snapshot, target, folder).await?;
         let paths = [CONTENTS, STATE, IMAGES].map(str::to_owned);
@@ -179,12 +178,11 @@ async fn claim(
     repository: &Repository,
     access: &pb::RepositoryAccess,
     (target, cluster): (&BackupTarget, &str),
-    can_resume: bool,
 ) -> Result<(), String> {
     let (place, name) = (format!("{}/{}", access.target_url, access.path), &target.name);
     let is_known = target.cluster.repositories.contains(name);
     match repository.contact().await {
-        Ok(()) if target.is_claimed || is_known && !can_resume => Ok(()),
+        Ok(()) if target.is_claimed => Ok(()),
         // A restore takes the latest backup, so neither an old server nor an empty cluster may hide the present one.
         Ok(()) => match repository.list_readable().await.map_err(|error| error.to_string())?.backups.last() {
             Some(last) if last.volumes != [cluster] && is_known => Err(format!(

@@ -36,7 +36,7 @@ async fn next_wakes(socket: PathBuf) -> Vec<ServiceId> {
     loop {
         match ask_once(&socket, &Request::Wakes).await {
             Ok(Some(Response::Wakes(ids))) => return ids.iter().filter_map(|id| id.parse().ok()).collect(),
-            // The process has ended, or has version 0.3.0.
+            // The process has ended.
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, "cannot ask the edge which services it needs; retrying"),
         }

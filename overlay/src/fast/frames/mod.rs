@@ -85,8 +85,6 @@ pub struct Frames {
     mesh: Option<(u32, u32)>,
     /// Indexes of the uplinks, or `None` until the programs of an earlier daemon have been replaced.
     uplinks: Option<BTreeSet<u32>>,
-    /// See [`FastPlan::may_use_tcx`].
-    may_use_tcx: bool,
 }
 
 /// The programs in a network's namespace.
@@ -155,7 +153,6 @@ impl Frames {
             networks: BTreeMap::new(),
             mesh: None,
             uplinks: None,
-            may_use_tcx: false,
         })
     }
 
@@ -200,7 +197,6 @@ impl Frames {
             }
         }
         self.mesh = mesh.map(|(mesh, index)| (index, mesh.vni));
-        self.may_use_tcx = plan.may_use_tcx;
         // Collecting would sort a number for each node, although most hosts have one uplink.
         let mut uplinks = BTreeSet::new();
         uplinks.extend(hops.values().flatten().map(|hop| hop.uplink));
@@ -321,7 +317,7 @@ impl Frames {
 
     fn set_uplinks(&mut self, wanted: BTreeSet<u32>, kernel: &mut Kernel) -> Result<(), KernelError> {
         for index in wanted.iter().filter(|index| self.uplinks.as_ref().is_none_or(|known| !known.contains(*index))) {
-            uplinks::attach(kernel.route_socket(NamespaceKey::Host)?, *index, &self.arrive, self.may_use_tcx)?;
+            uplinks::attach(kernel.route_socket(NamespaceKey::Host)?, *index, &self.arrive)?;
         }
         let others = self.uplinks.take().map_or_else(|| possible_uplinks(kernel), Ok)?;
         for index in others.difference(&wanted) {
@@ -338,7 +334,7 @@ impl Frames {
         let mut has_lost = false;
         if let Some(known) = &mut self.uplinks {
             known.retain(|index| {
-                let is_there = uplinks::is_attached(socket, *index, self.may_use_tcx).unwrap_or(false);
+                let is_there = uplinks::is_attached(socket, *index).unwrap_or(false);
                 has_lost |= !is_there;
                 is_there
             });

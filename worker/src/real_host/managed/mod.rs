@@ -276,10 +276,10 @@ impl VolumeHost for RealHost {
 
     fn holdings(&self) -> BoxFuture<'_, Result<BTreeMap<GroupId, Holding>, String>> {
         Box::pin(async move {
-            let (marks, has_reserve) = (Arc::clone(&self.managed.marks), self.keeps_files);
+            let marks = Arc::clone(&self.managed.marks);
             let holdings = blocking(move || {
                 let _changing = lock(&marks.changing);
-                if has_reserve && let Err(error) = marks.folders.keep_reserve() {
+                if let Err(error) = marks.folders.keep_reserve() {
                     tracing::debug!(%error, "cannot reserve room for the marks of volumes; retrying");
                 }
                 let holdings = marks.folders.holdings()?;

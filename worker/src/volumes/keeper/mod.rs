@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use rswarm_types::level::MARK_CLUSTER_LEVEL;
 use rswarm_types::limits::{LEASE_MS, LEASE_RENEWAL_MS, TRANSFERS_MAX};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::volume::{
@@ -22,7 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::channels::{Orders, Reports, publish};
-use super::group::{Group, at_level, facts};
+use super::group::{Group, facts};
 use super::jobs::{self, Achieved, Attempt, Ending, Run, Start};
 use super::plan::{self, Change, Job, LeaseWish, Plan};
 use super::round::Round;
@@ -310,7 +309,7 @@ impl Keeper {
             _ if unreadable.is_some() => Plan { lease: state.lease.wish, ..Plan::default() },
             Some(volume) => plan::plan_arrival(orders.cluster, &volume.group, &holding)
                 .unwrap_or_else(|| plan::plan_with_folders(self.node, volume, &holding))
-                .written_by((orders.level >= MARK_CLUSTER_LEVEL).then_some(orders.cluster)),
+                .written_by(orders.cluster),
             None => plan::plan_unknown(&holding, orders.era, is_replaced(orders, &holding)),
         };
         if state.lease.wish != plan.lease && matches!(plan.lease, LeaseWish::Renew(_)) {
@@ -371,7 +370,7 @@ impl Keeper {
                 }
                 None => VolumeReport { group: id, problem, ..facts(&holding) },
             };
-            self.reports.insert(id, plan::for_managers(orders.cluster, at_level(report, orders.level)));
+            self.reports.insert(id, plan::for_managers(orders.cluster, report));
         } else {
             self.reports.remove(&id);
         }

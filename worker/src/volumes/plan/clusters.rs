@@ -49,11 +49,11 @@ pub fn for_managers(cluster: ClusterId, mut report: VolumeReport) -> VolumeRepor
 
 impl Plan {
     /// Names the cluster in the mark that the plan writes.
-    pub fn written_by(mut self, cluster: Option<ClusterId>) -> Self {
+    pub fn written_by(mut self, cluster: ClusterId) -> Self {
         if let Some(Change::Mark(mark) | Change::Seal(mark) | Change::TakeOver(mark, _) | Change::StepDown(mark, _)) =
             &mut self.change
         {
-            mark.cluster = cluster;
+            mark.cluster = Some(cluster);
         }
         self
     }

@@ -229,7 +229,7 @@ fn owner_in(cluster: Option<ClusterId>, era: u64) -> Holding {
 
 fn arrived(group: &VolumeGroup, mut disk: Holding) -> Holding {
     for _ in 0..3 {
-        match plan_arrival(OURS, group, &disk).and_then(|plan| plan.written_by(Some(OURS)).change) {
+        match plan_arrival(OURS, group, &disk).and_then(|plan| plan.written_by(OURS).change) {
             Some(Change::KeepCopy) => disk.copy = None,
             Some(Change::Mark(mark)) => disk.mark = Some(mark),
             Some(other) => panic!("{other:?}"),

@@ -164,7 +164,7 @@ impl Fleet {
         let parts = Parts {
             node: admitted.node,
             host: Arc::new(HollowHost::new(Arc::clone(&node))),
-            link: Arc::new(CountingLink { link, node: Arc::clone(&node), is_complete }),
+            link: Arc::new(CountingLink { link, node: Arc::clone(&node) }),
             ledger: LedgerPlace::Memory(MemoryLedger::default()),
             standalone: None,
             networks: None,

@@ -10,7 +10,7 @@ use rswarm_api::{pb, source};
 use rswarm_types::examination::Examination;
 use rswarm_types::session::{Down, LogBatch, StreamRequest};
 use rswarm_types::standalone::ContainerNetworks;
-use rswarm_types::{NetworkId, RequestId, Table};
+use rswarm_types::{NetworkId, RequestId};
 use rswarm_worker::link::{Connection, GrpcLink, Link, PlaceError};
 
 use crate::node::Node;
@@ -18,7 +18,6 @@ use crate::node::Node;
 pub struct CountingLink {
     pub link: GrpcLink,
     pub node: Arc<Node>,
-    pub is_complete: bool,
 }
 
 /// Watches the messages of one session, and is dropped with its stream.
@@ -33,7 +32,7 @@ impl Watcher {
         let mut facts = self.node.facts();
         facts.messages += u64::from(!matches!(message, Down::Heartbeat { .. }));
         // An overloaded manager may open sessions without ever sending orders, so only orders count.
-        if matches!(message, Down::Assignments(_) | Down::Changes(_) | Down::Orders(_)) {
+        if matches!(message, Down::Orders(_)) {
             self.has_orders = true;
             (facts.manager, facts.moved_at) = (Some(self.manager), None);
         }
@@ -54,41 +53,19 @@ impl Drop for Watcher {
     }
 }
 
-/// Removes the rows that the link cannot skip if the manager is older than version 0.4.0. Keeping them would take
-/// memory for every pair of nodes.
-fn without_shared_rows(mut message: Down) -> Down {
-    let orders = match &mut message {
-        Down::Assignments(whole) => Some(&mut **whole),
-        Down::Changes(delta) => Some(&mut delta.changed),
-        _ => None,
-    };
-    if let Some(orders) = orders {
-        (orders.peers, orders.services, orders.endpoints) = (Table::default(), Table::default(), Table::default());
-    }
-    message
-}
-
 #[async_trait]
 impl Link for CountingLink {
     async fn connect(&self, manager: SocketAddr) -> Result<Connection, String> {
         self.node.note_attempt();
         let mut connection = source::with(self.node.address(), self.link.connect(manager)).await?;
         let mut watcher = Watcher { node: Arc::clone(&self.node), manager: manager.ip(), has_orders: false };
-        let is_complete = self.is_complete;
-        let down = connection.down.map_ok(move |message| {
-            watcher.note(&message);
-            if is_complete { message } else { without_shared_rows(message) }
-        });
+        let down = connection.down.inspect_ok(move |message| watcher.note(message));
         connection.down = down.boxed();
         Ok(connection)
     }
 
     fn bytes_received(&self) -> Option<u64> {
         self.link.bytes_received()
-    }
-
-    async fn ping(&self, manager: SocketAddr) {
-        source::with(self.node.address(), self.link.ping(manager)).await;
     }
 
     async fn stream(

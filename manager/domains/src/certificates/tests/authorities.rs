@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_types::TimestampMs;
 use rswarm_types::edge::certificate::{Backoff, ManagedCertificate, Method};
 use rswarm_types::edge::settings::AcmeSpec;
 use serde_json::json;
@@ -328,20 +327,5 @@ fn renewal_information_is_read_again_when_the_authority_says() {
         scene.lead(DAY + HOUR * 19).await;
         assert_eq!(scene.gaps("renewalInfo"), [90, 60, 86_400, 60, 120, 21_600, 21_600, 21_600]);
         scene.assert_served("a.org");
-    });
-}
-
-#[test]
-fn a_cluster_with_older_nodes_stores_nothing_new_and_still_changes_the_challenge() {
-    let mut fixture = Fixture::at_level(3);
-    fixture.service("web", &["rswarm.domain=a.org"]);
-    simulate_with(1, fixture, async |world| {
-        let scene = Scene { world: Arc::clone(world), boulder: Boulder::new(world) };
-        scene.boulder.lock().blocked = vec!["http-01"];
-        scene.lead(MINUTE * 2).await;
-        scene.assert_served("a.org");
-        let newer = ManagedCertificate { order_times: vec![TimestampMs(1)], ..scene.record("a.org") };
-        let change = Body::Edge(EdgeChange::SetCertificate(Box::new(newer)));
-        assert!(world.change(|fixture| fixture.run(change)).is_err());
     });
 }

@@ -187,7 +187,7 @@ impl Draft {
     pub(super) fn end_backup(&self, group: &mut VolumeGroup, mut result: BackupResult) {
         add_error(&mut result, &std::mem::take(&mut group.hook_error));
         let has_failed = group.backup.last.as_ref().is_some_and(|last| last.snapshot.is_empty());
-        if group.backup.running.is_some() && self.state.level() >= rswarm_types::level::ROUND_LEVEL {
+        if group.backup.running.is_some() && self.state.level() >= rswarm_types::level::stored::ROUND_LEVEL {
             group.backup.keeps_failing = has_failed && result.snapshot.is_empty();
         }
         let run = group.backup.running.as_ref().filter(|_| self.state.level() >= SAFE_DEFAULTS_LEVEL);

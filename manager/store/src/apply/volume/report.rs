@@ -2,7 +2,7 @@
 //!
 //! Facts about the disk always count. Everything else counts only if the node had the current orders.
 
-use rswarm_types::level::DATA_LEVEL;
+use rswarm_types::level::stored::DATA_LEVEL;
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;

@@ -1,8 +1,8 @@
 //! Starts the backups of a stack's round, and chooses how each backup reads its items.
 
 use rswarm_types::command::StackChange;
-use rswarm_types::level::ROUND_LEVEL;
 use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
+use rswarm_types::level::stored::ROUND_LEVEL;
 use rswarm_types::limits::SAVED_PATHS_MAX;
 use rswarm_types::stack::StackRecord;
 use rswarm_types::volume::{

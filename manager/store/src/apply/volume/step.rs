@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rswarm_types::level::{DATA_LEVEL, OPERATION_LEVEL, SEPARATE_LEVEL};
+use rswarm_types::level::stored::{DATA_LEVEL, OPERATION_LEVEL, SEPARATE_LEVEL};
 use rswarm_types::limits::{FENCING_MS, VOLUME_GROUPS_MAX};
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;

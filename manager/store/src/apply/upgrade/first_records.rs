@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use rswarm_types::level::{DATA_LEVEL, RECORD_LEVEL};
 use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind, DataPath, Risk};
 use rswarm_types::sort::{CollectExt, SortExt};
@@ -16,28 +15,10 @@ use rswarm_types::stack::{FolderState, Meaning, ProjectOrigin};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::volume::{Data, VolumeLocation};
 
-use super::Draft;
-use super::locations::has_started;
-use super::stack_record::{home_in_label, listed, note_folder};
 use crate::State;
-
-impl State {
-    /// Returns the state with the records that it has, or will get at feature level 6. So commands pass the same checks
-    /// during an upgrade.
-    #[must_use]
-    pub fn with_records(&self) -> Self {
-        let Some(cluster) = self.cluster().filter(|_| self.level() < RECORD_LEVEL) else { return self.clone() };
-        let mut draft = Draft::scratch(self);
-        if self.level() < DATA_LEVEL {
-            draft.locate_all();
-        }
-        draft
-            .state
-            .put_cluster(rswarm_types::cluster::Cluster { feature_level: RECORD_LEVEL, ..cluster.as_ref().clone() });
-        draft.write_first_records();
-        draft.state
-    }
-}
+use crate::apply::Draft;
+use crate::apply::locations::has_started;
+use crate::apply::stack_record::{home_in_label, listed, note_folder};
 
 impl Draft {
     pub(super) fn write_first_records(&mut self) {
