@@ -51,16 +51,21 @@ pub struct Add {
     pub destinations: Vec<String>,
 }
 
-/// Install this version of rswarm on nodes over SSH, one at a time
+/// Install this version of rswarm on nodes over SSH
 ///
-/// Workers come first, and the leader last. Containers keep running. The command stops at the first node that is not
-/// healthy afterwards. It reaches each node at the destination in its label rswarm.ssh, or else at its address.
+/// Containers keep running. From the previous release, the nodes restart one at a time: workers first, and the leader
+/// last. The command stops at the first node that is not healthy afterwards. From an older release, it prints the
+/// upgrade steps, asks, and restarts all nodes together. It reaches each node at the destination in its label
+/// rswarm.ssh, or else at its address.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm node upgrade --program ./rswarm-arm64")]
 pub struct Upgrade {
     /// SSH user for nodes without the label rswarm.ssh [default: as in ~/.ssh/config]
     #[arg(long, short, value_name = "USER")]
     pub user: Option<String>,
+    /// Do not ask before an upgrade that skips a release
+    #[arg(long, short)]
+    pub yes: bool,
     #[command(flatten)]
     pub ssh: Installation,
     /// Name or ID of a node, or self [default: all nodes]

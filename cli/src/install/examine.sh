@@ -29,12 +29,15 @@ command -v sha256sum > /dev/null || echo "missing=sha256sum"
 client=$program
 [ -x "$client" ] || client=$(command -v rswarm)
 echo "client=$client"
+flag() { printf '%s\n' "$flags" | sed -n "s/.* --$1[ =]\([^ ]*\).*/\1/p"; }
+file=$(flag config)
+level=$(flag feature-level)
+[ -n "$level" ] || level=$(sed -n -E "s/^[[:space:]]*[\"']?feature-level[\"']?[[:space:]]*=[[:space:]]*([0-9]+).*/\1/p" "${file:-$config}" 2> /dev/null)
+echo "level=$level"
 if folder=$(timeout 30 "$client" --host unix:///run/rswarm/rswarm.sock info --format '{{.DockerRootDir}}' 2> /dev/null); then
     echo "answers=yes"
 else
     # A stopped daemon cannot tell its folder. Look where it would: in the unit's flags, and then in its file.
-    flag() { printf '%s\n' "$flags" | sed -n "s/.* --$1[ =]\([^ ]*\).*/\1/p"; }
-    file=$(flag config)
     folder=$(flag data-dir)
     setting="^[[:space:]]*[\"']?data-dir[\"']?[[:space:]]*=[[:space:]]*(\"([^\"]*)\"|'([^']*)').*"
     [ -n "$folder" ] || folder=$(sed -n -E "s/$setting/\2\3/p" "${file:-$config}" 2> /dev/null)

@@ -32,6 +32,8 @@ pub struct Facts {
     pub client: String,
     /// Set if a daemon answers on the default socket.
     pub answers: bool,
+    /// The feature level at which the daemon's flags or its file hold it.
+    pub held_level: Option<u32>,
     /// The machine's place in a cluster.
     pub member: Option<(ClusterId, NodeId)>,
     is_in_docker_swarm: bool,
@@ -83,6 +85,7 @@ impl Facts {
             runs_program: text("runs_program") == "yes",
             client: text("client"),
             answers: text("answers") == "yes",
+            held_level: text("level").parse().ok(),
             member: member.transpose()?,
             is_in_docker_swarm: !["", "inactive"].contains(&text("docker").as_str()),
             missing: all("missing").map(str::to_owned).collect(),

@@ -1,4 +1,4 @@
-# Installs $staged as $program, with its systemd units, and starts the daemon again.
+# Installs $staged as $program, with its systemd units. A running daemon goes on with the old program.
 # After a power failure at any point, the machine has either the old or the new file.
 umask 022
 if [ "$staged" != "$program" ]; then
@@ -30,7 +30,3 @@ if command -v groupadd > /dev/null && ! getent group rswarm > /dev/null; then
 fi
 systemctl daemon-reload
 [ "$enables" = no ] || systemctl --quiet enable rswarm.service
-if ! systemctl restart rswarm.service; then
-    journalctl --unit rswarm.service --lines 8 --output cat --no-pager
-    exit 1
-fi

@@ -125,6 +125,15 @@ impl Machine {
     /// Returns an error with the daemon's log if it does not start.
     pub async fn install(&mut self, enables: bool) -> Result<()> {
         self.say(&format!("installing rswarm {} and starting the daemon", self.version));
+        self.put_in_place(enables).await?;
+        self.restart().await
+    }
+
+    /// Installs the new program and the unit for the daemon's next start.
+    ///
+    /// # Errors
+    /// Returns an error if a file cannot be replaced.
+    pub async fn put_in_place(&mut self, enables: bool) -> Result<()> {
         let (program, staged) = (self.facts.program.clone(), self.staged.clone());
         if program == PACKAGED && staged != program {
             note(&format!(
@@ -145,9 +154,27 @@ impl Machine {
             ("keeps_previous", word(self.facts.runs_program && self.facts.answers)),
             ("enables", word(enables)),
         ];
-        self.run(include_str!("install.sh"), &variables, "cannot install and start the daemon").await?;
+        self.run(include_str!("install.sh"), &variables, "cannot install the program").await?;
         self.facts.client = program;
         Ok(())
+    }
+
+    /// Starts the daemon, and stops it first if it runs.
+    ///
+    /// # Errors
+    /// Returns an error with the daemon's log if it does not start.
+    pub async fn restart(&mut self) -> Result<()> {
+        let script = "systemctl restart rswarm.service || \
+                      { journalctl --unit rswarm.service --lines 8 --output cat --no-pager; exit 1; }";
+        self.run(script, &[], "cannot start the daemon").await.map(drop)
+    }
+
+    /// Stops the daemon. Its containers keep running.
+    ///
+    /// # Errors
+    /// Returns the error of systemd.
+    pub async fn stop(&mut self) -> Result<()> {
+        self.run("systemctl stop rswarm.service", &[], "cannot stop the daemon").await.map(drop)
     }
 
     /// Turns the shell into a connection to the machine's daemon.

@@ -49,9 +49,10 @@ case "$*" in
 *LoadState*) if [ -n "$start" ]; then echo loaded; else echo not-found; fi ;;
 *MainPID*) echo $pid ;;
 *ExecStart*) [ -z "$start" ] || echo "{ path=${start%% *} ; argv[]=$start ; }" ;;
-restart*)
+restart* | stop*)
     [ $pid = 0 ] || kill $pid
     while [ -e "/proc/$pid/exe" ]; do sleep 0.05; done
+    [ "$1" = restart ] || exit 0
     setsid $start $(cat /run/lab/flags 2> /dev/null) < /dev/null >> /run/lab/daemon.log 2>&1 &
     echo $! > /run/lab/pid
     until ${start%% *} info > /dev/null 2>&1; do

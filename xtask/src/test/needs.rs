@@ -93,6 +93,8 @@ pub enum Need {
     Program,
     /// `rswarm` without the daemon.
     Client,
+    /// `rswarm` of 0.5.0, from the Git history.
+    OlderProgram,
     /// The programs `hollow`, `backend` and `copier`.
     Helpers,
     /// The overlay's examples `converge` and `netd`.
@@ -105,6 +107,7 @@ pub const NEEDS: &[(Need, &[&str])] = &[
         Need::Commands,
         &[
             "::images ",
+            "::replay ",
             "::docker_api port::",
             "xtask release::tests::",
             "compression::tests::streams_of_several_parts",
@@ -121,6 +124,7 @@ pub const NEEDS: &[(Need, &[&str])] = &[
     (Need::Program, LABS),
     (Need::Program, &["::package "]),
     (Need::Client, &["::netns laptop::", "::netns node_add::", "::netns sign_in::"]),
+    (Need::OlderProgram, &["::netns jump::"]),
     (Need::Helpers, &["::netns_tools "]),
     (Need::Examples, &["::kernel "]),
 ];

@@ -1,11 +1,13 @@
 //! Provides the programs that tests use. Those that would change a machine's network or logins are only unpacked.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::process::Command;
 
 use super::needs::{self, Need};
 use super::nextest::Test;
 use crate::npm::Node;
+use crate::prove::release;
 use crate::rights::Rights;
 use crate::{Result, backup, browser, client, docker, host, images, install, sh, unpacked};
 
@@ -18,6 +20,7 @@ const FIREWALLS: &[&str] =
 pub struct Tools {
     provided: BTreeSet<Need>,
     node: Option<Node>,
+    older_program: Option<PathBuf>,
 }
 
 impl Tools {
@@ -49,6 +52,7 @@ impl Tools {
                 }
                 Need::Program => build(&["--bin=rswarm"])?,
                 Need::Client => client::build()?,
+                Need::OlderProgram => self.older_program = Some(release::older()?),
                 Need::Helpers => build(&["--bin=hollow", "--bin=backend", "--bin=copier"])?,
                 Need::Examples => build(&["--example=converge", "--example=netd"])?,
             }
@@ -62,6 +66,7 @@ impl Tools {
         if let Some(node) = &self.node {
             node.add_to(command);
         }
+        command.envs(self.older_program.iter().map(|program| (release::OLDER_VARIABLE, program)));
     }
 }
 
@@ -89,7 +94,7 @@ pub fn obstacle(need: Need) -> Option<String> {
         Need::Lab | Need::HostTools | Need::ClusterTools | Need::Node | Need::Browser | Need::Postgres => {
             host::obstacle().map(|why| format!("each of them {why}"))
         }
-        Need::Program | Need::Client | Need::Helpers | Need::Examples => None,
+        Need::Program | Need::Client | Need::OlderProgram | Need::Helpers | Need::Examples => None,
     }
 }
 

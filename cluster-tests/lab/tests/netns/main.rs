@@ -28,6 +28,7 @@ mod gossip;
 mod home;
 mod hosts;
 mod images;
+mod jump;
 mod keys;
 mod lab;
 mod laptop;

@@ -139,7 +139,7 @@ fn upgrade(lab: &Lab) {
     let before = [m1, w2].map(daemon);
     says(&sh(w1, &format!("echo --no-such-flag > {FLAGS_FILE}")), true, &[]);
     let stopped =
-        ["stops before these nodes: m1, w2", "w1: cannot install and start", "--no-such-flag", "rswarm.previous"];
+        ["stops before these nodes: m1, w2", "w1: cannot start the daemon", "--no-such-flag", "rswarm.previous"];
     says(&sh(laptop, &upgrade), false, &stopped);
     assert_eq!([m1, w2].map(daemon), before);
     assert_eq!(installed(w2), "rswarm /etc/systemd/system/rswarm.service");

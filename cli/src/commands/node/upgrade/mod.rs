@@ -1,4 +1,7 @@
-//! The command `node upgrade`.
+//! The command `node upgrade`, and the upgrade of one node after the other.
+
+mod jump;
+mod steps;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +15,7 @@ use super::node_named;
 use crate::args::node::Upgrade;
 use crate::client::Client;
 use crate::commands::cluster::{autolock, doctor};
-use crate::commands::{cluster, nodes, services};
+use crate::commands::{nodes, services};
 use crate::errors::{Error, Result};
 use crate::host::Host;
 use crate::install::health::{self, until_healthy};
@@ -23,14 +26,21 @@ use crate::view::NodeView;
 
 /// Time for which a node must stay healthy after its restart. A daemon that crashes at once is noticed within it.
 const STEADY: Duration = Duration::from_secs(3);
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub async fn run(client: &Client, args: &Upgrade) -> Result<()> {
     let (programs, mut passwords) = (Programs::read(&args.ssh.program)?, Passwords::new(args.ssh.sudo_password_stdin)?);
     let views = chosen(client, &args.nodes).await?;
-    name_waiting_services(client, &views).await?;
+    let cluster = client.read(pb::Empty {}, async |mut c, r| c.get_cluster(r).await).await?;
+    let is_jump = cluster.feature_level < level::FLOOR;
+    if is_jump {
+        jump::check_choice(&views, &nodes(client).await?)?;
+    }
+    let is_older = cluster.feature_level < level::SAFE_DEFAULTS_LEVEL;
+    let waiting = if is_older { waiting_services(client).await? } else { String::new() };
     // Read the keys now: a locked manager cannot tell them.
     let is_locked =
-        views.iter().any(|view| view.node.membership.is_voter) && cluster::settings(client).await?.1.autolock;
+        views.iter().any(|view| view.node.membership.is_voter) && cluster.spec.is_some_and(|spec| spec.autolock);
     let keys = if is_locked { autolock::keys(client).await? } else { pb::UnlockKey::default() };
 
     let (mut machines, mut problems) = (Vec::new(), Vec::new());
@@ -43,7 +53,8 @@ pub async fn run(client: &Client, args: &Upgrade) -> Result<()> {
             Ok(machine) => {
                 let found = match machine.facts.member {
                     Some((_, id)) if id == view.node.id && !machine.facts.is_copy_of(&view.node) => {
-                        machine.facts.problems_to_install()
+                        let held = jump::held_problem(&machine).filter(|_| is_jump);
+                        machine.facts.problems_to_install().into_iter().chain(held).collect()
                     }
                     _ => vec![format!(
                         "{} is another machine, or has left the cluster{}",
@@ -62,12 +73,17 @@ pub async fn run(client: &Client, args: &Upgrade) -> Result<()> {
     }
     if problems.is_empty() {
         let steps = views.iter().zip(&machines).filter_map(|(view, (_, machine))| {
-            version_problem(&view.node.description.engine_version, &machine.version)
+            version_problem(&view.node.description.engine_version, &machine.version, is_jump)
                 .map(|problem| machine.error(problem))
         });
         problems = steps.collect();
     }
-    let result = match Error::gather(problems) {
+    let agreed = match Error::gather(problems) {
+        Ok(()) if is_jump => jump::confirm(cluster.feature_level, &waiting, args.yes),
+        checked => checked.map(|()| note(&waiting)),
+    };
+    let result = match agreed {
+        Ok(()) if is_jump => jump::run(client, &views, &mut machines, &keys).await,
         Ok(()) => upgrade_all(client, &mut machines, &keys).await,
         Err(error) => {
             note("no node was changed\n");
@@ -81,22 +97,19 @@ pub async fn run(client: &Client, args: &Upgrade) -> Result<()> {
 }
 
 /// Names the services that an older release would start on another node without their data.
-async fn name_waiting_services(client: &Client, views: &[NodeView]) -> Result<()> {
-    if !views.iter().any(|view| level::is_older(&view.node, level::SAFE_DEFAULTS_LEVEL)) {
-        return Ok(());
-    }
+async fn waiting_services(client: &Client) -> Result<String> {
     let all = services(client).await?;
     let specs = all.iter().map(|view| &view.service.spec);
     let waiting = specs.filter(|spec| spec.asked_wait().is_none() && spec.own_data().next().is_some());
     let names: BTreeSet<&str> = waiting.map(|spec| spec.name.as_str()).collect();
-    if !names.is_empty() {
-        note(&format!(
-            "From now on, these services wait for the node with their data, unless it is on a file server: {}\n\
-             To let one start empty on another node instead: rswarm service update --volume-wait 15s SERVICE\n",
-            Vec::from_iter(names).join(", ")
-        ));
+    if names.is_empty() {
+        return Ok(String::new());
     }
-    Ok(())
+    Ok(format!(
+        "After the upgrade, these services wait for the node with their data, unless it is on a file server: {}\n\
+         To let one start empty on another node instead: rswarm service update --volume-wait 15s SERVICE\n",
+        Vec::from_iter(names).join(", ")
+    ))
 }
 
 /// Returns the nodes with these names, or all that have not left the cluster.
@@ -151,12 +164,14 @@ fn how_to_reach(view: &NodeView) -> String {
     )
 }
 
+/// Returns the first two numbers of a version.
+fn release(version: &str) -> Option<(u32, u32)> {
+    let mut numbers = version.split(['.', ' ']).map(str::parse::<u32>);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+}
+
 /// Returns why a node cannot go from one version to another.
-fn version_problem(from: &str, to: &str) -> Option<String> {
-    let release = |version: &str| {
-        let mut numbers = version.split('.').map(str::parse::<u32>);
-        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
-    };
+fn version_problem(from: &str, to: &str, is_jump: bool) -> Option<String> {
     // A node that has never connected has no version.
     let (old, new) = release(from).zip(release(to))?;
     if new < old {
@@ -164,11 +179,11 @@ fn version_problem(from: &str, to: &str) -> Option<String> {
             "it runs {from}, and the program is the older {to}\n       run the newer program, or give it with --program"
         ));
     }
-    (new.0 == old.0 && new.1 > old.1 + 1).then(|| {
+    // Only a program of the same release knows its floor and its upgrade steps.
+    let skips = is_jump || new.0 == old.0 && new.1 > old.1 + 1;
+    (skips && Some(new) != release(VERSION)).then(|| {
         format!(
-            "it runs {from}, and only consecutive releases work together\n       upgrade to {}.{} before {to}",
-            old.0,
-            old.1 + 1
+            "it runs {from}, and rswarm {VERSION} cannot upgrade it to {to}\n       run this command with rswarm {to}"
         )
     })
 }
@@ -237,25 +252,12 @@ async fn upgrade(
     }
     let daemon = machine.into_client().await?;
     let waiting = async {
-        // This connection breaks if the daemon ends, so a crash is an error even if systemd restarts the daemon.
-        let own = async || -> Result<Option<String>> {
-            let info = daemon.node(pb::Empty {}, async |mut c, r| c.info(r).await).await;
-            let info = info.map_err(|_| Error::Failed("its daemon has ended, or the connection was lost".into()))?;
-            if info.swarm_state == "locked" {
-                unlock(&daemon, keys).await?;
-            }
-            let is_active = info.swarm_state == "active" && !(info.is_manager && info.leader.is_empty());
-            Ok::<_, Error>((!is_active).then(|| format!("its daemon is \"{}\" {}", info.swarm_state, info.swarm_error)))
-        };
         let look = async || -> Result<Option<String>> {
-            if let Some(problem) = own().await? {
+            if let Some(problem) = daemon_problem(&daemon, keys).await? {
                 return Ok(Some(problem));
             }
             Ok(match health::view(client, id).await {
-                Ok(view) if view.node.description.engine_version != version => {
-                    Some(format!("the managers still see version {}", view.node.description.engine_version))
-                }
-                Ok(view) => health::problem(&view),
+                Ok(view) => node_problem(&view, &version),
                 Err(error) => Some(error.to_string()),
             })
         };
@@ -270,6 +272,27 @@ async fn upgrade(
     };
     waiting.await.map_err(|error: Error| Error::Failed(format!("{name}: {error}{advice}")))?;
     line(&format!("Node {name} {} rswarm {version}.", if is_current { "already runs" } else { "now runs" }))
+}
+
+/// Returns why a node's daemon is not active yet, and unlocks it if necessary.
+///
+/// The connection breaks if the daemon ends, so a crash is an error even if systemd restarts the daemon.
+async fn daemon_problem(daemon: &Client, keys: &pb::UnlockKey) -> Result<Option<String>> {
+    let info = daemon.node(pb::Empty {}, async |mut c, r| c.info(r).await).await;
+    let info = info.map_err(|_| Error::Failed("its daemon has ended, or the connection was lost".into()))?;
+    if info.swarm_state == "locked" {
+        unlock(daemon, keys).await?;
+    }
+    let is_active = info.swarm_state == "active" && !(info.is_manager && info.leader.is_empty());
+    Ok((!is_active).then(|| format!("its daemon is \"{}\" {}", info.swarm_state, info.swarm_error)))
+}
+
+/// Returns why the managers do not count a node as healthy with this version.
+fn node_problem(view: &NodeView, version: &str) -> Option<String> {
+    match &view.node.description.engine_version {
+        seen if seen != version => Some(format!("the managers still see version {seen}")),
+        _ => health::problem(view),
+    }
 }
 
 async fn unlock(daemon: &Client, keys: &pb::UnlockKey) -> Result<()> {
@@ -301,7 +324,7 @@ mod tests {
     use super::*;
 
     /// Returns a node for each letter: `w` is a worker, `m` a manager, `l` the leader, and `d` a manager that is down.
-    fn views(letters: &str) -> Vec<NodeView> {
+    pub(super) fn views(letters: &str) -> Vec<NodeView> {
         let view = |(number, letter): (u128, char)| {
             let mut view =
                 NodeView { is_leader: letter == 'l', is_reachable: "ml".contains(letter), ..NodeView::default() };
@@ -335,14 +358,18 @@ mod tests {
     }
 
     #[test]
-    fn going_back_and_skipping_a_release_are_refused() {
+    fn going_back_is_refused_and_only_this_release_skips_others() {
         for (from, to) in
             [("0.3.0", "0.4.0"), ("0.4.0", "0.4.0"), ("0.9.1", "0.10.0"), ("0.9.0", "1.0.0"), ("", "0.4.0")]
         {
-            assert_eq!(version_problem(from, to), None, "{from} {to}");
+            assert_eq!(version_problem(from, to, false), None, "{from} {to}");
         }
-        assert!(version_problem("0.10.0", "0.9.0").unwrap().contains("older"));
-        assert!(version_problem("0.2.0", "0.4.0").unwrap().contains("upgrade to 0.3 before 0.4.0"));
+        assert!(version_problem("0.10.0", "0.9.0", false).unwrap().contains("older"));
+        for is_jump in [false, true] {
+            assert_eq!(version_problem("0.2.0", VERSION, is_jump), None);
+            assert!(version_problem("0.2.0", "0.99.0", is_jump).unwrap().contains("with rswarm 0.99.0"));
+        }
+        assert!(version_problem("0.3.0", "0.4.0", true).unwrap().contains("with rswarm 0.4.0"));
     }
 
     #[test]
