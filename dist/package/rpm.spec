@@ -17,6 +17,8 @@ cp -a @STAGE@/. %{buildroot}/
 %files
 @FILES@
 
+%pre
+@PREINST@
 %post
 # Members of this group may use the daemon's sockets.
 getent group rswarm > /dev/null || groupadd --system rswarm || :

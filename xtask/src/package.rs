@@ -5,6 +5,7 @@ use std::process::{Command, ExitCode};
 
 use crate::arch::Arch;
 use crate::cross::Compiler;
+use crate::prove::release;
 use crate::{Result, install, sh};
 
 const SUMMARY: &str = "container orchestrator with Docker Swarm's commands and compose files";
@@ -93,6 +94,12 @@ fn write_checksums(out: &Path, version: &str) -> Result<()> {
     }
     names.sort();
     write(&out.join(CHECKSUMS), &sh::output(sh::command("sha256sum", &[]).args(names).current_dir(out))?)
+}
+
+/// Returns a script of the packages, with the oldest release that works beside this one.
+fn script(name: &str) -> Result<String> {
+    let template = std::fs::read_to_string(sh::root().join("dist/package").join(name))?;
+    Ok(template.replace("@FLOOR_VERSION@", release::VERSION).replace("@FLOOR@", &release::LEVEL.to_string()))
 }
 
 /// Returns a command that runs a program for any processor.
@@ -201,9 +208,10 @@ impl Package {
             ),
         )?;
         write(&control.join("conffiles"), &format!("{CONFIG}\n"))?;
-        for script in ["postinst", "prerm", "postrm"] {
-            let from = sh::root().join(format!("dist/package/deb-{script}"));
-            put(&from, &control.join(script), 0o755)?;
+        for name in ["preinst", "deb-postinst", "deb-prerm", "deb-postrm"] {
+            let filled = self.work.join(name);
+            write(&filled, &script(name)?.replace("@VERSION@", &self.version))?;
+            put(&filled, &control.join(name.trim_start_matches("deb-")), 0o755)?;
         }
         let file = out.join(format!("rswarm_{version}_{architecture}.deb"));
         // Use gzip: Debian 11 does not support zstd, and xz takes too long.
@@ -224,6 +232,7 @@ impl Package {
             .replace("@VERSION@", &self.version)
             .replace("@SUMMARY@", SUMMARY)
             .replace("@DESCRIPTION@", DESCRIPTION)
+            .replace("@PREINST@", &script("preinst")?.replace('%', "%%"))
             .replace("@STAGE@", &self.stage.display().to_string())
             .replace("@FILES@", &files.join("\n"));
         let (place, top) = (self.work.join("rswarm.spec"), self.work.join("rpm"));

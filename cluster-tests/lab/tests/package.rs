@@ -17,7 +17,8 @@ mount -t proc proc proc
 mkdir -p packages
 mount --bind "$3" packages
 rm -f usr/bin/systemctl bin/systemctl usr/sbin/policy-rc.d
-printf '#!/bin/sh\necho "$*" >> /asked\ncase "$*" in *is-enabled*) echo enabled ;; esac\n' > usr/bin/systemctl
+printf '#!/bin/sh\necho "$*" >> /asked\ncase "$*" in *is-enabled*) echo enabled ;; *is-active*) test ! -e /stopped ;; esac\n' \
+    > usr/bin/systemctl
 chmod 755 usr/bin/systemctl
 ln -sf false usr/bin/systemd-detect-virt
 mount -t tmpfs tmpfs run
@@ -73,6 +74,31 @@ grep 'stop rswarm' /asked
 ls /usr/bin/rswarm 2> /dev/null || true
 "#;
 
+/// Upgrades from a stand-in for an old package, whose `rswarm info` prints the file /info if its daemon runs.
+const JUMP: &str = r#"
+mkdir -p /old/DEBIAN /old/usr/bin
+printf 'Package: rswarm\nVersion: 0.7.0\nArchitecture: all\nMaintainer: test\nDescription: test\n' > /old/DEBIAN/control
+printf '#!/bin/sh\ncat /info\n' > /old/usr/bin/rswarm
+chmod -R 755 /old
+dpkg-deb --build /old /old.deb > /dev/null
+dpkg -i /old.deb > /dev/null
+dpkg-deb --control /packages/*.deb /new
+rpm -qp --queryformat '%{PREIN}' /packages/*.rpm > /new/pre
+for info in '0.5.0\nSwarm: active\n Nodes: 3' '0.6.1\nSwarm: active' '0.5.0\nSwarm: locked' \
+    '0.7.0\nSwarm: active\n Nodes: 2\n Feature Level: 6, until' '0.7.0\nSwarm: active\n Nodes: 2\n Feature Level: 7' \
+    '0.10.0\nSwarm: active' '0.1.0\nSwarm: inactive' '0.5.0\nSwarm: active\n Nodes: 1'; do
+    printf "Server Version: $info\n" > /info
+    for script in preinst pre; do sh /new/$script 2> /dev/null && printf 'yes ' || printf 'no '; done
+done
+echo
+printf 'Server Version: 0.5.0\nSwarm: active\n' > /info
+dpkg -i /packages/*.deb 2>&1 | grep -o 'systemctl stop rswarm'
+rswarm | head -n 1
+rm /info; touch /stopped; : > /asked
+dpkg -i /packages/*.deb 2>&1 | grep -o 'systemctl start rswarm'
+grep 'start rswarm' /asked || rswarm --version | cut -d' ' -f1
+"#;
+
 #[test]
 fn packages_are_installed_upgraded_and_removed_by_the_hosts_own_tools() {
     let out = tempfile::tempdir().unwrap();
@@ -113,6 +139,16 @@ fn packages_are_installed_upgraded_and_removed_by_the_hosts_own_tools() {
             "removed:",
             "stop rswarm.service rswarm-ports.service rswarm-shutdown.service",
             "log-level = \"debug\"",
+        ]
+    );
+    assert_eq!(
+        on_a_copy(out.path(), JUMP).lines().collect::<Vec<_>>(),
+        [
+            &("no ".repeat(8) + &"yes ".repeat(8)),
+            "systemctl stop rswarm",
+            "Server Version: 0.5.0",
+            "systemctl start rswarm",
+            "rswarm",
         ]
     );
     assert_eq!(
