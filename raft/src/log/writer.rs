@@ -206,7 +206,6 @@ impl Writer {
 
         let end = self.tail.end;
         let segment = self.tail.segments.back_mut().expect("a segment was made if there was none");
-        let name = segment_name(segment.number);
         let mut done = segment.file.write_at(end, &bytes);
         let after = end + bytes.len() as u64;
         if after > self.filled {
@@ -216,7 +215,8 @@ impl Writer {
             done = done.and_then(|()| segment.file.write_at(after, &vec![0; zeros as usize]));
             self.filled = after + zeros;
         }
-        done.and_then(|()| segment.file.sync()).map_err(|error| explain(self.disk.as_ref(), &name, &error))?;
+        let synced = done.and_then(|()| segment.file.sync());
+        synced.map_err(|error| explain(self.disk.as_ref(), &segment_name(segment.number), &error))?;
         if new.is_some() {
             // Without a durable name, the new segment could disappear in a power failure.
             let synced = self.disk.sync_folder(LOG_FOLDER);
