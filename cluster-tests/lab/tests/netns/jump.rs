@@ -1,5 +1,4 @@
 //! Jumps of clusters that the real program of 0.5.0 has set up and still runs, with `node upgrade` and by hand.
-#![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;
 
