@@ -148,7 +148,7 @@ mod tests {
         };
         assert_eq!([needed("lmw", 3), needed("lmwd", 3)], [None, None]);
         assert_eq!(needed("lmdw", 2).unwrap(), "w3");
-        assert_eq!(needed("wlmd", 1).unwrap(), "l1 m2 d3");
+        assert_eq!(needed("wlmd", 1).unwrap(), "d3 l1 m2");
         assert_eq!(needed("lmdd", 2).unwrap(), "d2 d3");
     }
 }
