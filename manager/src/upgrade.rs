@@ -28,7 +28,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for the commit of a jump. The next round proposes it again.
 const JUMP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a manager below the floor knows about the voters. Clones share it.
+/// The voters' last answers about the jump, kept by a manager below the floor. Clones share the answers.
 #[derive(Clone, Debug, Default)]
 pub struct Door(Arc<Mutex<Voters>>);
 
@@ -36,10 +36,10 @@ pub struct Door(Arc<Mutex<Voters>>);
 struct Voters {
     /// The voters that can jump.
     ready: Vec<MemberId>,
-    /// The names of the others. They run an older release, are held at its level, or do not answer.
+    /// Names of the voters that cannot jump: they run an older release, are held at its level, or do not answer.
     missing: BTreeMap<MemberId, String>,
-    /// Whether one of those has last said that the whole cluster is below the floor. Otherwise, this manager may only be
-    /// behind a leader with the previous release.
+    /// Set if a missing voter has reported that the whole cluster is below the floor. Without that report, this
+    /// manager may just lag behind a leader with the previous release, and must keep following that leader.
     is_cluster_old: bool,
 }
 
@@ -54,7 +54,7 @@ impl Door {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns why a manager with this state serves nobody; `None` if it is not below the floor.
+    /// Returns the error for clients and workers if the state is below the floor.
     pub fn refusal(&self, state: &State) -> Option<String> {
         if state.level() >= FLOOR {
             return None;
@@ -84,7 +84,8 @@ impl Door {
     }
 }
 
-/// Returns the level that a manager with this state jumps to; 0 if it does not jump. `own_level` is its daemon's.
+/// Returns the level that a manager with this state jumps to; 0 if it does not jump. `own_level` is the
+/// daemon's feature level.
 ///
 /// A jump only to the floor is impossible, because the previous release would apply it as a usual raise.
 pub fn jumps_to(state: &State, own_level: u32) -> u32 {

@@ -33,7 +33,7 @@ pub(crate) enum Request {
 pub(crate) struct Ballot {
     pub vote: Vote,
     pub last_log_id: Option<LogId>,
-    /// Whether the leader has asked the candidate to take over.
+    /// Set if the election follows a leadership transfer from the current leader to this candidate.
     pub is_transfer: bool,
 }
 

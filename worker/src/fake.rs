@@ -273,8 +273,8 @@ pub struct FakeLink {
     /// Managers that refuse connections.
     pub refuses: Mutex<BTreeSet<SocketAddr>>,
     pub tried: Mutex<Vec<(Instant, SocketAddr)>>,
-    /// Whether the link only knows whole messages. Otherwise, bytes keep arriving, so that tests need not answer
-    /// heartbeats.
+    /// Set if only messages count as signs of life. By default, the link pretends that bytes keep arriving, so that
+    /// tests need not answer heartbeats.
     pub is_quiet: AtomicBool,
     received: AtomicU64,
     /// Network attachments that were requested.

@@ -26,7 +26,7 @@ pub fn role_name(role: Role) -> &'static str {
 /// order. The last seven numbers are a random UUID, below the arc that Microsoft provides for such identifiers.
 pub const AS_OF_OID: &[u64] =
     &[1, 2, 840, 113_556, 1, 8_000, 2_554, 33_075, 57_619, 40_402, 20_370, 35_467, 7_705_218, 13_736_317];
-/// The same extension in certificates that were issued below feature level 4.
+/// OID that replaces [`AS_OF_OID`] in certificates from below feature level 4. Nodes may still have such certificates.
 const FORMER_AS_OF_OID: &[u64] = &[2, 25, 4_602_883_147_120_539_871];
 /// DER tag and length of that OCTET STRING.
 const AS_OF_HEAD: [u8; 2] = [4, 24];

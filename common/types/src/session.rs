@@ -107,7 +107,7 @@ pub enum Down {
         /// Pause before the worker's next attempt; 0 = the worker decides.
         retry_after: Duration,
     },
-    /// The node's assignments: at the start of a session those that it lacks, and then their changes.
+    /// The node's assignments. A session's first message has the rows that the node lacks, and later ones have changes.
     Orders(Box<EncodedOrders>),
     /// Settings of the node itself. Sent when they change.
     Node {

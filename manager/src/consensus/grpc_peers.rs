@@ -130,7 +130,7 @@ impl GrpcPeers {
         self.ready(member, address, patience).await.map(|_| began.elapsed())
     }
 
-    /// Asks a manager how it is. `None`: it did not reply within `patience`.
+    /// Asks whether a manager's Raft member runs and can jump. `None`: the manager did not reply within `patience`.
     pub async fn ready(&self, member: MemberId, address: &str, patience: Duration) -> Option<pb::ReadyReply> {
         let mut client = self.client(address.parse().ok()?);
         let answer = tokio::time::timeout(patience, client.ready(pb::ReadyRequest { member: member.0 })).await;

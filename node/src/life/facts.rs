@@ -83,7 +83,7 @@ pub struct WorkerFacts {
     pub is_contested: bool,
     /// Why the cluster has removed this node, if it has.
     pub removed: Option<String>,
-    /// Why there is no session.
+    /// The worker's last error while it has no session with a manager.
     pub trouble: Option<String>,
     /// The known managers on other nodes.
     pub others: Vec<SocketAddr>,

@@ -159,7 +159,8 @@ pub async fn prepare(daemon: &Daemon, join: Join) -> Result<NewNode, MembershipE
         given: Some(given),
     };
     let mut node = NewNode { file, admitted, credentials, findings: Findings::default() };
-    // The answer names no feature level. Only clusters up to 0.3.0 leave out both, and the worker refuses later ones.
+    // The answer names no feature level. Only managers up to 0.3.0 send neither a snapshot interval nor neighbours.
+    // The worker recognises other clusters below the floor by their first orders.
     if node.admitted.snapshot_interval.is_none() && node.admitted.neighbours.is_empty() {
         node.withdraw().await;
         return Err(MembershipError::Refused(format!(

@@ -231,8 +231,8 @@ struct Session<'a> {
     silence: Silence,
     /// Time at which unconfirmed statuses are sent again.
     resend_at: Instant,
-    /// Whether this node has taken orders in this session. Only orders name the cluster's feature level, so until then,
-    /// the node reports nothing and obeys nothing.
+    /// Set once the session's first orders are accepted. Only orders name the cluster's feature level, so the worker
+    /// sends no reports and delays the manager's requests until then.
     has_orders: bool,
     /// The messages that wait for the first orders.
     early: Vec<Down>,

@@ -110,7 +110,7 @@ async fn a_manager_below_the_floor_gets_no_report_and_changes_nothing() {
         let mut bench = Bench::start(&MemoryLedger::default(), FakeHost::new(), 2).await;
         let mut session = bench.session().await;
         session.orders(orders(4)).await;
-        // These statuses stay unconfirmed, so the worker has something to report.
+        // The test does not confirm the statuses, so that the worker still has something to report.
         session.next(statuses).await;
         drop(session);
 

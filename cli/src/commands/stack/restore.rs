@@ -1,6 +1,6 @@
 //! The command `stack restore`, and the data of `stack rollback --with-data`.
 //!
-//! This client chooses the backups, and the managers do the rest.
+//! The client chooses the backups. The managers run the restore, so that it continues if the client ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 

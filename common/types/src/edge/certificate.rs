@@ -108,7 +108,7 @@ pub struct Backoff {
     /// Hash of the ACME settings and secrets of the attempt. The delay ends when they change; 0 = it does not depend on
     /// them.
     pub settings: u64,
-    /// The last challenge that failed.
+    /// Method of the last failed ACME challenge.
     pub failed_challenge: Option<Method>,
 }
 

@@ -18,7 +18,7 @@ use crate::output::{line, note, out};
 use crate::render;
 use crate::view::NodeView;
 
-/// Refuses to leave out a node that runs, or the majority of the managers.
+/// Checks that the chosen nodes include every running node, and a majority of the managers.
 pub fn check_choice(chosen: &[NodeView], all: &[NodeView]) -> Result<()> {
     let (with, without): (Vec<&NodeView>, Vec<_>) =
         all.iter().partition(|view| chosen.iter().any(|other| other.node.id == view.node.id));
@@ -63,7 +63,7 @@ pub fn confirm(from: u32, services: &str, is_agreed: bool) -> Result<()> {
     }
 }
 
-/// Upgrades all `machines`, which belong to `views`. Leaves those in `machines` that the caller must close.
+/// Upgrades all `machines`, which are the nodes in `views`. The caller must close the machines that remain in the list.
 pub async fn run(
     client: &Client,
     views: &[NodeView],
