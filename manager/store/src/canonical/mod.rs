@@ -104,6 +104,9 @@ mod stacks;
 mod ui;
 mod volumes;
 
+#[cfg(test)]
+mod tests;
+
 pub(crate) use services::WithSpec;
 
 impl Canonical for bool {
