@@ -9,7 +9,7 @@ use crate::parse::ParseError;
 use crate::units::TimestampMs;
 
 /// The default means that the cluster sends no alerts.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NotifySpec {
     /// `--notify`: the name of the secret that contains the webhook's URL; empty = no alerts.
     pub secret: String,
@@ -30,7 +30,7 @@ impl NotifySpec {
 }
 
 /// The kind of request that a webhook expects.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum NotifyFormat {
     /// The host in the URL decides.
     #[default]
@@ -73,7 +73,7 @@ impl FromStr for NotifyFormat {
 
 /// The problems that have lasted long enough for a message. The record is replicated, so that a new leader neither
 /// repeats a message nor loses one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Alerts {
     /// Log index of the last change; 0 = there is no record yet.
     pub version: u64,
@@ -88,7 +88,7 @@ pub struct Alerts {
 }
 
 /// A finding of `rswarm doctor` over time.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Alert {
     pub code: String,
     /// The affected object, for example `service web`; empty = the nodes.

@@ -11,7 +11,7 @@ use crate::spec::ClusterSpec;
 use crate::units::TimestampMs;
 
 /// Version and timestamps of an object.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Meta {
     /// Log index of the last change. Updates must contain it, so that they cannot overwrite a newer change.
     pub version: u64,
@@ -22,7 +22,7 @@ pub struct Meta {
 }
 
 /// Root certificate and its private key, as PEM.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct RootCa {
     pub certificate: String,
     pub key: String,
@@ -35,7 +35,7 @@ impl std::fmt::Debug for RootCa {
 }
 
 /// Rotation of the root certificate.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RootChange {
     /// The new root certificate. It already signs node certificates, and replaces the old root when every node has such
     /// a certificate. `None` = the rotation is complete.
@@ -47,7 +47,7 @@ pub struct RootChange {
 }
 
 /// The current join tokens, in full (`SWMTKN-1-…`). Secret.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct JoinTokens {
     pub worker: String,
     pub manager: String,
@@ -63,7 +63,7 @@ impl std::fmt::Debug for JoinTokens {
 pub const GOSSIP_KEY_BYTES: usize = 32;
 
 /// Key with which nodes encrypt gossip messages. Secret.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct GossipKey {
     /// Key id. It is never reused within a cluster.
     pub id: u32,
@@ -77,7 +77,7 @@ impl std::fmt::Debug for GossipKey {
 }
 
 /// Gossip keys in use: the previous key, the primary key and the next one. Empty until the first leader creates a key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct GossipKeys {
     /// At most [`crate::limits::GOSSIP_KEYS_MAX`] keys, in the order of their ids. Nodes can decrypt messages with each
     /// of them.
@@ -89,7 +89,7 @@ pub struct GossipKeys {
 }
 
 /// Key that decrypts a manager's secrets on disk after a restart, if autolock is on. Secret.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct UnlockKey(pub [u8; UnlockKey::BYTES]);
 
 impl UnlockKey {
@@ -122,7 +122,7 @@ impl fmt::Debug for UnlockKey {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cluster {
     pub id: ClusterId,
     pub meta: Meta,

@@ -290,7 +290,7 @@ impl Body {
 }
 
 /// Network to create, with the id that the proposer chose.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct NetworkSpecWithId {
     pub id: NetworkId,
     pub spec: NetworkSpec,
@@ -495,7 +495,7 @@ pub struct NewTask {
 }
 
 /// Result of a command that was applied.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
     Done,
     Node(NodeId),
@@ -519,7 +519,7 @@ pub enum Answer {
 }
 
 /// Change to one object of a stack.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StackOutcome {
     NetworkCreated { name: String, id: NetworkId },
     ServiceCreated { name: String, id: ServiceId },
@@ -530,7 +530,7 @@ pub enum StackOutcome {
 }
 
 /// Change to a secret or config of a stack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fate {
     Created,
     /// A new version was added.
@@ -570,7 +570,7 @@ pub enum Record {
 }
 
 /// Restarts of one slot. They are part of the replicated state, so they survive a change of the leader.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RestartHistory {
     pub service: ServiceId,
     pub slot: Slot,
@@ -593,7 +593,7 @@ pub struct RestartHistory {
 }
 
 /// Node on which a task of a slot ran and wrote data.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Home {
     pub node: NodeId,
     /// Cluster time at which the task reached RUNNING.
@@ -603,7 +603,7 @@ pub struct Home {
 }
 
 /// Finished request. A retry of the request gets the stored answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RequestRecord {
     pub caller: NodeId,
     pub request: RequestId,
@@ -613,7 +613,7 @@ pub struct RequestRecord {
 }
 
 /// Number of a removed node, which stays unused until the cluster time `until`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RetiredNumber {
     pub number: u16,
     pub until: TimestampMs,

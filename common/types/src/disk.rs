@@ -5,7 +5,7 @@ use std::fmt;
 use crate::parse::{ParseError, parse_bytes};
 
 /// The quantity that a [`DiskLimit`] limits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DiskMeasure {
     /// Share of the container when several containers use a disk at the same time: 10 to 1000. Applies to all disks.
     #[default]
@@ -41,7 +41,7 @@ impl fmt::Display for DiskMeasure {
 }
 
 /// A limit for one disk, or the weight for all disks.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DiskLimit {
     pub measure: DiskMeasure,
     /// Path of the disk on the node, e.g. `/dev/sda`; empty with [`DiskMeasure::Weight`].

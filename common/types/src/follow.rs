@@ -26,7 +26,7 @@ pub const AUTO_UPDATE_ZONE_LABEL: &str = "rswarm.auto-update.time-zone";
 pub const AUTO_UPDATE_MODE_LABEL: &str = "rswarm.auto-update.mode";
 
 /// The flags of `stack deploy --git`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct GitSpec {
     /// `REMOTE[#REFERENCE[:FOLDER]]`.
     pub url: String,
@@ -42,7 +42,7 @@ pub struct GitSpec {
 }
 
 /// An option of each deploy from a repository.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum GitOption {
     Compose,
     NoBuild,
@@ -96,7 +96,7 @@ impl GitOption {
 }
 
 /// A stack that follows a repository.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Follow {
     pub stack: String,
     pub spec: GitSpec,
@@ -142,7 +142,7 @@ pub struct Follow {
 }
 
 /// The flags that a user gives for one deploy from a repository.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct OneDeploy {
     pub accept_data: Vec<String>,
     /// Since level 8.
@@ -166,7 +166,7 @@ impl OneDeploy {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Attempt {
     pub commit: String,
     pub token: TokenId,
@@ -283,7 +283,7 @@ pub struct FollowReport {
 }
 
 /// The knowledge about the tag that a service follows.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ImageWatch {
     /// Digests that were rolled back, oldest first.
     pub rejected: Vec<String>,

@@ -14,7 +14,7 @@ pub const FATE_FIELD: &str = "Service";
 pub const IMAGE_FIELD: &str = "Image";
 
 /// One entry of a stack's history.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Deploy {
     pub stack: String,
     /// Sequence number within the stack, starting with 1.
@@ -46,7 +46,7 @@ pub struct Deploy {
 }
 
 /// The cause of an entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Origin {
     #[default]
     Deploy,
@@ -56,7 +56,7 @@ pub enum Origin {
 }
 
 /// The leader's verdict on a deploy with `--rollback-on-failure`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DeployState {
     /// The deploy did not have that flag.
     #[default]
@@ -71,14 +71,14 @@ pub enum DeployState {
     Replaced,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DeployedService {
     pub spec: Arc<ServiceSpec>,
     pub auth: RegistryAuth,
 }
 
 /// A request to restore an entry of a stack's history.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StackRollback {
     pub name: String,
     /// Number of the entry; 0 = the one before the last deploy.

@@ -10,7 +10,7 @@ use crate::spec::{Privileges, TaskSpec};
 use crate::units::Bytes;
 
 /// Options of a container that Docker's services lack, mainly for access to the host.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HostAccess {
     /// The container has all capabilities and devices, no seccomp filter, and full access to `/proc` and `/sys`.
     pub privileged: bool,

@@ -10,7 +10,7 @@ use crate::network::{Network, overlap};
 use crate::sort::SortExt;
 
 /// Addresses that a host uses to reach other machines.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HostNetwork {
     /// Destinations of the host's routes, without default routes and rswarm's own ones. Sorted. Neighbouring subnets
     /// are not merged, see [`HostNetwork::used_in`].

@@ -15,7 +15,7 @@ pub struct NextImage {
 }
 
 /// A node's report about a [`NextImage`], or about the image for whose lack a task has ended.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ImageFetch {
     pub image: String,
     /// See [`NextImage::since`]; 0 for a task's own image.
@@ -24,7 +24,7 @@ pub struct ImageFetch {
     pub error: String,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum FetchState {
     #[default]
     Present,

@@ -11,7 +11,7 @@ use crate::id::{NetworkId, TaskId};
 use crate::spec::{NetworkDriver, NetworkSpec};
 
 /// Subnet of a network.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SubnetBlock {
     pub subnet: IpNet,
     pub gateway: IpAddr,
@@ -120,7 +120,7 @@ pub fn bridge_name(target: &str) -> Option<&str> {
     target.strip_prefix(HOME_BRIDGE_PREFIX).or((target == DEFAULT_BRIDGE).then_some(target))
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Network {
     pub id: NetworkId,
     pub meta: Meta,

@@ -37,7 +37,7 @@ impl fmt::Display for NodeState {
 }
 
 /// Properties that a node reports when it opens a session.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NodeDescription {
     pub hostname: String,
     pub platform: Platform,
@@ -97,7 +97,7 @@ pub struct NodeDescription {
 pub const SYMPTOMS_MAX: usize = 200;
 
 /// A sign that a service does not serve its visitors, although its tasks run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Symptom {
     pub service: crate::ServiceId,
     /// A task that does not listen on `port`. `None`: requests through the node's edge fail.
@@ -106,7 +106,7 @@ pub struct Symptom {
 }
 
 /// Root certificates that a node uses, identified by their keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Roots {
     /// The node accepts certificates that this root signed.
     pub trusted: String,
@@ -123,7 +123,7 @@ impl NodeDescription {
 }
 
 /// User-defined resource of a node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct GenericResource {
     /// Name that services use to reserve the resource, e.g. `gpu`.
     pub kind: String,
@@ -168,7 +168,7 @@ impl GenericResource {
 }
 
 /// Image on a node that other nodes can pull from there.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HeldImage {
     /// Short names with tags, e.g. `web:1`.
     pub names: Vec<String>,
@@ -183,7 +183,7 @@ pub struct HeldImage {
 }
 
 /// The moment at which an image got a name. Among the images with one name, the latest naming wins.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Naming {
     /// Short name with a tag, e.g. `web:1`.
     pub name: String,
@@ -196,7 +196,7 @@ pub struct Naming {
 }
 
 /// Published port that another program on the node uses.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PortProblem {
     pub port: u16,
     /// `tcp` or `udp`.
@@ -206,7 +206,7 @@ pub struct PortProblem {
 }
 
 /// State of a node with the reason. The leader sets it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NodeStatus {
     pub state: NodeState,
     pub message: String,
@@ -235,7 +235,7 @@ impl NodeStatus {
 }
 
 /// Progress of a node towards the role in its spec.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Membership {
     /// Current role. All permission checks use this one.
     pub role: Role,
@@ -247,7 +247,7 @@ pub struct Membership {
     pub raft_lost: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Node {
     pub id: NodeId,
     pub meta: Meta,

@@ -39,7 +39,7 @@ impl fmt::Display for PayloadKind {
 }
 
 /// Content of one version.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Content {
     pub bytes: Arc<[u8]>,
     /// `--template-driver golang`: the bytes are a template, which is expanded for each task.
@@ -59,7 +59,7 @@ impl fmt::Debug for Content {
 }
 
 /// Spec of a secret or config.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PayloadSpec {
     pub kind: PayloadKind,
     /// Unique among objects of the same kind.
@@ -68,7 +68,7 @@ pub struct PayloadSpec {
 }
 
 /// Version of a secret or config.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Version {
     /// Sequence number, starting with 1.
     pub number: u64,
@@ -77,7 +77,7 @@ pub struct Version {
     pub made_at: TimestampMs,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Payload {
     pub id: PayloadId,
     pub meta: Meta,

@@ -11,7 +11,7 @@ pub const KILLS_MAX: usize = 50;
 pub const CONSUMER_BYTES_MAX: usize = 300;
 
 /// Something that a node can run out of.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Resource {
     #[default]
     Memory,
@@ -37,7 +37,7 @@ impl fmt::Display for Resource {
 }
 
 /// The conditions of a node. They contain no measurements, so that they change rarely.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Pressure {
     pub shortages: Vec<Shortage>,
     /// The kills of the last hour.
@@ -65,7 +65,7 @@ impl Pressure {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Shortage {
     pub resource: Resource,
     /// Nearly nothing is left, so programs fail.
@@ -94,7 +94,7 @@ impl Shortage {
 }
 
 /// The kernel has killed a process of a task for lack of memory. The task may still run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MemoryKill {
     pub service: ServiceId,
     pub task: TaskId,
@@ -103,7 +103,7 @@ pub struct MemoryKill {
 }
 
 /// How much a service matters when memory or room is scarce.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Priority {
     Low,
     #[default]
@@ -149,7 +149,7 @@ pub fn oom_score(priority: Priority, reserved_bytes: u64, host_bytes: u64) -> i3
 }
 
 /// The settings with which nodes remove their own leftovers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CleanupSpec {
     /// Percentage of the disk in use; [`Self::NEVER`] turns cleaning off. `None` = the default.
     pub clean_at: Option<u32>,

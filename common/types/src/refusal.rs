@@ -3,7 +3,7 @@
 use crate::validate::Violation;
 
 /// Refusal of a request that changed nothing. The text is for users, and the variant determines the exit code.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Hash)]
 pub enum Refusal {
     /// The request violates rules. The list contains all violations.
     #[error("{}", join(.0))]

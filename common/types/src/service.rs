@@ -42,7 +42,7 @@ impl fmt::Display for UpdateState {
 }
 
 /// Status of the current or last update.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UpdateStatus {
     pub state: UpdateState,
     pub message: String,
@@ -90,7 +90,7 @@ impl UpdateStatus {
 }
 
 /// The first phase of an update with canaries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Trial {
     pub is_promoted: bool,
     /// Cluster time from which all canaries were running; 0 = not yet.
@@ -113,7 +113,7 @@ impl Trial {
 }
 
 /// Requests that the edge has sent to some tasks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Tally {
     pub requests: u64,
     /// Requests that got a status from 500 on, or no answer.
@@ -148,7 +148,7 @@ pub struct Split {
 }
 
 /// Slot whose new task failed during an update.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SlotFailure {
     pub slot: Slot,
     /// Cluster time of the failure.
@@ -156,7 +156,7 @@ pub struct SlotFailure {
 }
 
 /// Earlier spec of a service. It also gets the settings that users change during the update that replaces it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Revision {
     /// Sequence number within the service, starting with 1.
     pub number: u64,
@@ -170,7 +170,7 @@ pub struct Revision {
 }
 
 /// Current or last rebalancing of a service, which moves tasks from busy nodes to others.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Rebalance {
     /// Cluster time of the start.
     pub started: TimestampMs,
@@ -185,7 +185,7 @@ pub struct Rebalance {
 }
 
 /// Automatic change of the number of a service's tasks.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Scaling {
     /// Wall time.
     pub at: TimestampMs,
@@ -195,7 +195,7 @@ pub struct Scaling {
 }
 
 /// Addresses of a stateful replica on one network, while none of its tasks has them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct KeptAddresses {
     pub slot: Slot,
     pub network: NetworkId,
@@ -203,14 +203,14 @@ pub struct KeptAddresses {
 }
 
 /// Virtual IPs of a service on one network, one for each address family of the network.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct VirtualIp {
     pub network: NetworkId,
     pub addresses: Addresses,
 }
 
 /// The result of the commands `stop`, `start` and `restart`. It is outside the spec, so it makes no revision.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RunState {
     /// The service keeps its replicas and its data, but runs no tasks.
     pub is_stopped: bool,
@@ -222,7 +222,7 @@ pub struct RunState {
     pub is_restart: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Service {
     pub id: ServiceId,
     pub meta: Meta,
@@ -389,7 +389,7 @@ impl Service {
 }
 
 /// Registry credentials. `Debug` does not print them.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct RegistryAuth(pub String);
 
 impl fmt::Debug for RegistryAuth {

@@ -8,7 +8,7 @@ pub const IMAGE_VOLUMES_MAX: usize = 64;
 /// Paths at which an image's volumes are ignored, because they would hide the runtime's own mounts.
 pub const NO_VOLUMES: [&str; 4] = ["/", "/dev", "/proc", "/sys"];
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ServiceData {
     pub service: String,
     /// Empty = the service belongs to no stack.
@@ -25,7 +25,7 @@ pub struct ServiceData {
 }
 
 /// A path that a task had for writing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DataPath {
     pub kind: DataKind,
     /// The path and its data. A volume's labels and options are left out, because they may contain a password.
@@ -34,7 +34,7 @@ pub struct DataPath {
     pub is_declared: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DataKind {
     /// A volume that the user has named.
     #[default]
@@ -52,7 +52,7 @@ pub enum DataKind {
 }
 
 /// The user's permission to start in spite of one obstacle.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Consent {
     /// The path in the container.
     pub path: String,
@@ -61,7 +61,7 @@ pub struct Consent {
     pub subject: String,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Risk {
     /// The path gets other data. The subject is its [`Mount::data_name`], or empty for none.
     #[default]

@@ -97,7 +97,7 @@ pub struct SiteChange {
 }
 
 /// Why a node may not reach the other nodes of its site at their own addresses. An answer to its pings ends the doubt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Doubt {
     /// The node has a new address in the subnet of its site. It keeps its paths, whose packets pass no router.
     Unchecked,
@@ -106,7 +106,7 @@ pub enum Doubt {
 }
 
 /// State of the path to a node at another site, from the best to the worst.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PathState {
     #[default]
     Direct,
@@ -125,7 +125,7 @@ impl fmt::Display for PathState {
 }
 
 /// The worst path from a node to the running nodes of another site.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SitePath {
     pub site: String,
     pub state: PathState,

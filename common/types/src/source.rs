@@ -11,7 +11,7 @@ pub const HIDDEN: &str = "rswarm-hidden(";
 pub const RARE_BYTES_MIN: usize = 12;
 
 /// A compose project. In the history, [`HIDDEN`] replaces the content of its secrets.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct StackSource {
     /// Absolute path of the project on the client's machine; empty for an upload.
     pub folder: String,
@@ -35,7 +35,7 @@ pub struct StackSource {
 }
 
 /// See [`StackSource::tracked`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TrackedPath {
     /// The path in the project, such as `./html`.
     pub path: String,

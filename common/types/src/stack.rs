@@ -21,7 +21,7 @@ pub const ACCEPTED_FOLDER_LABEL: &str = "rswarm.stack.accepted-folder";
 pub const SAME_UPGRADE: Duration = Duration::from_secs(24 * 3_600);
 
 /// The facts about a stack that belong to none of its services.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StackRecord {
     pub name: String,
     pub meaning: Meaning,
@@ -83,7 +83,7 @@ pub struct StackRecord {
 }
 
 /// The files that the last deploy from elsewhere had in a project's writable folder.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TrackedFolder {
     /// The path in the project, such as `./conf`.
     pub path: String,
@@ -92,7 +92,7 @@ pub struct TrackedFolder {
 }
 
 /// The file from which an admin's deploy on a project's home has read a secret or config.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SourceFile {
     pub kind: crate::payload::PayloadKind,
     pub name: String,
@@ -104,7 +104,7 @@ pub struct SourceFile {
 }
 
 /// A deleted group of volumes, with the location of its backups and its former node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RemovedGroup {
     /// Sorted, and never empty. Folders in place are not listed, because nothing deletes them.
     pub volumes: Vec<String>,
@@ -118,7 +118,7 @@ pub struct RemovedGroup {
 }
 
 /// The rules by which a stack's files are read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Meaning {
     #[default]
     Swarm,
@@ -126,7 +126,7 @@ pub enum Meaning {
 }
 
 /// A project's folder on a client's machine.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ProjectOrigin {
     /// The machine's host name; empty = unknown.
     pub host: String,
@@ -135,7 +135,7 @@ pub struct ProjectOrigin {
     pub identity: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ListedService {
     pub name: String,
     /// See [`crate::spec::ServiceSpec::image_name`].
@@ -143,7 +143,7 @@ pub struct ListedService {
 }
 
 /// A folder or file of the project that services mount on the stack's home.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ProjectFolder {
     /// The path in the project, such as `./data`.
     pub path: String,
@@ -165,13 +165,13 @@ pub struct ProjectFolder {
 }
 
 /// A service's bind mount of a project's folder, or of a path inside it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FolderBind {
     pub service: String,
     pub mount: Mount,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum FolderState {
     /// The folder has no backups, and keeps its services on the home.
     #[default]
@@ -193,7 +193,7 @@ impl FolderState {
 }
 
 /// The backups of all data of a stack from before an image changed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SavePoint {
     /// The entry of the history whose images wrote this data; 0 = the stack was down.
     pub deploy: u64,
@@ -209,7 +209,7 @@ pub struct SavePoint {
 }
 
 /// One backup of a group of volumes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SavedGroup {
     pub volumes: Vec<String>,
     pub target: String,
@@ -250,7 +250,7 @@ pub struct TakeoverFacts {
 }
 
 /// One of Docker's volumes, as a takeover has copied it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CopiedVolume {
     pub docker_name: String,
     /// The latest `ctime` of its files, in nanoseconds since the Unix epoch.

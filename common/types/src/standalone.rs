@@ -117,7 +117,7 @@ pub enum WantedState {
 }
 
 /// Options for stopping a container that differ from its spec.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StopOrder {
     /// Empty = the signal from the spec or the image.
     pub signal: String,

@@ -10,7 +10,7 @@ pub const TAG_RECORDS_MAX: usize = 4_096;
 pub const TAGS_OF_SERVICE_MAX: usize = 3;
 
 /// The image that a tag has meant for one service of a stack, or for the last pull.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TagRecord {
     /// See [`ImageName::name`].
     pub name: String,
@@ -28,7 +28,7 @@ pub struct TagRecord {
 }
 
 /// How a tag has got its meaning.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum TagSource {
     /// A command has named the digest.
     #[default]

@@ -44,7 +44,7 @@ impl fmt::Display for Slot {
 }
 
 /// Last reported status of a task. The agent reports it; before a task has a node, managers set it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TaskStatus {
     pub state: TaskState,
     /// Short progress message, e.g. `started` or `preparing`.
@@ -85,14 +85,14 @@ pub struct TaskStatus {
 }
 
 /// A command for a project's container that its service must follow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Switch {
     Stop,
     Start,
 }
 
 /// The part that a task of a project has in a failover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Failover {
     /// The task runs elsewhere only until the project's home can run the service again.
     StandIn,
@@ -130,14 +130,14 @@ pub enum EndpointState {
 }
 
 /// Attachment of a task to a network.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Attachment {
     pub network: NetworkId,
     pub addresses: Addresses,
     pub aliases: Vec<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Task {
     pub id: TaskId,
     pub meta: Meta,

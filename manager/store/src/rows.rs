@@ -20,21 +20,18 @@ use rswarm_types::volume::{BackupTarget, VolumeGroup, VolumePolicy};
 use rswarm_types::{GroupId, NetworkId, NodeId, PayloadId, RequestId, ServiceId, TaskId, TimestampMs, TokenId};
 
 use crate::audit_log::Share;
-use crate::digest::RowHash;
 use crate::state::State;
 
-/// A record with its cached hashes. The digest computes them on demand, so that writes never wait for a hash.
+/// A record with its cached hash. The digest computes the hash on demand, so that writes never wait for it.
 #[derive(Clone, Debug)]
 pub(crate) struct Row<T> {
     pub record: Arc<T>,
-    pub hash: OnceLock<RowHash>,
-    /// Hash of a service's spec. The service's tasks share this spec, so their hashes reuse it.
-    pub spec_hash: OnceLock<RowHash>,
+    pub hash: OnceLock<u64>,
 }
 
 impl<T> Row<T> {
     pub(crate) fn new(record: T) -> Self {
-        Self { record: Arc::new(record), hash: OnceLock::new(), spec_hash: OnceLock::new() }
+        Self { record: Arc::new(record), hash: OnceLock::new() }
     }
 }
 

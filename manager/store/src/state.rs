@@ -84,7 +84,7 @@ pub struct Tables {
 
 /// Cluster time, log index, and the last allocated node number and VNI. The numbers start over at the end of their
 /// range.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Position {
     pub at: TimestampMs,
     pub index: u64,

@@ -87,14 +87,14 @@ fn is_host_option(text: &str) -> bool {
 }
 
 /// Everything that an admin has allowed for one stack.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Allowance {
     pub stack: String,
     pub allowed: Vec<Allowed>,
 }
 
 /// One thing that `rswarm stack allow` adds. [`Allowed::parse`] normalises the values, so equal things compare equal.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Allowed {
     /// A host name, or a wildcard for the names one level below a domain.
     Domain(String),

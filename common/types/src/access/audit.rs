@@ -34,7 +34,7 @@ pub enum AuthorKind {
 }
 
 /// The person or program on whose behalf a command runs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Author {
     pub kind: AuthorKind,
     pub name: String,
@@ -47,7 +47,7 @@ pub struct Author {
 }
 
 /// An action that changes nothing else in the state, such as a refused call or a terminal in a container.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Note {
     /// `KIND.VERB`, such as `container.exec`.
     pub action: String,
@@ -58,7 +58,7 @@ pub struct Note {
     pub refusal: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AuditEntry {
     /// Log index of the command.
     pub index: u64,
@@ -76,7 +76,7 @@ pub struct AuditEntry {
 }
 
 /// A changed field. `before` and `after` are empty if viewers may not see the values.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FieldChange {
     /// A part of a stack; empty = the entry's object.
     pub object: String,

@@ -25,7 +25,7 @@ pub enum SubjectKind {
 }
 
 /// A user or group with its grants.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Subject {
     pub kind: SubjectKind,
     pub name: String,
@@ -39,7 +39,7 @@ pub struct Subject {
 }
 
 /// An access token, or the session of a user.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Token {
     pub id: TokenId,
     /// The token's own name, or the user's name for display.
@@ -54,7 +54,7 @@ pub struct Token {
 }
 
 /// The source of a token's rights.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Holder {
     /// The token has grants of its own.
     Itself(Vec<Grant>),

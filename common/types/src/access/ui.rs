@@ -11,7 +11,7 @@ pub const DOCKER_SOCKET: &str = "/docker.sock";
 pub const CONTROL_SOCKET: &str = "/control.sock";
 
 /// The default means that the dashboard has no domain.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UiSpec {
     /// `--ui-domain`; empty = none.
     pub domain: String,

@@ -13,7 +13,7 @@ use crate::units::TimestampMs;
 pub const INTERNAL: &str = "internal";
 
 /// The certificate for one name, and the progress towards the next one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ManagedCertificate {
     /// Domain name in lower case. A wildcard starts with `*.`.
     pub name: String,
@@ -31,7 +31,7 @@ pub struct ManagedCertificate {
 }
 
 /// Certificate with its key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Issued {
     /// URL of the ACME directory, or [`INTERNAL`].
     pub authority: String,
@@ -47,7 +47,7 @@ pub struct Issued {
 }
 
 /// Order at an ACME authority.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Order {
     /// URL of the authority's directory.
     pub directory: String,
@@ -61,7 +61,7 @@ pub struct Order {
 }
 
 /// Answer to a challenge, which proves that the cluster controls the name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Proof {
     pub method: Method,
     /// URL of the challenge.
@@ -73,7 +73,7 @@ pub struct Proof {
 }
 
 /// Type of an ACME challenge.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Method {
     #[default]
     Http01,
@@ -98,7 +98,7 @@ impl fmt::Display for Method {
 }
 
 /// The last failed attempt to get a certificate, and the delay before the next one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Backoff {
     /// Number of failures in a row, without outages and rate limits of the authority.
     pub count: u32,
@@ -113,7 +113,7 @@ pub struct Backoff {
 }
 
 /// Keys with which the cluster gets certificates.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EdgeKeys {
     /// Log index of the last change; 0 = not stored yet.
     pub version: u64,
@@ -124,7 +124,7 @@ pub struct EdgeKeys {
 }
 
 /// Account at an ACME authority.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Account {
     pub directory: String,
     /// PKCS #8 as DER.

@@ -12,7 +12,7 @@ use crate::node::Node;
 pub const DEFAULT_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 /// Settings of the edge, as set by `rswarm swarm update` and `rswarm edge rule`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EdgeSpec {
     pub is_off: bool,
     /// Only nodes that satisfy all these constraints run an edge and hold keys.
@@ -26,7 +26,7 @@ pub struct EdgeSpec {
 }
 
 /// Settings for the certificate authority. Empty = the default.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AcmeSpec {
     pub email: String,
     /// URL of the authority's directory.

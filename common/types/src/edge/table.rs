@@ -296,7 +296,7 @@ pub enum ChallengeKind {
 }
 
 /// Bytes that must not appear in logs or on a disk.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Confidential(pub Arc<[u8]>);
 
 impl fmt::Debug for Confidential {
@@ -306,7 +306,7 @@ impl fmt::Debug for Confidential {
 }
 
 /// State of a node's edge.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EdgeStatus {
     /// [`EdgeTable::version`] of the table in use; 0 = none.
     pub version: u64,
@@ -319,7 +319,7 @@ pub struct EdgeStatus {
 }
 
 /// State of one port of the edge.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum PortState {
     /// The edge has nothing to serve, or has not started yet.
     #[default]

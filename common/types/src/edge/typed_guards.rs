@@ -14,7 +14,7 @@ const KINDS: [&[&str]; 3] = [&["allow"], &LOGIN_KEYS, &["rule"]];
 type Written = (Domain, Vec<String>);
 
 /// An allow list, a login or the named rules that `service update` has added to a domain.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TypedGuard {
     /// The domain's name and path, such as `shop.example.org/admin`.
     pub place: String,

@@ -14,7 +14,7 @@ pub const UNHEALTHY: &str = "unhealthy container: ";
 pub const HOST_RESTARTED: &str = "the host restarted";
 
 /// The kind of a task's error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TaskFailure {
     /// The program has started, and has exited with an error.
     Exit,
@@ -145,7 +145,7 @@ pub const RESTARTED_BY_USER: &str = "the service was restarted";
 pub const WAITS_FOR_IMAGE: &str = "runs until its node has the new image";
 
 /// The reason why the managers have stopped a task, or why a live task waits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum StopReason {
     /// An update or a rollback has replaced the task.
     Replaced,
@@ -241,7 +241,7 @@ pub const ROLLED_BACK: &str = "update rolled back";
 pub const ROLLBACK_REFUSED: &str = "; it cannot be rolled back: ";
 
 /// The result of an update, as far as its state does not show it. Replicated state depends on this result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum UpdateResult {
     /// The update has failed, and the managers have rolled it back without a user's request.
     RolledBack,

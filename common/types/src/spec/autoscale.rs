@@ -7,7 +7,7 @@ use super::service::{ServiceMode, ServiceSpec};
 use crate::parse::format_duration;
 
 /// The value of `--autoscale`. The current number of tasks is in [`ServiceSpec::mode`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Autoscale {
     pub min: u32,
     pub max: u32,
@@ -26,7 +26,7 @@ pub struct Autoscale {
 }
 
 /// A minimum number of tasks that applies from certain times on.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ScheduledMin {
     /// Cron expression; see [`crate::parse::cron`].
     pub cron: String,

@@ -8,7 +8,7 @@ use crate::parse::format_duration;
 use crate::units::Ratio;
 
 /// The value of `--update-canary`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Canary {
     pub tasks: CanaryTasks,
     /// Share of the edge's requests; see [`Canary::percent`].
@@ -24,7 +24,7 @@ pub struct Canary {
 }
 
 /// Number of canaries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CanaryTasks {
     Count(u32),
     /// One for each replica (blue/green).

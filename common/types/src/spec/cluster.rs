@@ -11,7 +11,7 @@ use crate::limits;
 use crate::validate::Violation;
 
 /// Settings of the cluster, as set by `rswarm init` and `rswarm swarm update`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClusterSpec {
     /// Always "default", as in Swarm.
     pub name: String,

@@ -26,7 +26,7 @@ pub const ARCHIVE_ROOT: &str = "item";
 pub const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
 /// The settings of a compose file that change no task.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ComposeService {
     /// The service's name in the files; empty = [`ServiceSpec::name_in_stack`].
     pub key: String,

@@ -12,7 +12,7 @@ use crate::host_access::HostAccess;
 use crate::units::Bytes;
 
 /// Container to run. Empty values and `None` mean that the image's setting applies.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ContainerSpec {
     /// Image reference with the resolved digest, e.g. `nginx:1.27@sha256:…`.
     pub image: String,
@@ -77,7 +77,7 @@ impl ContainerSpec {
 }
 
 /// DNS settings: `--dns`, `--dns-search` and `--dns-option`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DnsConfig {
     pub nameservers: Vec<IpAddr>,
     pub search: Vec<String>,
@@ -88,7 +88,7 @@ pub struct DnsConfig {
 pub const UNCONFINED: &str = "unconfined";
 
 /// Security options from `--security-opt`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Privileges {
     pub no_new_privileges: bool,
     /// Disables the seccomp profile.
@@ -122,14 +122,14 @@ impl Privileges {
 }
 
 /// Entry in the container's `/etc/hosts`, from `--host`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HostEntry {
     pub name: String,
     pub address: HostAddress,
 }
 
 /// Address of a [`HostEntry`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HostAddress {
     Ip(IpAddr),
     /// `host-gateway`: the node itself, at an address that its containers can reach.
@@ -157,7 +157,7 @@ impl FromStr for HostAddress {
 }
 
 /// Command that checks the container's health, and its timing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Healthcheck {
     /// `[]` = the image's check, `["NONE"]` = no check, `["CMD", …]` = a program with arguments, `["CMD-SHELL", text]`
     /// = a shell command.
@@ -182,7 +182,7 @@ impl Healthcheck {
 }
 
 /// Resource limit, `--ulimit name=soft[:hard]`; -1 = unlimited.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ulimit {
     pub name: String,
     pub soft: i64,
@@ -202,7 +202,7 @@ pub enum MountKind {
 pub const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
 /// Mount of a container, from `--mount`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Mount {
     pub kind: MountKind,
     /// Host path or volume name. Empty for a tmpfs and for an anonymous volume. The record of a standalone container
@@ -225,7 +225,7 @@ impl Mount {
 }
 
 /// Options of a bind mount: `bind-…` in `--mount`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct BindOptions {
     /// rprivate (default), private, rshared, shared, rslave, slave.
     pub propagation: String,
@@ -240,7 +240,7 @@ pub struct BindOptions {
 }
 
 /// Options of a volume: `volume-…` in `--mount`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VolumeOptions {
     pub no_copy: bool,
     pub labels: BTreeMap<String, String>,
@@ -252,7 +252,7 @@ pub struct VolumeOptions {
 }
 
 /// Options of a tmpfs: `tmpfs-…` in `--mount`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TmpfsOptions {
     /// 0 = no limit.
     pub size: Bytes,

@@ -12,7 +12,7 @@ use crate::signal;
 const SECRETS: &str = "/run/secrets";
 
 /// Secret or config that a container gets as a file, from `--secret` or `--config`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FileRef {
     pub kind: PayloadKind,
     /// Name or id that the user entered. The cluster replaces it with the name.
@@ -38,7 +38,7 @@ pub struct FileRef {
 }
 
 /// A file or folder of a compose project on the stack's home.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Original {
     pub node: NodeId,
     pub path: String,
@@ -46,7 +46,7 @@ pub struct Original {
 }
 
 /// Reaction of a service to a new version of a secret or config that it uses.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum OnUpdate {
     /// Replace the tasks with a rolling update.
     #[default]

@@ -88,7 +88,7 @@ impl MacvlanParent {
 }
 
 /// Subnet that the user specified.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SubnetSpec {
     pub subnet: IpNet,
     /// Address of the gateway; default: the first address of the subnet.
@@ -106,7 +106,7 @@ impl From<IpNet> for SubnetSpec {
 }
 
 /// IP address management.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ipam {
     /// If a required address family has no subnet here, the network gets one from the cluster's address pools.
     pub subnets: Vec<SubnetSpec>,
@@ -128,7 +128,7 @@ pub const PARENT_OPTION: &str = "parent";
 pub const MODE_OPTION: &str = "macvlan_mode";
 
 /// Spec of a network, as set by `network create`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NetworkSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,

@@ -62,7 +62,7 @@ impl fmt::Display for Control {
 }
 
 /// Spec of a node, as set by `node update`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NodeSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,

@@ -6,7 +6,7 @@ use crate::limits::NAME_LENGTH_MAX;
 use crate::standalone::wanted_addresses;
 
 /// Marks the job of a `run` command. Such a job has its stack's label, but is no part of the stack's deploys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct OneOff {
     /// The name of the service whose settings the job has. That service need not exist.
     pub service: String,

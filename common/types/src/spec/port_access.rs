@@ -21,7 +21,7 @@ pub const ALL_SITES: &str = "*";
 const FORMAT: &str = "[PORT[-PORT]=]CLIENT[,CLIENT…], where CLIENT is an IP address, a CIDR, private, any or none";
 
 /// An entry of a list of clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Clients {
     Any,
     /// All addresses in [`site::PRIVATE_SUBNETS`].
@@ -93,7 +93,7 @@ pub fn parse_clients(text: &str) -> Result<Vec<Clients>, ParseError> {
 }
 
 /// An entry in the list of a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PortRule {
     /// The published port, in every protocol; 0 = all ports without a list of their own.
     pub port: u16,
@@ -150,7 +150,7 @@ impl fmt::Display for PortRule {
 }
 
 /// The lists and sites of a service's published ports.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PortAccess {
     /// Sorted.
     pub allow: Vec<PortRule>,
@@ -331,7 +331,7 @@ impl super::EndpointSpec {
 }
 
 /// The lists and sites that a stack remembers of a removed service or of removed ports.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LeftAccess {
     pub service: String,
     /// The host names of the service's domains.
@@ -348,7 +348,7 @@ impl LeftAccess {
 }
 
 /// A list of clients that an admin has given to a port or a domain of a stack.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AdminList {
     /// Such as `port 5432` or `shop.example.org/admin`.
     pub place: String,
@@ -356,7 +356,7 @@ pub struct AdminList {
 }
 
 /// The cluster's rules for traffic from other machines.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TrafficSpec {
     /// The list of all published ports without one; empty = everyone reaches them.
     pub port_allow: Vec<Clients>,

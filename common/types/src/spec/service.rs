@@ -16,7 +16,7 @@ use crate::task_state::TaskState;
 use crate::units::{Bytes, NanoCpus, Ratio};
 
 /// Spec of a service, as set by `service create`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ServiceSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
@@ -101,7 +101,7 @@ impl ServiceSpec {
 }
 
 /// Type of a service, which determines its number of tasks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ServiceMode {
     Replicated {
         replicas: u64,
@@ -144,7 +144,7 @@ impl fmt::Display for ServiceMode {
 }
 
 /// Schedule of a job.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Schedule {
     /// Cron expression; see [`crate::parse::cron`].
     pub cron: String,
@@ -173,7 +173,7 @@ impl fmt::Display for Overlap {
 }
 
 /// Service that another service depends on.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Dependency {
     /// Name of the service.
     pub service: String,
@@ -210,7 +210,7 @@ impl Default for ServiceMode {
 }
 
 /// Spec of a service's tasks.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TaskSpec {
     pub container: ContainerSpec,
     pub resources: Resources,
@@ -227,7 +227,7 @@ pub struct TaskSpec {
 }
 
 /// Resource limits and reservations; zero = none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Resources {
     pub limit_cpu: NanoCpus,
     pub limit_memory: Bytes,
@@ -262,7 +262,7 @@ impl fmt::Display for RestartCondition {
 }
 
 /// Restart policy for each slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RestartPolicy {
     pub condition: RestartCondition,
     pub delay: Duration,
@@ -284,7 +284,7 @@ impl Default for RestartPolicy {
 }
 
 /// Rules for the nodes on which tasks may run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Placement {
     /// Expressions as the user wrote them; see [`crate::constraint`].
     pub constraints: Vec<String>,
@@ -300,14 +300,14 @@ pub struct Placement {
 }
 
 /// Property over whose values tasks are spread evenly, from `--placement-pref spread=DESCRIPTOR`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SpreadPreference {
     /// Property of a node, e.g. `node.labels.KEY` or `engine.labels.KEY`.
     pub descriptor: String,
 }
 
 /// Operating system and architecture, with Go's names (`linux`, `amd64`).
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Platform {
     pub os: String,
     pub architecture: String,
@@ -337,7 +337,7 @@ impl Platform {
 }
 
 /// Attachment of each task to a network.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct NetworkAttachment {
     /// Name or id that the user entered. The control API replaces it with the id.
     pub target: String,
@@ -346,7 +346,7 @@ pub struct NetworkAttachment {
 }
 
 /// Log driver and its options; see [`crate::log`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LogDriver {
     pub name: String,
     pub options: BTreeMap<String, String>,
@@ -390,7 +390,7 @@ impl fmt::Display for FailureAction {
 }
 
 /// Settings for the rolling update or rollback of a service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct UpdateConfig {
     /// Number of slots to update at the same time; 0 = all.
     pub parallelism: u64,
@@ -473,7 +473,7 @@ impl Balance {
 }
 
 /// How clients reach a service: endpoint mode, load balancing and published ports.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EndpointSpec {
     pub mode: EndpointMode,
     pub balance: Balance,

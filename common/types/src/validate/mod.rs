@@ -38,7 +38,7 @@ pub use volume_settings::{volume_policy, volume_settings};
 
 /// Violation of a rule: the invalid field, with its value in quotes if there is one, and a message with the allowed
 /// values.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Violation {
     pub field: String,
     pub message: String,

@@ -11,7 +11,7 @@ pub const RECOVERY_KEY_DIGITS: usize = 64;
 pub const CHECK_REPOSITORY: &str = "check";
 
 /// A place for backups. Each group has its own restic repository there.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct BackupTarget {
     pub name: String,
     /// `s3:HOST/BUCKET[/PREFIX]`, or the absolute path of a folder.
@@ -45,7 +45,7 @@ impl BackupTarget {
 }
 
 /// State of the backups of a group or of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct BackupStatus {
     pub running: Option<BackupRun>,
     /// The last run that ended.
@@ -91,14 +91,14 @@ impl BackupStatus {
 }
 
 /// Errors that restic has found in the repository on a target.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Damage {
     pub target: String,
     pub message: String,
 }
 
 /// A backup that has started.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct BackupRun {
     /// The `StartBackup` entry.
     pub entry: EntryId,
@@ -141,7 +141,7 @@ impl BackupRun {
 }
 
 /// How a backup ended.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct BackupResult {
     /// The `StartBackup` entry.
     pub entry: EntryId,

@@ -16,7 +16,7 @@ pub struct EntryId {
 }
 
 /// Volumes that share a task. They pause, move and fail over together.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VolumeGroup {
     pub id: GroupId,
     /// Name of the group's first volume. It never changes, because it also names the repository of the backups.
@@ -73,14 +73,14 @@ pub struct VolumeGroup {
 }
 
 /// Groups from which a group has got volumes that have backups.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FormerGroups {
     /// Their names, which also name their repositories; sorted.
     pub names: Vec<String>,
 }
 
 /// Where an owner's data comes from.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Origin {
     /// The node's own folders. A volume that does not exist yet is created by its first task.
     #[default]
@@ -98,7 +98,7 @@ pub enum Origin {
 }
 
 /// State of a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[expect(clippy::large_enum_variant, reason = "a cluster has few groups")]
 pub enum Phase {
     /// Tasks run on the owner.
@@ -119,14 +119,14 @@ pub enum Phase {
 }
 
 /// What a node has of an unconfirmed group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MarkAnswer {
     pub node: NodeId,
     pub mark: Option<Mark>,
 }
 
 /// A move that has begun.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Move {
     pub to: NodeId,
     /// The `Begin` entry.
@@ -142,7 +142,7 @@ pub struct Move {
 }
 
 /// A restore that has begun.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Restore {
     pub to: NodeId,
     /// The `BeginRestore` entry.
@@ -165,7 +165,7 @@ pub struct Restore {
 }
 
 /// A path that a restore may fill.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Place {
     pub folder: FolderInPlace,
     /// The project's folder. A restore neither creates it, nor puts its work folders there.
@@ -222,7 +222,7 @@ impl Restore {
 }
 
 /// Data to restore.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RestoreSource {
     /// A backup that a manager has chosen and checked. Since level 5.
     Snapshot(SnapshotSource),
@@ -245,7 +245,7 @@ pub enum RestoreSource {
 }
 
 /// The part of a snapshot that a restore takes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SnapshotSource {
     pub target: String,
     pub repository: String,
@@ -266,7 +266,7 @@ pub struct SnapshotSource {
 }
 
 /// Some volumes of a snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SnapshotPart {
     pub id: String,
     pub volumes: Vec<String>,
@@ -279,7 +279,7 @@ impl Default for RestoreSource {
 }
 
 /// A node that receives copies of a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub node: NodeId,
     pub purpose: Purpose,
@@ -290,7 +290,7 @@ pub struct Replica {
 }
 
 /// Why a node has a copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Purpose {
     /// It receives a copy at each interval.
     #[default]
@@ -319,7 +319,7 @@ pub struct CopyId {
 }
 
 /// Facts that are stored together with a complete copy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CopyLabel {
     pub id: CopyId,
     /// Cluster time of the instant that the copy shows. It is never later than the true time.
@@ -338,7 +338,7 @@ pub struct CopyLabel {
 }
 
 /// Folders that may have writes which no other copy has. Only `volume rm --kept` deletes them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeptCopy {
     pub id: KeptId,
     pub node: NodeId,
@@ -352,7 +352,7 @@ pub struct KeptCopy {
 }
 
 /// Progress of a transfer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Progress {
     /// Number of the pass, from 1; 0 = not started.
     pub pass: u32,
@@ -364,7 +364,7 @@ pub struct Progress {
 }
 
 /// How a move, restore or failover ended.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Outcome {
     /// The entry that began it.
     pub began: EntryId,

@@ -7,7 +7,7 @@ use crate::spec::path_name;
 use crate::units::Bytes;
 
 /// The path that is a group's only item.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HostData {
     pub path: String,
     /// `None` = the owner has not looked at the path yet.
@@ -15,14 +15,14 @@ pub struct HostData {
 }
 
 /// A path of a host, as its node has first found it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FoundPath {
     pub kind: PathKind,
     /// The node stops counting above [`LARGE_HOST_PATH_BYTES`].
     pub size: Bytes,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum PathKind {
     #[default]
     Folder,
@@ -32,7 +32,7 @@ pub enum PathKind {
 }
 
 /// A host path that a stack's backups have.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SavedPath {
     /// The name of its group.
     pub volume: String,
@@ -41,7 +41,7 @@ pub struct SavedPath {
 }
 
 /// The setting `backup` of a path that a stack's files mount for writing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MountBackup {
     /// A path of the host, or a path in the project such as `./data`.
     pub path: String,

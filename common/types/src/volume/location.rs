@@ -7,7 +7,7 @@ use crate::task::Slot;
 pub const HELD_VOLUMES_MAX: usize = 2_000;
 
 /// A node that has a volume: either a slot has used it there last, or the node has reported it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VolumeLocation {
     /// The name of a volume, or the path of a host's folder that tasks write.
     pub volume: String,
@@ -41,7 +41,7 @@ pub struct VolumeLocation {
 }
 
 /// A volume in a node's report.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HeldVolume {
     pub name: String,
     /// The stack in the volume's label; empty = none.

@@ -6,7 +6,7 @@ use crate::id::{GroupId, NodeId};
 use crate::units::TimestampMs;
 
 /// The last restore or move of a stack.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Operation {
     /// The entry that began it. For a restore, this is also [`super::Restore::began`] of all its groups.
     pub began: EntryId,
@@ -31,7 +31,7 @@ pub struct Operation {
 }
 
 /// State of an [`Operation`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum OperationPhase {
     /// All groups fill their new folders, while the services run.
     #[default]

@@ -29,7 +29,7 @@ impl Row for VolumeOrders {
 }
 
 /// A project's folder or data file that belongs to a group, and stays where it is. Containers bind-mount it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FolderInPlace {
     /// The folder's name in the group, in copies and in backups. A move creates a volume with this name.
     pub volume: String,
@@ -42,7 +42,7 @@ pub struct FolderInPlace {
 }
 
 /// A node's role for a group. It is synced to the disk that has the data.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Mark {
     pub group: GroupId,
     /// [`VolumeGroup::name`].
@@ -77,7 +77,7 @@ pub struct Lease {
 }
 
 /// Role in a [`Mark`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum MarkRole {
     /// The volumes are in place, and tasks may write.
     Owner,

@@ -24,14 +24,14 @@ pub struct RoundMember {
 }
 
 /// An item, and the way in which a backup reads it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct BackupItem {
     pub volume: String,
     pub reading: Reading,
 }
 
 /// How a backup reads an item. A large item that keeps changing passes through the cases from `Checked` to `Tolerated`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Reading {
     /// restic reads a copy of one instant.
     #[default]
@@ -63,7 +63,7 @@ impl Reading {
 }
 
 /// A folder in place, as its owner has found it for a backup.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FolderIdentity {
     pub volume: String,
     /// Changes if somebody replaces the folder; see [`crate::stack::ProjectOrigin::identity`].

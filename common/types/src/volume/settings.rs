@@ -9,7 +9,7 @@ use crate::parse::{ParseError, format_duration};
 use crate::spec::Schedule;
 
 /// Settings for one volume, or for the volumes of all replicas of a stateful service.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VolumePolicy {
     /// Name of a volume. It may contain `{{.Task.Slot}}`, which stands for any number.
     pub name: String,
@@ -19,7 +19,7 @@ pub struct VolumePolicy {
 }
 
 /// How rswarm protects a volume. `None` = the default.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VolumeSettings {
     pub drain: Option<DrainPolicy>,
     /// Maximum time for which a copy may freeze the tasks.
@@ -33,7 +33,7 @@ pub struct VolumeSettings {
 }
 
 /// How many containers may write to a volume at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Writers {
     One,
     Many,
@@ -46,7 +46,7 @@ impl fmt::Display for Writers {
 }
 
 /// What happens to a task with a volume when its node is drained.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DrainPolicy {
     /// The task moves with its data.
     #[default]
@@ -58,7 +58,7 @@ pub enum DrainPolicy {
 }
 
 /// When and where a volume is backed up.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct BackupSettings {
     /// Name of a backup target; empty = that of the policy's stack, since level 7.
     pub target: String,
@@ -72,7 +72,7 @@ pub struct BackupSettings {
 }
 
 /// Number of backups to keep: the latest ones, and the last one of so many hours, days, weeks, months and years.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Retention {
     pub last: u32,
     pub hourly: u32,
@@ -83,7 +83,7 @@ pub struct Retention {
 }
 
 /// Whether tasks are frozen while their files are read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Consistency {
     /// The backup shows one instant.
     #[default]
@@ -93,7 +93,7 @@ pub enum Consistency {
 }
 
 /// A command that runs before or after the instant of a backup, in a task on the volume's node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Hook {
     /// Full name of a service; empty = the first service that mounts the volume.
     pub service: String,
@@ -102,7 +102,7 @@ pub struct Hook {
 }
 
 /// Copies of a volume on other nodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StandbySettings {
     pub copies: u32,
     pub every: Duration,
@@ -111,7 +111,7 @@ pub struct StandbySettings {
 }
 
 /// Automatic failover to a standby.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct FailoverSettings {
     /// Maximum age of the standby's copy at the end of the owner's lease.
     pub max_loss: Duration,

@@ -1,21 +1,17 @@
-//! Converts records to bytes for the digest. These bytes are never written to disk or sent to other nodes.
+//! Converts deploys, the files of stacks and the settings of volumes to bytes, for `apply`.
 //!
-//! Each implementation destructures its type without `..`. A new field therefore does not compile until it is part of
-//! the digest.
+//! The size of a deploy decides which entries a stack's history keeps, and a stack's basis is a hash of these bytes. So
+//! the bytes of an existing value must never change, and a new field has none while it has its default. Each
+//! implementation destructures its type without `..`, so that no new field is forgotten.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use rswarm_types::cluster::UnlockKey;
-use rswarm_types::edge::table::Confidential;
 use rswarm_types::service::RegistryAuth;
-use rswarm_types::{
-    Bytes, ClusterId, MemberId, NanoCpus, NetworkId, NodeId, PayloadId, Ratio, RequestId, ServiceId, TaskId,
-    TimestampMs,
-};
+use rswarm_types::{Bytes, NanoCpus, NetworkId, NodeId, PayloadId, Ratio, ServiceId, TimestampMs};
 
 /// A type with a unique byte representation: different values always give different bytes.
 pub(crate) trait Canonical {
@@ -39,25 +35,9 @@ macro_rules! wrappers {
         }
     })* };
 }
-wrappers!(
-    ClusterId,
-    NodeId,
-    ServiceId,
-    TaskId,
-    NetworkId,
-    PayloadId,
-    RequestId,
-    MemberId,
-    Ratio,
-    TimestampMs,
-    Bytes,
-    NanoCpus,
-    RegistryAuth,
-    Confidential,
-    UnlockKey
-);
+wrappers!(NodeId, ServiceId, NetworkId, PayloadId, Ratio, TimestampMs, Bytes, NanoCpus, RegistryAuth);
 
-/// The options after a semicolon have no bytes if they are `None`, so that older states keep their digests. The
+/// The options after a semicolon have no bytes if they are `None`, so that older values keep their bytes. The
 /// flags after a second semicolon have none if they are `false`, and the lists after a third if they are empty.
 macro_rules! records {
     ($($type:ty { $($field:ident),* $(,)? $(; $($option:ident),* $(; $($flag:ident),* $(; $($list:ident),*)?)?)? })*) => { $(impl Canonical for $type {
@@ -88,26 +68,12 @@ macro_rules! unit_enums {
 }
 
 // The modules use the macros above.
-mod access;
-mod alerts;
-mod answers;
-mod canaries;
-mod cluster;
-mod edge;
 mod history;
-mod images;
-mod networks;
-mod payloads;
-mod services;
 mod specs;
-mod stacks;
-mod ui;
 mod volumes;
 
 #[cfg(test)]
 mod tests;
-
-pub(crate) use services::WithSpec;
 
 impl Canonical for bool {
     fn write(&self, out: &mut Vec<u8>) {
@@ -149,12 +115,6 @@ impl<T: Canonical> Canonical for Option<T> {
 }
 
 impl<T: Canonical> Canonical for Arc<T> {
-    fn write(&self, out: &mut Vec<u8>) {
-        T::write(self, out);
-    }
-}
-
-impl<T: Canonical> Canonical for Box<T> {
     fn write(&self, out: &mut Vec<u8>) {
         T::write(self, out);
     }
@@ -206,23 +166,6 @@ impl Canonical for IpAddr {
                 out.push(6);
                 address.write(out);
             }
-        }
-    }
-}
-
-impl Canonical for Arc<[u8]> {
-    fn write(&self, out: &mut Vec<u8>) {
-        (self.len() as u64).write(out);
-        out.extend_from_slice(self);
-    }
-}
-
-impl Canonical for SocketAddr {
-    fn write(&self, out: &mut Vec<u8>) {
-        self.ip().write(out);
-        self.port().write(out);
-        if let Self::V6(v6) = self {
-            v6.scope_id().write(out);
         }
     }
 }

@@ -2,14 +2,18 @@
 
 use rswarm_types::disk::{DiskLimit, DiskMeasure};
 use rswarm_types::host_access::HostAccess;
+use rswarm_types::node::GenericResource;
+use rswarm_types::payload::PayloadKind;
+use rswarm_types::pressure::Priority;
 use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{
-    Balance, BindOptions, Clients, ComposeService, ContainerSpec, Dependency, DependencyCondition, EndpointMode,
-    EndpointSpec, FailureAction, FileRef, Healthcheck, HostAddress, HostEntry, LogDriver, Mount, MountKind,
-    NetworkAttachment, OnUpdate, OneOff, Original, Overlap, Placement, PortAccess, PortConfig, PortRange, PortRule,
-    Privileges, Protocol, PublishMode, Resources, RestartCondition, RestartPolicy, Schedule, ServiceMode, ServiceSpec,
-    SpreadPreference, TaskSpec, TmpfsOptions, TrafficSpec, Ulimit, UpdateConfig, UpdateOrder, VolumeOptions,
+    Balance, BindOptions, Canary, CanaryTasks, Clients, ComposeService, ContainerSpec, Dependency, DependencyCondition,
+    EndpointMode, EndpointSpec, FailureAction, FileRef, Healthcheck, HostAddress, HostEntry, LogDriver, Mount,
+    MountKind, NetworkAttachment, OnUpdate, OneOff, Original, Overlap, Placement, Platform, PortAccess, PortConfig,
+    PortRange, PortRule, Privileges, Protocol, PublishMode, Resources, RestartCondition, RestartPolicy, Schedule,
+    ServiceMode, ServiceSpec, SpreadPreference, TaskSpec, TmpfsOptions, Ulimit, UpdateConfig, UpdateOrder,
+    VolumeOptions,
 };
 
 use super::Canonical;
@@ -25,6 +29,8 @@ unit_enums! {
     EndpointMode { Vip = 0, DnsRr = 1 }
     Protocol { Tcp = 0, Udp = 1, Sctp = 2 }
     PublishMode { Ingress = 0, Host = 1 }
+    PayloadKind { Secret = 0, Config = 1 }
+    Priority { Normal = 0, Low = 1, High = 2 }
 }
 
 records! {
@@ -64,9 +70,6 @@ records! {
     EndpointSpec { mode, balance, ports;;; access }
     PortAccess { allow, sites }
     PortRule { port, clients }
-    rswarm_types::spec::port_access::LeftAccess { service, domains, endpoint }
-    rswarm_types::spec::port_access::AdminList { place, clients }
-    TrafficSpec { port_allow, encrypts_public;; awaits_tunnels }
     Dependency { service, condition }
     Schedule { cron, time_zone, overlap }
     ScheduledMin { cron, min }
@@ -78,6 +81,18 @@ records! {
     ComposeService { key, container_name, restarts_with;; is_single, runs_once; exposed }
     OneOff { service, is_removed_at_end, is_attached }
     Original { node, path, is_writable }
+    Platform { os, architecture }
+    GenericResource { kind, count, names }
+    Canary { tasks, traffic_percent, duration, max_errors, header, cookie }
+}
+
+impl Canonical for CanaryTasks {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Count(count) => Some(*count).write(out),
+            Self::All => None::<u32>.write(out),
+        }
+    }
 }
 
 impl Canonical for HostAddress {
