@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, select};
+use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
 use rswarm_client::{Attempts, Behalf, Control, Daemon, Next, Node, STALE_TRIES, channel};
 use rswarm_types::limits::CONTROL_PORT;
@@ -133,6 +134,15 @@ impl Client {
     /// Returns the underlying client, for functions that the Docker API uses too.
     pub fn daemon(&self) -> &Daemon {
         &self.daemon
+    }
+
+    /// Returns the containers of this node.
+    ///
+    /// # Errors
+    /// Like [`Client::node`].
+    pub async fn list_containers(&self, request: pb::ContainersRequest) -> Result<Vec<ContainerView>> {
+        let list = self.node(request, async |mut c, r| c.containers(r).await).await?;
+        Ok(rswarm_api::Wire::from_pb(list.containers)?)
     }
 
     /// Reads from the cluster, and retries while it cannot answer.

@@ -211,9 +211,8 @@ impl Kind {
             Self::Config => payloads(&client, pb::PayloadKind::Config).await?,
             Self::Secret => payloads(&client, pb::PayloadKind::Secret).await?,
             Self::Container => {
-                let all = pb::ContainersRequest { all: true, size: false };
-                let list = client.node(all, async |mut node, request| node.containers(request).await).await?;
-                list.containers.into_iter().map(|container| container.name).collect()
+                let containers = client.list_containers(pb::ContainersRequest { all: true, size: false }).await?;
+                containers.iter().flat_map(|container| container.names()).map(str::to_owned).collect()
             }
             Self::Image => {
                 let list = client.node(pb::Empty {}, async |mut node, request| node.list_images(request).await).await?;

@@ -2,15 +2,17 @@
 
 use std::ops::Deref;
 
+use rswarm_client::filters::FilterError;
+
 use crate::errors::{Error, Result};
 use crate::view::NodeView;
 
 /// The filters of one command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Filters(rswarm_docker_api::filters::Filters);
+pub struct Filters(rswarm_client::filters::Filters);
 
 impl Deref for Filters {
-    type Target = rswarm_docker_api::filters::Filters;
+    type Target = rswarm_client::filters::Filters;
 
     fn deref(&self) -> &Self::Target {
         &self.0
@@ -43,38 +45,32 @@ impl Filters {
         Ok(filters)
     }
 
-    /// Returns the filters without those for `key`. `known` contains all keys that the command supports.
-    #[must_use]
-    pub fn without(&self, key: &str, known: &[&str]) -> Self {
-        let mut rest = Self::default();
-        for other in known.iter().filter(|other| **other != key) {
-            self.values(other).for_each(|value| rest.0.add(other, value));
-        }
-        rest
-    }
-
     /// Returns the filters with `node=self` replaced by the id of this node.
     #[must_use]
     pub fn at_home(&self, nodes: &[NodeView], known: &[&str]) -> Self {
         let own = nodes.iter().find(|view| view.is_self).map(|view| view.node.id.to_string());
-        let mut filters = self.without("node", known);
-        for value in self.values("node") {
-            filters.0.add("node", own.as_deref().filter(|_| value == "self").unwrap_or(value));
+        let mut filters = Self::default();
+        for key in known {
+            for value in self.values(key) {
+                filters.0.add(key, own.as_deref().filter(|_| (*key, value) == ("node", "self")).unwrap_or(value));
+            }
         }
         filters
     }
+}
 
-    /// Checks that all values of a key are allowed.
-    ///
-    /// # Errors
-    /// Returns an error that names the invalid value and the allowed ones.
-    pub fn check(&self, key: &str, allowed: &[&str]) -> Result<()> {
-        match self.values(key).find(|v| !allowed.contains(&v.to_lowercase().as_str())) {
-            Some(value) => Err(Error::Usage(format!(
-                "invalid --filter \"{key}={value}\": allowed values are {}",
-                allowed.join(", ")
-            ))),
-            None => Ok(()),
+impl From<FilterError> for Error {
+    fn from(error: FilterError) -> Self {
+        match error {
+            FilterError::Value { key, value, allowed } => {
+                Self::Usage(format!("invalid --filter \"{key}={value}\": allowed values are {allowed}"))
+            }
+            FilterError::Port(text) => Self::Usage(format!(
+                "invalid --filter of a port \"{text}\"\n       allowed: PORT[-PORT][/tcp|/udp|/sctp], e.g. 8080 or 8000-8080/tcp"
+            )),
+            FilterError::NoContainer { key, name } => {
+                Self::NotFound(format!("container \"{name}\" of --filter {key} not found"))
+            }
         }
     }
 }
@@ -110,7 +106,8 @@ mod tests {
         let text = parse(&["nmae=web"]).unwrap_err().to_string();
         assert!(text.contains("unknown key \"nmae\"") && text.contains("name, label, mode"), "{text}");
         assert!(parse(&["web"]).unwrap_err().to_string().contains("no \"=\""));
-        let text = parse(&["mode=job"]).unwrap().check("mode", &["replicated", "global"]).unwrap_err().to_string();
+        let text = Error::from(parse(&["mode=job"]).unwrap().check("mode", &["replicated", "global"]).unwrap_err())
+            .to_string();
         assert!(text.contains("replicated, global"), "{text}");
     }
 }

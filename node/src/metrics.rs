@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use rswarm_api::container::ContainerView;
 use rswarm_manager::Core;
 use rswarm_metrics::{
     Container, Engine, HostFiles, Labels, ListenError, Member, Page, Text, Usage, container_traffic, host_traffic,
@@ -12,7 +13,6 @@ use rswarm_metrics::{
 };
 use rswarm_types::examination::FrameCount;
 use rswarm_types::parse::network::is_exclusive;
-use rswarm_worker::ContainerView;
 use tokio_util::sync::CancellationToken;
 
 use crate::daemon::Daemon;
@@ -81,7 +81,7 @@ impl Daemon {
     /// Writes everything except the metrics of the host. Blocks while it reads the kernel's files.
     fn engine_page(&self, scene: &Scene) -> String {
         let mut text = Text::default();
-        let (running, others): (Vec<_>, Vec<_>) = scene.containers.iter().partition(|view| view.state == "running");
+        let (running, others): (Vec<_>, Vec<_>) = scene.containers.iter().partition(|view| view.state.has_process());
         let paused = running.iter().filter(|view| self.runtime.is_paused(&view.task.to_string())).count();
         let engine = Engine {
             id: scene.member.as_ref().map(|member| member.node.clone()).unwrap_or_default(),
@@ -125,7 +125,7 @@ impl Daemon {
         let table = if is_shared { String::new() } else { rswarm_metrics::host_file(of_process("net/dev")) };
         Container {
             seen_s: Some((self.environment.wall().0 / 1_000) as f64),
-            started_s: Some(view.started_at_ms as f64 / 1e3),
+            started_s: Some(view.started_at.0 as f64 / 1e3),
             usage: Usage::read(&folders),
             traffic: container_traffic(&table),
             ..Container::new(&id, &view.name, &view.image, &view.labels)

@@ -53,6 +53,7 @@ mod session;
 mod shared;
 mod start;
 mod streams;
+mod task_container;
 mod tunnel_keys;
 mod upgrade;
 mod view;
@@ -71,10 +72,7 @@ pub use newest_image::{ClusterImages, CopiedImage, ImageUse, NewestError};
 pub use news::WorkerEvent;
 pub use pressure::{DiskRoom, is_short};
 pub use real_host::is_empty_path;
-pub use rswarm_overlay::{
-    AddressNews, Narrow, has_run_since_boot, has_sandboxes, host_network, mac_on, narrow_paths_from,
-};
+pub use rswarm_overlay::{AddressNews, Narrow, has_run_since_boot, has_sandboxes, host_network, narrow_paths_from};
 pub use rswarm_types::session::Leaving;
 pub use start::{ClusterPlace, Parts, WorkerConfig, WorkerError};
-pub use view::{ContainerView, NetworkView};
 pub use worker::Worker;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ipnet::IpNet;
+use rswarm_api::container::ContainerView;
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask, LogId};
 use rswarm_types::examination::FastPathState;
 use rswarm_types::network::Network;
@@ -23,7 +24,6 @@ use crate::local::network_requests::Placing;
 use crate::local::networks::LocalNetworks;
 use crate::plan::Container;
 use crate::shared::Shared;
-use crate::view::ContainerView;
 
 /// A node's worker role. Cheap to clone. Runs until [`Worker::stop`].
 #[derive(Clone)]

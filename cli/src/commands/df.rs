@@ -13,7 +13,7 @@ use crate::render::df::{Usage, summary, verbose};
 pub async fn run(client: &Client, args: &Df) -> Result<()> {
     let request = pb::ContainersRequest { all: true, size: true };
     let usage = Usage {
-        containers: client.node(request, async |mut c, r| c.containers(r).await).await?.containers,
+        containers: client.list_containers(request).await?,
         images: client.node(pb::Empty {}, async |mut c, r| c.list_images(r).await).await?.images,
         volumes: client.node(pb::Empty {}, async |mut c, r| c.measure_volumes(r).await).await?.volumes,
         build_cache: build::cache(client).await?,

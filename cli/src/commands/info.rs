@@ -1,6 +1,7 @@
 //! The commands `info`, `version` and `ps`.
 
 use rswarm_api::pb;
+use rswarm_client::selection::{CONTAINER_FILTERS, Selection};
 use rswarm_docker_api::node_info::whole_info;
 
 use crate::args::{Ps, Show, ShowVersion};
@@ -45,28 +46,22 @@ pub async fn version(host: &Host, args: &ShowVersion) -> Result<()> {
 }
 
 pub async fn containers(client: &Client, args: &Ps) -> Result<()> {
-    let filters = Filters::parse(&args.filter, &render::container::FILTERS)?;
+    let filters = Filters::parse(&args.filter, &CONTAINER_FILTERS)?;
     let last = match (args.latest, usize::try_from(args.last)) {
         (true, _) => Some(1),
         (false, Ok(last)) if last > 0 => Some(last),
         _ => None,
     };
-    // As in Docker, a filter by state also finds stopped containers.
-    let is_by_state = filters.has("status") || filters.has("exited");
-    let all = args.all || last.is_some() || is_by_state;
-    // `before` and `since` compare with another container, which may have stopped.
-    let is_by_age = filters.has("before") || filters.has("since");
-    // Measuring sizes takes time, so do it only if the output contains them.
-    let size = args.size || args.list.format.as_deref().is_some_and(|format| format.contains(".Size"));
-    let request = pb::ContainersRequest { all: all || is_by_age, size };
-    let list = client.node(request, async |mut c, r| c.containers(r).await).await?;
-    // The default table has no platform, and saves the call.
-    let platform = &if args.list.format.is_some() { crate::platform::of_node(client).await? } else { String::new() };
     let images = &match filters.has("ancestor") {
         true => client.node(pb::Empty {}, async |mut c, r| c.list_images(r).await).await?.images,
         false => Vec::new(),
     };
-    let shown =
-        render::container::Shown { all, platform, images, last, no_trunc: args.no_trunc, size: args.size, now: now() };
-    out(&render::container::listing(list.containers, &filters, shown)?.show(&args.list)?)
+    let selection = Selection { filters: &filters, all: args.all, last, images };
+    // Measuring sizes takes time, so do it only if the output contains them.
+    let size = args.size || args.list.format.as_deref().is_some_and(|format| format.contains(".Size"));
+    let containers = client.list_containers(pb::ContainersRequest { all: selection.needs_stopped(), size }).await?;
+    // The default table has no platform, and saves the call.
+    let platform = &if args.list.format.is_some() { crate::platform::of_node(client).await? } else { String::new() };
+    let shown = render::container::Shown { platform, no_trunc: args.no_trunc, size: args.size, now: now() };
+    out(&render::container::listing(&selection.select_containers(containers)?, shown).show(&args.list)?)
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rswarm_api::container::ContainerView;
 use rswarm_api::{Wire, pb};
 use rswarm_client::lists::networks_of;
 use rswarm_types::TaskId;
@@ -85,10 +86,10 @@ pub async fn run(client: &Client, args: Inspect) -> Result<()> {
 /// Adds Docker's size fields to containers: the data that a container has written, and the same plus its image.
 async fn with_sizes(client: &Client, found: Vec<Json>) -> Result<Vec<Json>> {
     let request = pb::ContainersRequest { all: true, size: true };
-    let containers = client.node(request, async |mut c, r| c.containers(r).await).await?.containers;
+    let containers = client.list_containers(request).await?;
     let sized = |json: Json| {
         let Json::Object(object) = &json else { return json };
-        let is_it = |container: &&pb::Container| object.get("Id") == Some(&Json::from(&container.id));
+        let is_it = |container: &&ContainerView| object.get("Id") == Some(&Json::from(container.id.to_string()));
         let Some(container) = containers.iter().find(is_it) else { return json };
         let sizes = Object::new().with("SizeRw", container.size_written).with("SizeRootFs", container.size_whole);
         json.and(sizes.into())

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use futures::{StreamExt as _, stream};
 use rswarm_api::pb;
 use rswarm_api::pb::upkeep_order::Verb;
+use rswarm_client::selection::may_prune;
+use rswarm_types::TimestampMs;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
-use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ANONYMOUS_LABEL;
 
 use super::image::build;
@@ -42,11 +43,9 @@ impl Chosen {
         Ok(Self { until: until.transpose()?, filters })
     }
 
-    fn takes(&self, labels: impl IntoIterator<Item = (String, String)>, created_at_ms: u64) -> bool {
-        let labels: BTreeMap<String, String> = labels.into_iter().collect_tree();
+    fn takes(&self, labels: &BTreeMap<String, String>, created_at_ms: u64) -> bool {
         self.until.is_none_or(|until| created_at_ms.saturating_mul(1_000_000) < until)
-            && self.filters.labels("label", &labels)
-            && (!self.filters.has("label!") || !self.filters.labels("label!", &labels))
+            && self.filters.allows_prune(labels)
     }
 }
 
@@ -85,17 +84,13 @@ pub async fn containers(client: &Client, args: Containers) -> Result<()> {
 }
 
 async fn remove_containers(client: &Client, chosen: &Chosen) -> Result<Gone> {
-    let request = pb::ContainersRequest { all: true, size: true };
-    let list = client.node(request, async |mut c, r| c.containers(r).await).await?;
+    let containers = client.list_containers(pb::ContainersRequest { all: true, size: true }).await?;
+    let until = chosen.until.map(|until_ns| TimestampMs(until_ns.div_ceil(1_000_000)));
     let mut gone = Gone::default();
-    let is_over = |container: &pb::Container| matches!(container.state.as_str(), "created" | "exited" | "dead");
-    for container in list.containers.into_iter().filter(is_over) {
-        if !chosen.takes(container.labels, container.created_at) {
-            continue;
-        }
-        let request = pb::RemoveContainerRequest { name: container.id.clone(), force: false, volumes: false };
+    for container in containers.iter().filter(|container| may_prune(container, &chosen.filters, until)) {
+        let request = pb::RemoveContainerRequest { name: container.id.to_string(), force: false, volumes: false };
         if ignore_missing(client.node(request, async |mut c, r| c.remove_container(r).await).await)?.is_some() {
-            gone.names.push(container.id);
+            gone.names.push(container.id.to_string());
             gone.bytes += container.size_written;
         }
     }
@@ -166,7 +161,7 @@ async fn remove_volumes(client: &Client, chosen: &Chosen, is_all: bool) -> Resul
             && (is_all || volume.labels.contains_key(ANONYMOUS_LABEL))
             && !used.contains(&volume.name)
     };
-    volumes.retain(|volume| is_free(volume) && chosen.takes(volume.labels.clone(), volume.created_at));
+    volumes.retain(|volume| is_free(volume) && chosen.takes(&volume.labels, volume.created_at));
     let needed = volume::needed(client, volumes.iter().map(|volume| volume.name.clone()).collect()).await?;
     if !needed.is_empty() {
         note(&format!("Kept, since services name them: {}\n", needed.join(", ")));

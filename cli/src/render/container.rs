@@ -1,26 +1,17 @@
-//! The output of `ps`.
+//! The output of `ps`, and the columns that `compose ps` shares with it.
 
-use std::collections::BTreeMap;
-
-use rswarm_api::pb;
-pub use rswarm_docker_api::docker_json::CONTAINER_FILTERS as FILTERS;
+use rswarm_api::container::ContainerView;
 use rswarm_types::TimestampMs;
-use rswarm_types::parse::fits_container;
 use rswarm_types::sort::SortExt;
-use rswarm_types::spec::MountKind;
+use rswarm_types::spec::{MountKind, PortConfig};
 
 use super::{image_name, ports};
-use crate::docker_json::{Listed, MountPoint, is_port};
-use crate::errors::{Error, Result};
-use crate::filter::Filters;
 use crate::human::{ago, ellipsis, listed_second, size};
 use crate::json::Object;
 use crate::listing::{Listing, labels_text};
 use crate::template::LABELS;
 use crate::visible::quoted;
 
-const STATES: [&str; 7] = ["created", "running", "paused", "restarting", "removing", "exited", "dead"];
-const HEALTH: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
 /// Maximum length of a command in a table, in characters.
 const COMMAND_LENGTH: usize = 20;
 /// Maximum length of a mount in a table, in characters.
@@ -29,52 +20,16 @@ const MOUNT_LENGTH: usize = 15;
 /// Options for the list of containers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shown<'a> {
-    /// Also show containers that are not running.
-    pub all: bool,
-    /// Maximum number of containers. The newest ones are shown.
-    pub last: Option<usize>,
     pub no_trunc: bool,
     /// Add a column with sizes.
     pub size: bool,
     /// The node's platform, such as `linux/amd64`.
     pub platform: &'a str,
-    /// The node's images, for the filter `ancestor`.
-    pub images: &'a [pb::Image],
     pub now: TimestampMs,
 }
 
-/// Returns the containers that pass the filters, newest first.
-///
-/// # Errors
-/// Returns an error if a filter has an invalid value, or if the daemon's answer cannot be read.
-pub fn listing(containers: Vec<pb::Container>, filters: &Filters, shown: Shown<'_>) -> Result<Listing> {
-    filters.check("status", &STATES)?;
-    filters.check("health", &HEALTH)?;
-    filters.check("is-task", &["true", "false", "1", "0"])?;
-    let before = bound(&containers, filters, "before")?;
-    let since = bound(&containers, filters, "since")?;
-    if let Some(text) = filters.values("publish").chain(filters.values("expose")).find(|text| !is_port(text)) {
-        return Err(Error::Usage(format!(
-            "invalid --filter of a port \"{text}\"\n       allowed: PORT[-PORT][/tcp|/udp|/sctp], e.g. 8080 or 8000-8080/tcp"
-        )));
-    }
-    let others = filters.without("name", &FILTERS);
-    let mut containers: Vec<Listed> =
-        containers.into_iter().map(Listed::read).collect::<std::result::Result<_, _>>()?;
-    containers.retain(|read| {
-        let c = &read.container;
-        (shown.all || matches!(c.state.as_str(), "running" | "paused" | "restarting"))
-            && filters.any("name", |pattern| read.names().any(|name| fits_container(pattern, name)))
-            && read.passes(&others, shown.images)
-            && before.is_none_or(|at| c.created_at < at)
-            && since.is_none_or(|at| c.created_at > at)
-    });
-    containers.order_by(|a, b| {
-        let (a, b) = (&a.container, &b.container);
-        b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id))
-    });
-    containers.truncate(shown.last.unwrap_or(usize::MAX));
-    Ok(Listing {
+pub fn listing(containers: &[ContainerView], shown: Shown<'_>) -> Listing {
+    Listing {
         headers: &[
             ("ID", "CONTAINER ID"),
             ("Image", "IMAGE"),
@@ -101,31 +56,44 @@ pub fn listing(containers: Vec<pb::Container>, filters: &Filters, shown: Shown<'
             "{{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}"
         },
         quiet: "ID",
-        records: containers.into_iter().map(|read| record(read, shown)).collect(),
-    })
+        records: containers.iter().map(|container| record(container, shown)).collect(),
+    }
 }
 
-/// Returns the creation time of the container that the filter `before` or `since` names.
-fn bound(containers: &[pb::Container], filters: &Filters, key: &str) -> Result<Option<u64>> {
-    let Some(wanted) = filters.values(key).last() else { return Ok(None) };
-    let found = rswarm_docker_api::docker_json::find_listed(containers.iter(), wanted);
-    let found = found.ok_or_else(|| Error::NotFound(format!("container \"{wanted}\" of --filter {key} not found")))?;
-    Ok(Some(found.created_at))
+pub fn format_command(container: &ContainerView, no_trunc: bool) -> String {
+    quoted(&if no_trunc { container.command.clone() } else { ellipsis(&container.command, COMMAND_LENGTH) })
 }
 
-fn labels(container: &pb::Container) -> BTreeMap<String, String> {
-    container.labels.clone().into_iter().collect()
+pub fn format_image(container: &ContainerView, no_trunc: bool) -> String {
+    if no_trunc { container.image.clone() } else { image_name(&container.image) }
 }
 
-/// Lists the names of volumes and the paths on the host. Other mounts have neither, so they are omitted.
-fn mounts(mounts: &[MountPoint], no_trunc: bool) -> String {
-    let named = mounts.iter().map(|point| point.mount.source.as_str()).filter(|source| !source.is_empty());
-    let shown = named.map(|source| if no_trunc { source.to_owned() } else { ellipsis(source, MOUNT_LENGTH) });
-    shown.collect::<Vec<_>>().join(",")
+pub fn format_mounts(container: &ContainerView, no_trunc: bool) -> String {
+    let length = if no_trunc { usize::MAX } else { MOUNT_LENGTH };
+    Vec::from_iter(container.mount_sources().map(|source| ellipsis(source, length))).join(",")
+}
+
+pub fn count_volumes(container: &ContainerView) -> usize {
+    container.mounts.iter().filter(|point| point.mount.kind == MountKind::Volume).count()
+}
+
+/// Formats the exposed and then the published ports, and joins neighbours: `9000-9002/tcp, 0.0.0.0:8080->80/tcp`.
+pub fn format_ports(container: &ContainerView) -> String {
+    let mut exposed: Vec<PortConfig> = container.ports.iter().filter(|port| port.published == 0).copied().collect();
+    exposed.order_by_key(|port| (port.protocol, port.target));
+    let runs = exposed
+        .chunk_by(|port, next| port.protocol == next.protocol && port.target.checked_add(1) == Some(next.target));
+    let format_run = |run: &[PortConfig]| match run {
+        [first, .., last] => format!("{}-{}/{}", first.target, last.target, first.protocol),
+        _ => run.iter().map(|port| format!("{}/{}", port.target, port.protocol)).collect(),
+    };
+    // As in Docker, `ps` shows `0.0.0.0:` for ports on all addresses. Only lists of services show `*:`.
+    let published = ports(&container.ports, None).replace("*:", "0.0.0.0:");
+    Vec::from_iter(runs.map(format_run).chain([published]).filter(|text| !text.is_empty())).join(", ")
 }
 
 /// Formats the size of the container's own data, and its size with the image: `2B (virtual 187MB)`.
-fn sizes(container: &pb::Container) -> String {
+fn sizes(container: &ContainerView) -> String {
     let written = size(container.size_written);
     match container.size_whole {
         0 => written,
@@ -133,33 +101,27 @@ fn sizes(container: &pb::Container) -> String {
     }
 }
 
-fn record(read: Listed, shown: Shown<'_>) -> Object {
-    let Listed { container, mounts: mounted, ports: published } = read;
-    let labels = labels(&container);
+fn record(container: &ContainerView, shown: Shown<'_>) -> Object {
     let no_trunc = shown.no_trunc;
-    let created = TimestampMs(container.created_at);
-    let cut = |text: &str, length| if no_trunc { text.to_owned() } else { ellipsis(text, length) };
-    let volumes = mounted.iter().filter(|point| point.mount.kind == MountKind::Volume).count();
     Object::new()
-        .with("ID", if no_trunc { container.id.clone() } else { container.id.chars().take(12).collect() })
-        .with("Image", if no_trunc { container.image.clone() } else { image_name(&container.image) })
-        .with("Command", quoted(&cut(&container.command, COMMAND_LENGTH)))
-        .with("RunningFor", ago(created, shown.now))
-        .with("CreatedAt", listed_second(created))
-        .with("Size", sizes(&container))
-        .with("Status", container.status)
-        .with("State", container.state)
-        .with("HealthStatus", container.health)
-        // As in Docker, `ps` shows `0.0.0.0:` for ports on all addresses. Only lists of services show `*:`.
-        .with("Ports", ports(&published, None).replace("*:", "0.0.0.0:"))
-        .with("Names", container.name)
-        .with("Labels", labels_text(&labels))
-        .with("Mounts", mounts(&mounted, no_trunc))
-        .with("LocalVolumes", volumes.to_string())
+        .with("ID", if no_trunc { container.id.to_string() } else { container.id.short() })
+        .with("Image", format_image(container, no_trunc))
+        .with("Command", format_command(container, no_trunc))
+        .with("RunningFor", ago(container.created_at, shown.now))
+        .with("CreatedAt", listed_second(container.created_at))
+        .with("Size", sizes(container))
+        .with("Status", &container.status)
+        .with("State", container.state.as_str())
+        .with("HealthStatus", container.health.as_str())
+        .with("Ports", format_ports(container))
+        .with("Names", container.display_name())
+        .with("Labels", labels_text(&container.labels))
+        .with("Mounts", format_mounts(container, no_trunc))
+        .with("LocalVolumes", count_volumes(container).to_string())
         .with("Networks", container.networks.join(","))
         // Images for other platforms do not run here, so this is always the node's platform.
         .with("Platform", shown.platform)
-        .with("Service", container.service)
+        .with("Service", &container.service)
         .with("Pid", container.pid)
-        .with(LABELS, &labels)
+        .with(LABELS, &container.labels)
 }

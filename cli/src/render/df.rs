@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
 use rswarm_types::sort::CollectExt;
@@ -15,7 +16,7 @@ use crate::listing::{ListArgs, Listing};
 /// Objects that use disk space on a node.
 #[derive(Default)]
 pub struct Usage {
-    pub containers: Vec<pb::Container>,
+    pub containers: Vec<ContainerView>,
     pub images: Vec<pb::Image>,
     pub volumes: Vec<pb::Volume>,
     pub build_cache: Vec<pb::BuildCacheRecord>,
@@ -62,7 +63,7 @@ impl Usage {
         let names: BTreeSet<String> = image.tags.iter().map(|tag| image_name(tag)).collect_tree();
         let digests =
             |name: &str| image.digests.iter().any(|digest| name.ends_with(digest.rsplit('@').next().unwrap_or(digest)));
-        let is_its = |container: &&pb::Container| {
+        let is_its = |container: &&ContainerView| {
             let name = image_name(&container.image);
             let last = name.rsplit('/').next().unwrap_or(&name);
             let tagged = if last.contains(':') { name.clone() } else { format!("{name}:latest") };
@@ -78,18 +79,14 @@ impl Usage {
     }
 }
 
-/// Returns whether a container is running, paused, or about to restart.
-fn is_alive(container: &pb::Container) -> bool {
-    matches!(container.state.as_str(), "running" | "paused" | "restarting")
-}
-
 /// Returns a table with one line for each kind of object.
 ///
 /// # Errors
 /// Returns an error if the template is invalid or does not fit.
 pub fn summary(usage: &Usage, format: Option<&str>) -> Result<String> {
     let images = Sum::of(usage.images.iter().map(|image| (image.size, usage.containers_of(image) > 0)));
-    let containers = Sum::of(usage.containers.iter().map(|c| (c.size_written, is_alive(c))));
+    let containers =
+        Sum::of(usage.containers.iter().map(|container| (container.size_written, container.state.is_alive())));
     let is_used = |volume: &pb::Volume| usage.used.contains(&volume.name);
     let volumes = Sum::of(usage.local_volumes().map(|volume| (volume.size.unwrap_or_default(), is_used(volume))));
     // The layers that images use are already counted there.
@@ -146,7 +143,7 @@ pub fn verbose(usage: &Usage) -> Result<String> {
             .iter()
             .map(|container| {
                 Object::new()
-                    .with("Names", &container.name)
+                    .with("Names", container.display_name())
                     .with("Image", image_name(&container.image))
                     .with("Size", size(container.size_written))
                     .with("Status", &container.status)
@@ -160,7 +157,7 @@ pub fn verbose(usage: &Usage) -> Result<String> {
         records: usage
             .local_volumes()
             .map(|volume| {
-                let has = |container: &&pb::Container| container.mounts.iter().any(|mount| mount.source == volume.name);
+                let has = |container: &&ContainerView| container.mount_sources().any(|source| source == volume.name);
                 Object::new()
                     .with("Name", &volume.name)
                     .with("Links", usage.containers.iter().filter(has).count().to_string())
@@ -180,17 +177,15 @@ pub fn verbose(usage: &Usage) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use rswarm_api::container::ContainerState;
+
     use super::*;
 
     #[test]
     fn unused_objects_count_as_reclaimable() {
         let image = |tag: &str, size| pb::Image { tags: vec![tag.into()], size, ..Default::default() };
-        let container = |image: &str, state: &str| pb::Container {
-            image: image.into(),
-            state: state.into(),
-            size_written: 500,
-            ..Default::default()
-        };
+        let container =
+            |image: &str, state| ContainerView { image: image.into(), state, size_written: 500, ..Default::default() };
         let volume = |name: &str| pb::Volume {
             name: name.into(),
             driver: "local".into(),
@@ -199,8 +194,8 @@ mod tests {
         };
         let usage = Usage {
             containers: vec![
-                container("docker.io/library/nginx:1.22@sha256:00", "running"),
-                container("redis", "exited"),
+                container("docker.io/library/nginx:1.22@sha256:00", ContainerState::Running),
+                container("redis", ContainerState::Exited),
             ],
             images: vec![image("nginx:1.22", 3_000), image("redis:latest", 1_000), image("busybox:1", 4_000)],
             volumes: vec![volume("db"), volume("old")],

@@ -40,10 +40,7 @@ pub fn until(text: &str, now: jiff::Timestamp) -> Result<u64> {
 pub fn may_prune(network: &Network, filters: &Filters, until: Option<u64>) -> bool {
     let labels = &network.spec.labels;
     let made_ns = network.meta.created_at.0.saturating_mul(1_000_000);
-    !is_builtin(network)
-        && until.is_none_or(|until| made_ns < until)
-        && filters.labels("label", labels)
-        && (!filters.has("label!") || !filters.labels("label!", labels))
+    !is_builtin(network) && until.is_none_or(|until| made_ns < until) && filters.allows_prune(labels)
 }
 
 /// Returns the networks that pass the filters, sorted by name. `is_used` returns whether a container or service uses a

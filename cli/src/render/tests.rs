@@ -1,4 +1,6 @@
+use rswarm_api::container::ContainerView;
 use rswarm_api::{Wire, pb};
+use rswarm_client::selection::{CONTAINER_FILTERS, Selection};
 use rswarm_types::TimestampMs;
 use rswarm_types::spec::{PortConfig, Protocol, PublishMode, RestartCondition};
 use rswarm_types::task::Task;
@@ -316,10 +318,30 @@ registry:5000/web   2         0123456789ab   12 minutes ago   187MB
     assert_eq!(count(&["reference=registry*"], None), 0, "a star stays within a part");
 }
 
+fn list_containers(containers: Vec<pb::Container>, selection: Selection<'_>) -> crate::errors::Result<Listing> {
+    let containers: Vec<ContainerView> = Wire::from_pb(containers)?;
+    let shown = super::container::Shown { now: TimestampMs(1_000_000), ..Default::default() };
+    Ok(super::container::listing(&selection.select_containers(containers)?, shown))
+}
+
+#[test]
+fn a_container_of_a_project_is_listed_with_composes_name_and_its_exposed_ports() {
+    let port = |target, published| PortConfig { target, published, ..PortConfig::default() };
+    let container = ContainerView {
+        name: "shop_web.1.a".into(),
+        compose_name: "shop-web-1".into(),
+        ports: vec![port(80, 8080), port(3000, 0)],
+        ..ContainerView::default()
+    };
+    let args = ListArgs { format: Some("{{.Names}} {{.Ports}}".into()), quiet: false };
+    let shown = super::container::listing(&[container], Default::default()).show(&args).unwrap();
+    assert_eq!(shown, "shop-web-1 3000/tcp, 0.0.0.0:8080->80/tcp\n");
+}
+
 #[test]
 fn containers_are_listed_newest_first_and_truncated() {
     let container = |id: &str, created_at, state: &str| pb::Container {
-        id: id.repeat(20),
+        id: id.repeat(25),
         name: format!("web.1.{id}"),
         image: "nginx:1.27@sha256:abc".into(),
         command: "nginx -g daemon off; and more".into(),
@@ -332,9 +354,8 @@ fn containers_are_listed_newest_first_and_truncated() {
     };
     let all = || vec![container("a", 900_000, "exited"), container("b", 995_000, "running")];
     let list = |given: &[&str], last| {
-        let filters = filters(given, &super::container::FILTERS);
-        let shown = super::container::Shown { all: true, last, now: TimestampMs(1_000_000), ..Default::default() };
-        super::container::listing(all(), &filters, shown).unwrap()
+        list_containers(all(), Selection { filters: &filters(given, &CONTAINER_FILTERS), all: true, last, images: &[] })
+            .unwrap()
     };
     assert_eq!(
         show(list(&[], Some(1))),
@@ -383,9 +404,8 @@ fn container_lists_show_and_filter_by_mounts_networks_and_size() {
         ..Default::default()
     };
     let list = |given: &[&str], all: bool| {
-        let shown = super::container::Shown { all, now: TimestampMs(1_000_000), ..Default::default() };
-        let filters = filters(given, &super::container::FILTERS);
-        super::container::listing(vec![web.clone(), older.clone()], &filters, shown)
+        let filters = &filters(given, &CONTAINER_FILTERS);
+        list_containers(vec![web.clone(), older.clone()], Selection { filters, all, last: None, images: &[] })
     };
     let format = "{{.Mounts}}|{{.LocalVolumes}}|{{.Networks}}|{{.Size}}|{{.CreatedAt}}|{{.HealthStatus}}";
     let args = ListArgs { format: Some(format.into()), quiet: false };

@@ -2,11 +2,13 @@
 
 mod accept;
 pub mod caller;
+pub mod container;
 mod convert;
 mod encoded;
 pub mod events;
 pub mod expired;
 pub mod grpc;
+pub mod human;
 pub mod identity;
 pub mod lists;
 pub mod notice;

@@ -8,6 +8,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
 use hyper::body::Frame;
 use rswarm_api::{Reason, WireError, status};
+use rswarm_client::filters::FilterError;
 use rswarm_types::Refusal;
 use rswarm_types::conflict::{NameInUse, PortInUse};
 use serde::Serialize;
@@ -152,6 +153,18 @@ impl From<Status> for ApiError {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self { code, text }
+    }
+}
+
+impl From<FilterError> for ApiError {
+    fn from(error: FilterError) -> Self {
+        match error {
+            FilterError::Value { key, value, .. } => Self::invalid(format!("invalid filter '{key}={value}'")),
+            FilterError::Port(text) => {
+                Self::invalid(format!("invalid port filter \"{text}\"; allowed: PORT[-PORT][/PROTOCOL]"))
+            }
+            FilterError::NoContainer { name, .. } => Self::not_found(format!("No such container: {name}")),
+        }
     }
 }
 

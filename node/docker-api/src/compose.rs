@@ -3,17 +3,16 @@
 //! Compose lists a project's containers in the same way for `ps` as for `stop`, and succeeds if it finds none. Its list
 //! therefore gets the stack's tasks on all nodes. Their ids have a mark, by which later requests for changes are refused.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
+use rswarm_api::container::{ContainerState, ContainerView};
 use rswarm_api::{Wire, pb};
 use rswarm_types::spec::{ServiceSpec, compose_labels};
-use rswarm_types::standalone::Standalone;
 use rswarm_types::{TaskId, TimestampMs};
 
 use crate::answer::{ApiError, Response, ok};
 use crate::caller::Door;
-use crate::docker_json::{self, Listed};
+use crate::docker_json;
 use crate::filters::Filters;
 use crate::handlers::containers;
 use crate::request::Request;
@@ -44,31 +43,42 @@ pub fn refusal(project: &str) -> String {
     )
 }
 
-/// Adds a stack's tasks to this node's containers, if Compose asks for the containers of that project.
-pub(crate) async fn add_tasks(engine: &Engine, filters: &Filters, all: &mut Vec<Listed>) -> Result<(), ApiError> {
-    let Some(project) = wanted_project(filters) else { return Ok(()) };
+/// Adds a stack's tasks to this node's containers, if Compose asks for the containers of that project. Returns the ids
+/// that the answer must mark.
+pub(crate) async fn add_tasks(
+    engine: &Engine,
+    filters: &mut Filters,
+    all: &mut Vec<ContainerView>,
+) -> Result<BTreeSet<TaskId>, ApiError> {
+    let mut marked = BTreeSet::new();
+    let Some(project) = wanted_project(filters) else { return Ok(marked) };
     if engine.door == Door::ReadOnly || engine.token.as_ref().is_some_and(|rights| !rights.is_admin()) {
-        return Ok(());
+        return Ok(marked);
     }
-    let is_of_project = |listed: &Listed| project_of(&listed.container.labels) == Some(project);
-    let is_own = |listed: &Listed| is_of_project(listed) && listed.container.service.is_empty();
+    let is_of_project = |container: &ContainerView| project_of(&container.labels) == Some(project);
     // Compose must not get a task's plain id, with which it could replace the task.
-    let mut tasks: Vec<Listed> = all.extract_if(.., |listed| is_of_project(listed) && !is_own(listed)).collect();
+    let mut local: Vec<_> =
+        all.extract_if(.., |container| is_of_project(container) && !container.service.is_empty()).collect();
     // Compose must be able to stop the containers that it runs itself, also without a manager.
-    if all.iter().any(|listed| is_own(listed) && listed.container.state == "running") {
-        return Ok(());
+    if all.iter().any(|container| is_of_project(container) && container.state == ContainerState::Running) {
+        return Ok(marked);
     }
     for task in look_up(engine, pb::LookupRequest { project: project.to_owned(), ..Default::default() }).await? {
-        let id: TaskId = Wire::from_pb(task.id.clone())?;
-        let mut listed = match tasks.iter().position(|listed| listed.container.id == id.to_string()) {
-            Some(at) => tasks.swap_remove(at),
-            None => Listed::read(summary(&task))?,
-        };
-        listed.container.id = marked_id(id);
-        listed.container.labels.extend(labels(&task));
-        all.push(listed);
+        let remote = describe_task(Wire::from_pb(task.id.clone())?, &task);
+        marked.insert(remote.id);
+        match local.iter().position(|container| container.id == remote.id) {
+            Some(at) => {
+                local[at].labels.extend(remote.labels);
+                all.push(local.swap_remove(at));
+            }
+            None => all.push(remote),
+        }
     }
-    Ok(())
+    // The selection knows only plain ids.
+    for id in filters.owned("id").iter().filter_map(|text| marked_task(text)) {
+        filters.add("id", &id.to_string());
+    }
+    Ok(marked)
 }
 
 /// Returns the task behind an id from Compose's list.
@@ -93,8 +103,10 @@ pub(crate) async fn answer(engine: &Engine, asked: Request, id: TaskId, rest: &[
         Ok(_) => route::container(engine, asked, &[&[name.as_str()], rest].concat()).await,
         Err(error) if error.code != http::StatusCode::NOT_FOUND => Err(error),
         Err(_) if rest == ["json"] => {
-            let shown = docker_json::standalone(details(id, &task), &[])?;
-            Ok(ok(shown.changing(&["Id"], mark)))
+            let (container, mut spec) = (describe_task(id, &task), ServiceSpec::default());
+            spec.task.container.labels.clone_from(&container.labels);
+            let shown = docker_json::standalone(containers::remote_details(&container, spec), &[])?;
+            Ok(ok(shown.changing(&["Id"], |_| marked_id(id))))
         }
         Err(_) => Err(ApiError::invalid(format!(
             "{} does not run on this node; on a manager, use rswarm exec, rswarm cp or rswarm service logs with {}",
@@ -108,49 +120,41 @@ fn wanted_project(filters: &Filters) -> Option<&str> {
     filters.values("label").any(|label| label == HASH_LABEL || label.starts_with(ONE_OFF_LABEL)).then_some(project)
 }
 
-fn marked_id(id: TaskId) -> String {
+pub(crate) fn marked_id(id: TaskId) -> String {
     format!("{:032x}{MARK}", id.0)
-}
-
-fn mark(id: &str) -> String {
-    id.parse().map_or_else(|_| id.to_owned(), marked_id)
 }
 
 async fn look_up(engine: &Engine, request: pb::LookupRequest) -> Result<Vec<pb::ProjectTask>, ApiError> {
     Ok(engine.daemon.node(request, |mut c, r| async move { c.look_up(r).await }).await?.tasks)
 }
 
-fn labels(task: &pb::ProjectTask) -> BTreeMap<String, String> {
-    compose_labels(&task.project, &task.key, task.number, task.is_one_off).into_iter().collect()
-}
-
-fn state(task: &pb::ProjectTask) -> String {
-    if task.is_running { "running" } else { "exited" }.to_owned()
-}
-
-/// Describes a task without a container on this node, for a list.
-fn summary(task: &pb::ProjectTask) -> pb::Container {
-    pb::Container {
+/// Describes a task without a container on this node. The managers' answer has no time of its start and no exit code,
+/// so the status names the node instead.
+fn describe_task(id: TaskId, task: &pb::ProjectTask) -> ContainerView {
+    ContainerView {
+        id,
+        task: id,
         name: task.name.clone(),
         image: task.image.clone(),
-        created_at: task.created_at,
-        state: state(task),
+        created_at: TimestampMs(task.created_at),
+        state: if task.is_running { ContainerState::Running } else { ContainerState::Exited },
         status: if task.is_running { format!("Up on {}", task.node_name) } else { "Not running".to_owned() },
         service: task.service.clone(),
-        ..Default::default()
+        labels: compose_labels(&task.project, &task.key, task.number, task.is_one_off).into_iter().collect(),
+        ..ContainerView::default()
     }
 }
 
-/// Like [`summary`], for `inspect`.
-fn details(id: TaskId, task: &pb::ProjectTask) -> pb::ContainerDetails {
-    let mut spec = ServiceSpec { name: task.name.clone(), ..ServiceSpec::default() };
-    spec.task.container.labels = labels(task);
-    let (image, created) = (task.image.clone(), TimestampMs(task.created_at));
-    let record = Standalone { id, spec: Arc::new(spec), image, created, ..Standalone::default() };
-    pb::ContainerDetails {
-        record: Some(record.to_pb()),
-        state: state(task),
-        health: "none".into(),
-        ..Default::default()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_on_another_node_has_the_same_state_and_health_in_a_list_and_in_inspect() {
+        let container = describe_task(TaskId(1), &pb::ProjectTask { is_running: true, ..Default::default() });
+        let listed = docker_json::container_listed(&container, &[]).compact();
+        assert!(listed.contains(r#""State":"running""#) && listed.contains(r#""Health":{"Status":"none""#), "{listed}");
+        let details = containers::remote_details(&container, ServiceSpec::default());
+        assert_eq!((details.state.as_str(), details.health.as_str()), ("running", "none"));
     }
 }

@@ -6,20 +6,18 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::{Reason, Wire, pb, status};
 use rswarm_runtime::all_mounts;
-use rswarm_types::assignment::AssignedNetwork;
 use rswarm_types::host_access::{HostAccess, joined_container};
 use rswarm_types::limits::CONTAINER_NAME_LENGTH_MAX;
-use rswarm_types::network::{Addresses, SubnetBlock, bridge_name};
 use rswarm_types::parse::mount::driver_name;
 use rswarm_types::parse::network::names_host;
 use rswarm_types::session::{LogBatch, LogSource, StreamRequest};
 use rswarm_types::spec::{ANONYMOUS_LABEL, Mount, MountKind, NetworkAttachment, ServiceSpec};
-use rswarm_types::standalone::{INTERFACE_OPTION, MAC_OPTION, RunEnd, Standalone, StopOrder};
-use rswarm_types::{NetworkId, TaskId, signal, validate};
-use rswarm_worker::local::standing::{Mark, Phase, Standing};
+use rswarm_types::standalone::{RunEnd, Standalone, StopOrder};
+use rswarm_types::{TaskId, signal, validate};
+use rswarm_worker::local::standing::{Mark, Phase};
 use rswarm_worker::local::volumes::write_down;
-use rswarm_worker::plan::{Container, Wellness};
-use rswarm_worker::{CallError, CheckRun, Worker, mac_on};
+use rswarm_worker::plan::Container;
+use rswarm_worker::{CallError, CheckRun, Worker};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -418,101 +416,33 @@ impl LocalApi {
         }
         let log_driver = || self.daemon.settings.log_driver.clone();
         Arc::make_mut(&mut record.spec).task.log_driver.get_or_insert_with(log_driver);
-        let networks = worker.table_networks().await;
-        let joined = standing.record.spec.task.networks.iter().filter_map(|wanted| {
-            // The tasks of services refer to this node's bridge by name, because its id differs on each node.
-            let is_it = |network: &&AssignedNetwork| {
-                network.id.to_string() == wanted.target
-                    || network.name == bridge_name(&wanted.target).unwrap_or(&wanted.target)
-            };
-            let network = networks.iter().find(is_it)?;
-            let place = standing.attachments.iter().find(|place| place.network == network.id);
-            let runs = standing.phase == Phase::Running;
-            let addresses = place.filter(|_| runs).map(|place| place.addresses).unwrap_or_default();
-            Some(shown_place(network.id, network.name.clone(), &network.blocks, addresses, wanted))
-        });
-        let container = &record.spec.task.container;
-        let volumes = self.volumes_of(container.mounts.iter()).await;
-        let image = self.daemon.images.get(&container.image);
-        let mounted = {
-            let image = image.as_ref().map(|image| &image.config);
-            self.mount_points(&id.to_string(), image, container.mounts.clone(), &volumes)
-        };
+        let argv = self.daemon.runtime.argv(&id.to_string());
+        let mut view = standing.describe(&argv, &worker.table_networks().await, self.daemon.environment.wall());
+        self.complete_views(&worker, std::slice::from_mut(&mut view)).await;
+        let layers = self.daemon.images.get(&view.image_id).map(|image| image.layers);
         let log = self.daemon.data.join("containers").join(id.to_string()).join("logs/0");
         let started_at = self.daemon.runtime.started_at_ns(&id.to_string());
         let started_at =
             started_at.map_err(|error| Status::internal(error.to_string()))?.unwrap_or_default() / NS_PER_MS;
-        let (pid, started_at) = match standing.container {
-            Some(Container::Running { pid, started_at_ms }) => (pid, started_at_ms),
-            _ => (0, started_at),
-        };
-        let checks = worker.checks(id);
         Ok(pb::ContainerDetails {
-            task: if record.id == id { String::new() } else { id.to_string() },
-            record: Some(record.to_pb()),
-            state: if self.daemon.runtime.is_paused(&id.to_string()) { "paused" } else { state(standing) }.into(),
-            pid,
-            started_at,
-            health: health(&standing.wellness).into(),
+            // Unlike a list, `inspect` also has the start of a run that has ended.
+            started_at: if view.pid == 0 { started_at } else { view.started_at.0 },
             oom_killed: matches!(standing.container, Some(Container::Exited { oom: true, .. })),
-            argv: self.daemon.runtime.argv(&id.to_string()),
-            networks: joined.collect(),
-            ports: if pid == 0 { Vec::new() } else { standing.ports.to_pb() },
+            argv,
+            ports: if view.pid == 0 { Vec::new() } else { standing.ports.to_pb() },
             sandbox: self.daemon.settings.run_dir.join("netns").join(format!("task-{id}")).display().to_string(),
             log_path: if log.exists() { log.display().to_string() } else { String::new() },
-            folders: self.daemon.runtime.layers_of(&id.to_string(), image.map(|image| image.layers), pid),
+            folders: self.daemon.runtime.layers_of(&id.to_string(), layers, view.pid),
             ended_runs: standing.ended_runs(),
-            mounted,
-            checks: checks.runs.into_iter().map(check_run).collect(),
-            failed_checks: checks.failures,
+            checks: worker.checks(id).runs.into_iter().map(check_run).collect(),
+            ..view.to_details(&record)
         })
-    }
-}
-
-/// Describes a container's attachment to a network.
-pub(super) fn shown_place(
-    id: NetworkId,
-    name: String,
-    blocks: &[SubnetBlock],
-    addresses: Addresses,
-    wanted: &NetworkAttachment,
-) -> pb::JoinedNetwork {
-    let has_mac = wanted.driver_opts.contains_key(MAC_OPTION) || !addresses.is_empty();
-    pb::JoinedNetwork {
-        id: id.to_pb(),
-        name,
-        aliases: wanted.aliases.clone(),
-        addresses: addresses.to_pb(),
-        blocks: blocks.iter().map(Wire::to_pb).collect(),
-        interface: wanted.driver_opts.get(INTERFACE_OPTION).cloned().unwrap_or_default(),
-        mac_address: if has_mac { mac_on(wanted, addresses).to_string() } else { String::new() },
-        driver_opts: wanted.driver_opts.clone(),
-    }
-}
-
-/// Returns the state of a container in Docker's words.
-fn state(standing: &Standing) -> &'static str {
-    match standing.phase {
-        Phase::Running => "running",
-        _ if standing.is_restarting() => "restarting",
-        Phase::Removing => "removing",
-        _ if standing.never_ran() => "created",
-        _ => "exited",
     }
 }
 
 fn check_run(run: CheckRun) -> pb::HealthCheckRun {
     let CheckRun { began, ended, result } = run;
     pb::HealthCheckRun { began: began.0, ended: ended.0, code: result.code, output: result.output }
-}
-
-fn health(wellness: &Wellness) -> &'static str {
-    match wellness {
-        Wellness::Starting => "starting",
-        Wellness::Healthy => "healthy",
-        Wellness::Unhealthy(_) => "unhealthy",
-        Wellness::Unknown | Wellness::Unchecked => "none",
-    }
 }
 
 fn last_word(end: &RunEnd) -> pb::RunProgress {

@@ -427,7 +427,7 @@ impl LocalApi {
         Ok(containers.iter().filter_map(|container| self.image_of(container)).collect())
     }
 
-    pub(super) fn image_of(&self, container: &rswarm_worker::ContainerView) -> Option<ImageId> {
+    pub(super) fn image_of(&self, container: &rswarm_api::container::ContainerView) -> Option<ImageId> {
         let name = if container.image_id.is_empty() { &container.image } else { &container.image_id };
         self.daemon.images.get(name).map(|image| image.id)
     }

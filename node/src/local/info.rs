@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rswarm_api::container::{ContainerState, ContainerView};
 use rswarm_api::{Wire, pb};
-use rswarm_image::Image;
+use rswarm_image::{Image, ImageConfig};
 use rswarm_manager::{ELECTION_MAX_MS, ELECTION_MIN_MS, HEARTBEAT_MS, Snapshot};
 use rswarm_types::level;
 use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::spec::Role;
-use rswarm_worker::{ContainerView, NetworkView};
+use rswarm_worker::Worker;
 use tonic::Status;
 
 use super::LocalApi;
-use super::containers::shown_place;
 use crate::describe;
 use crate::life::State;
 use crate::view::{Member, View};
@@ -41,7 +41,7 @@ impl LocalApi {
     async fn count_containers(&self) -> (usize, usize) {
         let Some(worker) = self.daemon.running_worker() else { return (0, 0) };
         let found = worker.containers().await;
-        (found.len(), found.iter().filter(|container| container.state == "running").count())
+        (found.len(), found.iter().filter(|container| container.state.has_process()).count())
     }
 
     async fn facts(&self) -> pb::NodeInfo {
@@ -118,58 +118,37 @@ impl LocalApi {
         info
     }
 
+    /// Adds to the worker's descriptions what only the daemon knows: images, the paths of volumes, and pauses.
+    pub(super) async fn complete_views(&self, worker: &Worker, views: &mut [ContainerView]) {
+        let (volumes, no_image) = (self.volumes_of(views).await, ImageConfig::default());
+        let mut images: BTreeMap<String, Option<Image>> = BTreeMap::new();
+        for view in views {
+            let name = if view.image_id.is_empty() { &view.image } else { &view.image_id };
+            let image = images.entry(name.clone()).or_insert_with(|| self.daemon.images.get(name));
+            if let Some(image) = image {
+                view.image_id = image.id.to_string();
+            }
+            let config = image.as_ref().map_or(&no_image, |image| &image.config);
+            view.expose_ports(&config.exposed_ports);
+            view.mounts = self.mount_points(view, config, &volumes);
+            view.failed_checks = worker.checks(view.task).failures;
+            if view.state == ContainerState::Running && self.daemon.runtime.is_paused(&view.task.to_string()) {
+                view.state = ContainerState::Paused;
+                view.status.push_str(" (Paused)");
+            }
+        }
+    }
+
     pub(super) async fn container_list(&self, request: pb::ContainersRequest) -> Result<pb::ContainerList, Status> {
         let Some(worker) = self.worker_of_containers().await? else { return Ok(pb::ContainerList::default()) };
-        let views = worker.containers().await;
-        let volumes = self.volumes_of(views.iter().flat_map(|view| &view.mounts)).await;
-        let mut images: BTreeMap<String, Option<Image>> = BTreeMap::new();
-        let shown = |mut c: ContainerView| {
-            let name = if c.image_id.is_empty() { &c.image } else { &c.image_id };
-            let image = images.entry(name.clone()).or_insert_with(|| self.daemon.images.get(name));
-            c.image_id = image.as_ref().map_or(c.image_id, |image| image.id.to_string());
-            let image = image.as_ref().map(|image| &image.config);
-            c.expose(image.map(|image| &image.exposed_ports[..]).unwrap_or_default());
-            if c.state == "running" && self.daemon.runtime.is_paused(&c.task.to_string()) {
-                c.state = "paused".into();
-                c.status.push_str(" (Paused)");
-            }
-            let mounted = self.mount_points(&c.task.to_string(), image, c.mounts.clone(), &volumes);
-            (c, mounted)
-        };
-        let tasks: BTreeMap<String, String> = views.iter().map(|c| (c.id.to_string(), c.task.to_string())).collect();
-        let containers = views.into_iter().filter(|c| request.all || is_alive(&c.state)).map(shown);
-        let containers = containers.map(|(c, mounted)| pb::Container {
-            id: c.id.to_string(),
-            name: c.name,
-            compose_name: c.compose_name,
-            failed_checks: worker.checks(c.task).failures,
-            annotations: c.annotations,
-            image: c.image,
-            image_id: c.image_id,
-            command: c.command,
-            created_at: c.created_at_ms,
-            state: c.state,
-            status: c.status,
-            ports: c.ports.to_pb(),
-            service: c.service,
-            labels: c.labels,
-            pid: c.pid,
-            started_at: c.started_at_ms,
-            exit_code: c.exit_code,
-            mounts: mounted.iter().filter_map(|point| point.mount.clone()).collect(),
-            networks: c.networks,
-            health: c.health,
-            size_written: 0,
-            size_whole: 0,
-            joined: c.places.into_iter().map(joined).collect(),
-            mounted,
-        });
-        let mut containers: Vec<pb::Container> = containers.collect();
+        let mut containers = worker.containers().await;
+        containers.retain(|container| request.all || container.state.is_alive());
+        self.complete_views(&worker, &mut containers).await;
         if request.size {
             let daemon = Arc::clone(&self.daemon);
             let measure = move || {
                 for container in &mut containers {
-                    let folder = daemon.data.join("containers").join(&tasks[&container.id]);
+                    let folder = daemon.data.join("containers").join(container.task.to_string());
                     let written = bytes_below(&folder.join("upper")) + bytes_below(&folder.join("logs"));
                     let image = daemon.images.get(&container.image).map_or(0, |image| image.size);
                     (container.size_written, container.size_whole) = (written, written + image);
@@ -178,7 +157,7 @@ impl LocalApi {
             };
             containers = rswarm_runtime::blocking(measure).await.map_err(|e| Status::internal(e.to_string()))?;
         }
-        Ok(pb::ContainerList { containers })
+        Ok(pb::ContainerList { containers: containers.to_pb() })
     }
 }
 
@@ -202,11 +181,6 @@ fn member_trouble(view: &View, member: &Member) -> Option<String> {
     member.removal().or_else(contested).or_else(role).or_else(lost_log).or_else(notes)
 }
 
-/// Returns whether a container in this state is listed without `--all`: it is running, or about to restart.
-fn is_alive(state: &str) -> bool {
-    matches!(state, "running" | "restarting")
-}
-
 /// Returns the size of all files in a folder in bytes. Ignores files that disappear at the same time.
 fn bytes_below(folder: &std::path::Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
@@ -225,9 +199,4 @@ fn add_manager_facts(info: &mut pb::NodeInfo, snapshot: &Snapshot) {
     info.raft_applied = snapshot.at.index;
     info.feature_level = snapshot.state.level();
     info.older_nodes = level::older(FEATURE_LEVEL, snapshot.state.nodes().map(AsRef::as_ref));
-}
-
-fn joined(place: NetworkView) -> pb::JoinedNetwork {
-    let NetworkView { network, name, blocks, addresses, wanted } = place;
-    shown_place(network, name, &blocks, addresses, &wanted)
 }

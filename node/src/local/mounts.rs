@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rswarm_api::{Wire as _, pb};
+use rswarm_api::container::{ContainerView, MountPoint};
 use rswarm_image::ImageConfig;
 use rswarm_runtime::all_mounts;
 use rswarm_runtime::volume::{Volume, data_path};
@@ -14,9 +14,9 @@ use super::LocalApi;
 pub(super) type Volumes = BTreeMap<String, Volume>;
 
 impl LocalApi {
-    /// Returns the volumes of this node, or nothing if none of these mounts is a volume.
-    pub(super) async fn volumes_of(&self, mut mounts: impl Iterator<Item = &Mount>) -> Volumes {
-        if !mounts.any(|mount| mount.kind == MountKind::Volume) {
+    /// Returns the volumes of this node, or nothing if none of these containers mounts a volume.
+    pub(super) async fn volumes_of(&self, views: &[ContainerView]) -> Volumes {
+        if !views.iter().flat_map(|view| &view.mounts).any(|point| point.mount.kind == MountKind::Volume) {
             return Volumes::new();
         }
         // Ignore errors, because the rest of the container's description is still useful.
@@ -25,15 +25,9 @@ impl LocalApi {
     }
 
     /// Returns the mounts of a container, including the volumes that its image declares.
-    pub(super) fn mount_points(
-        &self,
-        id: &str,
-        image: Option<&ImageConfig>,
-        mounts: Vec<Mount>,
-        volumes: &Volumes,
-    ) -> Vec<pb::MountPoint> {
-        let spec = ContainerSpec { mounts, ..ContainerSpec::default() };
-        let all = all_mounts(id, image.unwrap_or(&ImageConfig::default()), &spec);
+    pub(super) fn mount_points(&self, view: &ContainerView, image: &ImageConfig, volumes: &Volumes) -> Vec<MountPoint> {
+        let mounts = view.mounts.iter().map(|point| point.mount.clone()).collect();
+        let all = all_mounts(&view.task.to_string(), image, &ContainerSpec { mounts, ..ContainerSpec::default() });
         let point = |mut mount: Mount| {
             let path = match (mount.kind, volumes.get(&mount.source)) {
                 (MountKind::Tmpfs, _) => String::new(),
@@ -48,7 +42,7 @@ impl LocalApi {
                 }
                 (MountKind::Volume, None) => String::new(),
             };
-            pb::MountPoint { mount: Some(mount.to_pb()), path }
+            MountPoint { mount, path }
         };
         all.into_iter().map(point).collect()
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream;
+use rswarm_api::container::Health;
 use rswarm_api::{Wire, pb, status};
 use rswarm_client::Daemon as Client;
 use rswarm_types::access::confine::stack_of;
@@ -244,7 +245,7 @@ impl LocalApi {
         if let Some(image) = self.daemon.images.get(&record.spec.task.container.image) {
             Arc::make_mut(&mut record.host).exposed.extend(image.config.exposed_ports);
         }
-        if details.health != "none" {
+        if details.health() != Health::None {
             let check = Arc::make_mut(&mut record.spec).task.container.healthcheck.get_or_insert_default();
             if check.test.is_empty() {
                 check.test = vec!["CMD".to_owned(), hide::HIDDEN.to_owned()];

@@ -5,35 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_metrics::recorded::CONTAINER_START;
-use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
-use rswarm_types::signal;
-use rswarm_types::spec::{NetworkAttachment, PublishMode};
-use rswarm_types::standalone::{RunEnd, Standalone};
-use rswarm_types::task::Attachment;
-use rswarm_types::{TaskId, TimestampMs};
+use rswarm_types::assignment::{AssignedTask, Assignments};
+use rswarm_types::{TaskId, signal};
 use tokio::time::{sleep, timeout};
 
 use super::{Agent, Call, CallError, Done};
 use crate::host::{Host, StartFailure, StopSignal};
 use crate::limits::{CONTAINER_POLL, KILL_WAIT};
-use crate::local::rules::LOST_CODE;
-use crate::local::standing::{Phase, Standing};
 use crate::plan::{Container, Wellness, Work, grace};
-use crate::view::labels;
-use rswarm_types::NodeId;
-use rswarm_types::spec::{Mount, MountKind, RestartCondition, RestartPolicy};
-use rswarm_types::standalone::RestartRule;
-
-/// Returns Swarm's name for a task, which is also the name of its container.
-fn name(task: &AssignedTask) -> String {
-    format!("{}.{}.{}", task.spec.name, task.slot, task.id)
-}
+use crate::task_container::TaskContainer;
+use crate::view::task_name;
 
 impl Agent {
     pub(super) fn call_on_task(&mut self, task: &Arc<AssignedTask>, call: Call) -> Result<(), CallError> {
         let (id, now) = (task.id, self.now_ms());
         let is_running = self.is_running(id);
-        let not_running = || CallError::Conflict(format!("container {} is not running", name(task)));
+        let not_running = || CallError::Conflict(format!("container {} is not running", task_name(task)));
         match call {
             Call::Stop(_, order) => {
                 if is_running {
@@ -56,7 +43,7 @@ impl Agent {
                 self.signal(id, StopSignal::Number(number));
                 Ok(())
             }
-            Call::Remove { force: false, .. } if is_running => Err(CallError::Running(name(task))),
+            Call::Remove { force: false, .. } if is_running => Err(CallError::Running(task_name(task))),
             Call::Remove { volumes, keeps_log, .. } => {
                 let earlier = if keeps_log { Vec::new() } else { self.earlier_runs(task) };
                 for run in earlier.into_iter().chain([id]) {
@@ -84,7 +71,7 @@ impl Agent {
                 Ok(())
             }
             Call::Create(_) | Call::Start(_) | Call::Join(..) | Call::Change(..) => {
-                Err(of_service(&name(task), &task.spec.name))
+                Err(of_service(&task_name(task), &task.spec.name))
             }
         }
     }
@@ -102,97 +89,19 @@ impl Agent {
         self.assigned.values().filter(|other| task.spec.is_compose() && is_earlier(other)).map(|it| it.id).collect()
     }
 
-    /// Returns the state of a service's container in the same format as that of a standalone container.
-    pub(super) fn standing_of_task(&self, id: TaskId) -> Option<Standing> {
-        let (task, local) = (&self.host.filled_in(self.assigned.get(&id)?), self.tasks.get(id)?);
-        let mut spec = task.spec.as_ref().clone();
-        let image = spec.task.container.image.clone();
-        spec.name = name(task);
-        spec.task.container.labels = labels(task, self.shared.node);
-        // Ports in ingress mode belong to all nodes, but the users of a project look for them at its containers.
-        let is_compose = spec.is_compose();
-        spec.endpoint.ports.retain(|port| is_compose || port.mode == PublishMode::Host);
-        spec.task.container.mounts.extend(file_mounts(task, self.shared.node));
-        let mut host = Arc::clone(&spec.task.container.host);
-        if !task.exposed.is_empty() {
-            Arc::make_mut(&mut host).exposed.clone_from(&task.exposed);
-        }
-        let mut attachments = task.attachments.clone();
-        let is_mesh = |network: &&AssignedNetwork| crate::view::shows_as_mesh(task, network);
-        let networks = self.merged.as_ref().map(|table| &table.networks);
-        if let Some(mesh) = networks.and_then(|all| all.iter().find(is_mesh)) {
-            let target = mesh.id.to_string();
-            spec.task.networks.push(NetworkAttachment { target, ..NetworkAttachment::default() });
-            attachments.push(Attachment { network: mesh.id, addresses: task.ingress, aliases: Vec::new() });
-        }
-        let status = &local.status;
-        let last = match &local.container {
-            Some(Container::Exited { code, at_ms, .. }) => {
-                Some(RunEnd { code: *code, at: TimestampMs(*at_ms), ..RunEnd::default() })
-            }
-            Some(Container::Lost(why)) => {
-                Some(RunEnd { code: LOST_CODE, error: why.clone(), at: status.at, ..RunEnd::default() })
-            }
-            Some(Container::Running { .. }) | None => None,
-        };
-        let created = match &local.container {
-            Some(Container::Running { started_at_ms, .. }) => TimestampMs(*started_at_ms),
-            _ => status.at,
-        };
-        let identity = self.host.identity(id);
-        Some(Standing {
-            record: Standalone {
-                id,
-                host,
-                restart: if is_compose && !spec.runs_once() {
-                    restart_rule(&spec.task.restart)
-                } else {
-                    RestartRule::default()
-                },
-                spec: Arc::new(spec),
-                image,
-                created: identity.as_ref().map_or(created, |identity| TimestampMs(identity.created_ms)),
-                restarts: identity.map_or(0, |identity| identity.restarts) + local.revivals,
-                last,
-                ..Standalone::default()
-            },
-            phase: match &local.container {
-                Some(Container::Running { .. }) => Phase::Running,
-                Some(_) => Phase::Exited,
-                None => Phase::Created,
-            },
-            run: 0,
-            container: local.container.clone(),
-            wellness: local.wellness.clone(),
-            attachments,
-            ports: if is_compose { crate::view::all_ports(Some(task), local) } else { local.host_ports.clone() },
+    /// Returns what this node knows about the container of a service's task.
+    pub(super) fn task_container(&self, id: TaskId) -> Option<TaskContainer<'_>> {
+        let local = self.tasks.get(id)?;
+        Some(TaskContainer {
+            id,
+            task: self.assigned.get(&id).map(|task| self.host.filled_in(task)),
+            local,
+            // A task that starts again has no container yet, but users must still find the stopped one.
+            container: if local.is_reviving { self.found.get(&id) } else { local.container.as_ref() },
+            identity: self.host.identity(id),
+            node: self.shared.node,
+            networks: self.merged.as_ref().map(|table| table.networks.clone()).unwrap_or_default(),
         })
-    }
-}
-
-/// Returns the mounts that Docker would show for those files, secrets and configs of a project that are on this node.
-fn file_mounts(task: &AssignedTask, node: NodeId) -> impl Iterator<Item = Mount> {
-    task.spec.task.container.files.iter().filter(|file| file.fills.is_empty()).filter_map(move |file| {
-        let (source, read_only) = match file.original.as_ref().filter(|original| original.node == node) {
-            Some(original) => (&original.path, !original.is_writable),
-            None => (&task.source_files.iter().find(|own| own.id == file.id)?.path, true),
-        };
-        Some(Mount {
-            kind: MountKind::Bind,
-            source: source.clone(),
-            target: file.path(),
-            read_only,
-            ..Mount::default()
-        })
-    })
-}
-
-/// Returns the rule of Docker that is nearest to the restart policy of a project's service.
-fn restart_rule(policy: &RestartPolicy) -> RestartRule {
-    match policy.condition {
-        RestartCondition::None => RestartRule::No,
-        RestartCondition::OnFailure => RestartRule::OnFailure { max: policy.max_attempts },
-        RestartCondition::Any => RestartRule::UnlessStopped,
     }
 }
 

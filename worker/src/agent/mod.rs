@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
 use imbl::ordmap::DiffItem;
+use rswarm_api::container::ContainerView;
 use rswarm_metrics::recorded::{CONTAINER_DELETE, CONTAINER_START};
 use rswarm_types::assignment::{AssignedNetwork, AssignedTask, Assignments};
 use rswarm_types::device::is_class;
@@ -29,7 +30,6 @@ use crate::local::standing::Standing;
 use crate::network::NetworkOrder;
 use crate::plan::{Container, Local, Locals, Moment, Orders, Planner, Step, Wellness, Work};
 use crate::shared::Shared;
-use crate::view::{ContainerView, standalone_view, view};
 
 mod alone;
 mod build_sandboxes;
@@ -644,21 +644,16 @@ impl Agent {
                 self.act();
                 let now = self.host.wall();
                 let merged = self.merged.clone().unwrap_or_default();
-                let (node, networks) = (merged.node.id, &merged.networks);
                 let standings = self.shared.board.standings.borrow().clone();
                 let others = self.tasks.iter().filter(|(id, _)| !standings.contains_key(id));
-                let views = others.filter_map(|(id, local)| {
-                    let task = self.assigned.get(&id).map(|task| self.host.filled_in(task));
-                    // A task that starts again has no container yet, but users must still find the stopped one.
-                    let stopped = || Local { container: self.found.get(&id).cloned(), ..local.clone() };
-                    let reviving = local.is_reviving.then(stopped);
-                    let local = reviving.as_ref().unwrap_or(local);
-                    let mut view = view(id, local, task.as_deref(), &self.host.argv(id), node, networks, now)
-                        .or_else(|| crate::view::created_view(local, task.as_deref()?, node, networks))?;
+                let views = others.filter_map(|(id, _)| {
+                    let mut view = self.task_container(id)?.describe(&self.host.argv(id), now)?;
                     view.status.extend(self.why_down(id, &merged).map(|why| format!(" (waits: {why})")));
-                    Some(view.with_identity(self.host.identity(id)))
+                    Some(view)
                 });
-                let own = standings.iter().map(|(id, s)| standalone_view(s, &self.host.argv(*id), networks, now));
+                let own = standings
+                    .iter()
+                    .map(|(id, standing)| standing.describe(&self.host.argv(*id), &merged.networks, now));
                 // Ignore errors: the caller may have disconnected.
                 let _ = answer.send(views.chain(own).collect());
             }
@@ -683,7 +678,8 @@ impl Agent {
             }
             Event::Standing(id, answer) => {
                 self.observe();
-                let _ = answer.send(self.standing_of_task(id));
+                let assigned = self.task_container(id).filter(|container| container.task.is_some());
+                let _ = answer.send(assigned.map(|container| container.standing()));
             }
             Event::Refused(id, reason) => self.take_refusal(id, reason),
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
 use rswarm_types::TaskId;
 use rswarm_types::standalone::{RunEnd, StopOrder};
@@ -16,7 +17,7 @@ use crate::agent::{Call, CallError, Event, of_service};
 use crate::health::CheckLog;
 use crate::limits::{CALL_TIMEOUT, CONTAINER_POLL};
 use crate::plan::Container;
-use crate::view::{ContainerView, without_earlier_runs};
+use crate::view::without_earlier_runs;
 use crate::worker::Worker;
 
 /// The containers that a text can mean.

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use rswarm_api::container::{ContainerState, ContainerView, Health, MountPoint, format_spec_command};
 use rswarm_types::TaskId;
 use rswarm_types::service::Service;
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{PortConfig, PublishMode, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::DesiredState;
 
 use super::project::Project;
 use crate::client::Client;
+use crate::commands::stack::home::PROJECT_LABEL;
 use crate::errors::{Error, Result};
+use crate::human::now;
 
 /// Maximum number of containers that are shown for a service that has never started.
 const CREATED_MAX: u64 = 1_000;
@@ -52,13 +56,34 @@ impl Container {
         self.task.as_ref().is_some_and(Task::is_active)
     }
 
-    pub fn state(&self) -> &'static str {
-        match &self.task {
-            None => "created",
-            Some(_) if self.is_running() => "running",
-            Some(_) if self.has_successor => "restarting",
-            Some(_) => "exited",
+    /// Describes the container with what the managers know, and with its node's description if there is one.
+    pub fn describe(&self, of_node: Option<&ContainerView>) -> ContainerView {
+        let (spec, now) = (&self.spec().task.container, now());
+        let mut view = match &self.task {
+            Some(task) => ContainerView::from_task(task, now),
+            None => ContainerView {
+                id: TaskId(self.service.id.0),
+                image: spec.image.clone(),
+                command: format_spec_command(spec),
+                created_at: self.service.meta.updated_at,
+                ..ContainerView::default()
+            },
+        };
+        if view.state == ContainerState::Exited && self.has_successor {
+            view.state = ContainerState::Restarting;
         }
+        view.status = view.format_status(now.since(self.task.as_ref().map_or(now, |task| task.status.at)));
+        view.compose_name = self.name();
+        view.labels = spec.labels.clone().into_iter().chain(self.service.spec.compose_labels(self.slot)).collect();
+        view.mounts = spec.mounts.iter().map(MountPoint::from).collect();
+        view.ports = self.ports();
+        if let Some(of_node) = of_node {
+            add_node_facts(&mut view, of_node);
+        }
+        view.expose_ports(self.service.spec.exposed());
+        // Published ports keep their order, and the exposed ones follow.
+        view.ports.order_by_key(|port| (port.published == 0).then_some((port.protocol, port.target)));
+        view
     }
 
     /// Returns the published ports, with their numbers.
@@ -67,6 +92,30 @@ impl Container {
         let of_node = self.task.iter().flat_map(|task| &task.status.host_ports);
         of_mesh.chain(of_node).copied().filter(|_| self.is_running()).collect()
     }
+}
+
+/// Adds what only a container's node knows. The node leaves out commands, labels and mounts for a caller who may not see
+/// them.
+fn add_node_facts(view: &mut ContainerView, of_node: &ContainerView) {
+    if !of_node.command.is_empty() {
+        view.command.clone_from(&of_node.command);
+    }
+    if !of_node.mounts.is_empty() {
+        view.mounts.clone_from(&of_node.mounts);
+    }
+    // A container is older than its present task.
+    if of_node.created_at.0 > 0 {
+        view.created_at = of_node.created_at;
+    }
+    view.health = if view.state.has_process() { of_node.health } else { Health::None };
+    // The node's status counts from the start, whereas the task's time is that of its last change of health.
+    if view.state.has_process() && of_node.state.has_process() {
+        (view.state, view.status) = (of_node.state, of_node.status.clone());
+    }
+    view.labels.extend(of_node.labels.clone().into_iter().filter(|(key, _)| key.starts_with(PROJECT_LABEL)));
+    view.networks.clone_from(&of_node.networks);
+    let exposed = of_node.ports.iter().filter(|port| port.published == 0);
+    view.expose_ports(&Vec::from_iter(exposed.map(|port| format!("{}/{}", port.target, port.protocol))));
 }
 
 /// Returns the containers of these services, ordered by service and slot.
@@ -120,4 +169,43 @@ pub fn short_name(spec: &ServiceSpec, slot: Slot) -> String {
     let is_given = spec.compose.as_ref().is_some_and(|own| own.container_name == name);
     let short = name.strip_prefix(project).and_then(|rest| rest.strip_prefix('-')).filter(|_| !is_given);
     short.unwrap_or(&name).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::TimestampMs;
+    use rswarm_types::spec::Mount;
+    use rswarm_types::task_state::TaskState;
+
+    use super::*;
+    use crate::render::container::{format_mounts, format_ports};
+
+    fn container_in(state: TaskState, has_successor: bool) -> Container {
+        let mut task = Task::default();
+        (task.status.state, task.status.at, task.status.exit_code) = (state, TimestampMs(u64::MAX), Some(3));
+        Container { service: Service::default(), slot: Slot::Number(1), task: Some(task), has_successor }
+    }
+
+    #[test]
+    fn an_ended_container_has_the_status_that_ps_shows() {
+        assert_eq!(container_in(TaskState::Failed, false).describe(None).status, "Exited (3) Less than a second ago");
+        assert_eq!(
+            container_in(TaskState::Failed, true).describe(None).status,
+            "Restarting (3) Less than a second ago"
+        );
+    }
+
+    #[test]
+    fn the_node_adds_a_pause_and_the_ports_and_volumes_of_the_image() {
+        let of_node = ContainerView {
+            state: ContainerState::Paused,
+            status: "Up 2 hours (Paused)".into(),
+            ports: [81, 80].map(|target| PortConfig { target, ..PortConfig::default() }).into(),
+            mounts: vec![MountPoint::from(&Mount { source: "0123456789abcdef".into(), ..Mount::default() })],
+            ..ContainerView::default()
+        };
+        let view = container_in(TaskState::Running, true).describe(Some(&of_node));
+        assert_eq!((view.state, &view.status), (ContainerState::Paused, &of_node.status));
+        assert_eq!([format_ports(&view), format_mounts(&view, false)], ["80-81/tcp", "0123456789abcd…"]);
+    }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::stream::{self, Stream, TryStreamExt as _};
+use rswarm_api::container::ContainerView;
 use rswarm_api::pb::enter_message::Message;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::{Wire as _, pb};
@@ -43,8 +44,9 @@ pub async fn ask<T: prost::Message + Default>(
     }))
 }
 
-pub async fn containers(client: &Client, node: NodeId, project: &str) -> Result<Vec<pb::Container>> {
-    ask(client, node, pb::ProjectOrder { project: project.to_owned(), ..Default::default() }).await?.try_collect().await
+pub async fn containers(client: &Client, node: NodeId, project: &str) -> Result<Vec<ContainerView>> {
+    let answers = ask(client, node, pb::ProjectOrder { project: project.to_owned(), ..Default::default() }).await?;
+    Ok(Vec::from_pb(answers.try_collect::<Vec<pb::Container>>().await?)?)
 }
 
 /// Removes the first message from the bytes, if it has arrived completely.

@@ -43,22 +43,21 @@ pub async fn top(client: &Client, args: Top) -> Result<()> {
 }
 
 pub async fn stats(client: &Client, args: Stats) -> Result<()> {
-    let known =
-        client.node(pb::ContainersRequest { all: true, size: false }, async |mut c, r| c.containers(r).await).await?;
+    let known = client.list_containers(pb::ContainersRequest { all: true, size: false }).await?;
     let names: Vec<String> = if args.containers.is_empty() {
-        let runs = |container: &&pb::Container| args.all || matches!(container.state.as_str(), "running" | "paused");
-        known.containers.iter().filter(runs).map(|container| container.id.clone()).collect()
+        let shown = known.iter().filter(|container| args.all || container.state.has_process());
+        shown.map(|container| container.id.to_string()).collect()
     } else {
         args.containers.clone()
     };
     let mut all = Vec::new();
     for name in names {
-        let here = known.containers.iter().find(|container| container.id == name || container.name == name);
+        let here = known.iter().find(|container| container.id.to_string() == name || container.name == name);
         let (id, shown) = match here {
-            Some(container) => (container.id.clone(), container.name.clone()),
+            Some(container) => (container.id.to_string(), container.display_name().to_owned()),
             None => id_and_name(client, &name).await.unwrap_or_else(|| (name.clone(), name.clone())),
         };
-        let runs = here.is_none_or(|container| matches!(container.state.as_str(), "running" | "paused"));
+        let runs = here.is_none_or(|container| container.state.has_process());
         all.push((Watched { asked: name.clone(), id, name: shown, ..Watched::default() }, runs.then_some(name)));
     }
     watch_usage(client, all, &args).await

@@ -97,9 +97,3 @@ pub async fn of_cluster(client: &Client) -> Result<Vec<Network>> {
     note(&format!("warning: the cluster's networks are left out: {why}\n"));
     Ok(Vec::new())
 }
-
-/// Returns the running containers of this node.
-pub async fn running(client: &Client) -> Result<Vec<pb::Container>> {
-    let request = pb::ContainersRequest { all: false, size: false };
-    Ok(client.node(request, async |mut c, r| c.containers(r).await).await?.containers)
-}

@@ -15,7 +15,7 @@ use super::{list_tasks, services, some_nodes};
 use crate::args::network::{Create, Disconnect, Inspect, Ls, Network, Prune, Rm, Update};
 use crate::client::{Client, is_missing, reference};
 use crate::confirm::is_confirmed;
-use crate::docker_json::{self, Attached, OnNetwork};
+use crate::docker_json::{self, Attached};
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
 use crate::json::Json;
@@ -121,15 +121,15 @@ async fn inspect(client: &Client, args: Inspect) -> Result<()> {
 
 /// Returns a network with its containers. With `is_verbose`, its services are included.
 pub async fn shown(client: &Client, found: &Found, is_verbose: bool) -> Result<Json> {
-    let containers = local::running(client).await?;
+    let containers = client.list_containers(pb::ContainersRequest { all: false, size: false }).await?;
     Ok(match found {
-        Found::Local(local) => docker_json::local_network(local, &OnNetwork::all(local.network.id, &containers, &[])),
+        Found::Local(local) => docker_json::local_network(local, &containers),
         Found::Cluster(network) => {
-            let places = OnNetwork::all(network.id, &containers, &places(client, network).await?);
+            let containers = docker_json::with_remote_containers(containers, &places(client, network).await?);
             let attached = if is_verbose { Some(attached(client, network).await?) } else { None };
             let mut labelled = [(**network).clone()];
             client.daemon().label_networks(&mut labelled).await;
-            docker_json::network(&labelled[0], &places, attached.as_deref())
+            docker_json::network(&labelled[0], &containers, attached.as_deref())
         }
     })
 }

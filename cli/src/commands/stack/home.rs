@@ -38,10 +38,11 @@ async fn check_standalone(client: &Client, stack: &String) -> Result<()> {
     if !matches!(client.host(), Host::Socket(_)) || client.daemon().is_limited() {
         return Ok(());
     }
-    match all_containers(client)
-        .await?
+    // A stopped container counts too, because its restart policy may start it at the next boot.
+    let containers = client.list_containers(pb::ContainersRequest { all: true, size: false }).await?;
+    match containers
         .iter()
-        .find(|one| one.service.is_empty() && one.labels.get(PROJECT_LABEL) == Some(stack))
+        .find(|container| container.service.is_empty() && container.labels.get(PROJECT_LABEL) == Some(stack))
     {
         Some(other) => Err(Error::Conflict(format!(
             "container {} of docker compose uses the same data; first: docker compose down",
@@ -121,14 +122,6 @@ fn warn_of_copy(stack: &str, project: &Path, home: &Home) {
 async fn is_served_by_rswarm(socket: &Path) -> bool {
     let pid = tokio::net::UnixStream::connect(socket).await.ok().and_then(|stream| stream.peer_cred().ok()?.pid());
     pid.is_some_and(|pid| std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with(b"rswarm")))
-}
-
-/// A stopped container counts too, because its restart policy may start it at the next boot.
-async fn all_containers(client: &Client) -> Result<Vec<pb::Container>> {
-    Ok(client
-        .node(pb::ContainersRequest { all: true, size: false }, async |mut c, r| c.containers(r).await)
-        .await?
-        .containers)
 }
 
 /// Describes a project's folder. A file system gives the number of a deleted folder to a new one, so that number tells a

@@ -151,12 +151,12 @@ async fn remove_services(client: &Client, record: &Record) -> Result<()> {
     compose::remove_quietly(client, &Vec::from_iter(rest)).await?;
     let is_idle = async || {
         let request = pb::ContainersRequest { all: false, size: false };
-        let Ok(list) = client.node(request, async |mut c, r| c.containers(r).await).await else { return false };
-        !list.containers.iter().any(|container| {
+        let Ok(containers) = client.list_containers(request).await else { return false };
+        !containers.iter().any(|container| {
             let stack = container.labels.get(rswarm_types::spec::STACK_LABEL);
             record.swarm.is_some() && !container.service.is_empty()
                 || stack.is_some_and(|stack| record.has_project(stack))
-                || container.mounts.iter().any(|mount| record.volumes.iter().any(|volume| volume.name == mount.source))
+                || container.mount_sources().any(|source| record.volumes.iter().any(|volume| volume.name == source))
         })
     };
     super::until("rswarm's containers have ended", std::time::Duration::from_secs(300), is_idle).await

@@ -132,9 +132,9 @@ async fn check_volumes(client: &Client, record: &Record, has_chosen: bool) -> Re
 async fn check_users(client: &Client, record: &Record, is_forced: bool) -> Result<Vec<String>> {
     let is_copied = |name: &str| record.volumes.iter().any(|volume| volume.name == name);
     let request = pb::ContainersRequest { all: false, size: false };
-    let containers = client.node(request, async |mut c, r| c.containers(r).await).await?.containers;
+    let containers = client.list_containers(request).await?;
     let standalone =
-        containers.iter().filter(|it| it.service.is_empty() && it.mounts.iter().any(|it| is_copied(&it.source)));
+        containers.iter().filter(|container| container.service.is_empty() && container.mount_sources().any(is_copied));
     let mut problems = Vec::from_iter(
         standalone.map(|it| format!("rswarm's container {} uses the volumes; remove it first", it.name)),
     );

@@ -6,6 +6,7 @@ pub(super) mod data_checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::validate;
@@ -83,8 +84,13 @@ async fn ls(client: &Client, args: Ls) -> Result<()> {
 /// Returns the names of the volumes that this node's containers use, including stopped containers.
 pub async fn used(client: &Client) -> Result<BTreeSet<String>> {
     let request = pb::ContainersRequest { all: true, size: false };
-    let list = client.node(request, async |mut c, r| c.containers(r).await).await?;
-    Ok(list.containers.into_iter().flat_map(|container| container.mounts).map(|mount| mount.source).collect())
+    Ok(client
+        .list_containers(request)
+        .await?
+        .iter()
+        .flat_map(ContainerView::mount_sources)
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Returns which of these volumes services use or wait for.

@@ -94,7 +94,7 @@ fn an_unnamed_volume_survives_a_drain(cluster: &Cluster, project: &Project<'_>) 
     cluster.run("exec notes_db touch /data/row");
     cluster.run("service scale -q notes_db=2");
     rswarm(cluster.manager(), "node update --availability drain w1");
-    cluster.until("the task has moved", || must(cluster.host("m1"), "ps").contains("notes_db.1"));
+    cluster.until("the task has moved", || must(cluster.host("m1"), "ps").contains("notes-db-1"));
     cluster.run("service scale -d notes_db=1");
     must(cluster.host("w1"), "container prune -f");
     must(cluster.host("w1"), "volume prune -af");

@@ -67,6 +67,9 @@ fn labels_and_ports_are_found(cluster: &Cluster) {
     assert_eq!(wiki.says(&format!("{DOCKER} inspect -f '{label}' wiki-web-1"), ""), folder);
     let mounts = "{{range .Mounts}}{{.Source}}:{{.Destination}} {{end}}";
     wiki.says(&format!("{DOCKER} inspect -f '{mounts}' wiki-web-1"), "/wiki/upload.py:/script");
+    wiki.says("rswarm ps --no-trunc --filter name=wiki-web --format '{{.Mounts}}'", "/wiki/upload.py");
+    wiki.says("rswarm inspect -f '{{.Name}}' wiki-web-1", "/wiki-web-1");
+    wiki.says(&format!("{DOCKER} stats --no-stream --format '{{{{.Name}}}}' wiki-web-1"), "wiki-web-1");
     wiki.says("sed -i s/3000/3001/ compose.yml; rswarm compose up -d; rswarm compose ps", "3001/tcp");
     assert_eq!(wiki.says("rswarm compose ps -q", ""), id);
     wiki.says(

@@ -79,7 +79,7 @@ fn files(cluster: &Cluster) -> String {
 
 fn stop(cluster: &Cluster) {
     cluster.run("service scale -q shop_db=0");
-    cluster.until("the container is removed", || !cluster.run("ps -a").contains("shop_db"));
+    cluster.until("the container is removed", || cluster.run("ps -aq --filter name=shop_db").is_empty());
 }
 
 fn docker_compose_sees_the_stack_but_cannot_change_it(cluster: &Cluster, folder: &Path) {

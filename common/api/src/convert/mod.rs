@@ -4,6 +4,7 @@ mod access;
 mod alert;
 mod assignment;
 mod command;
+mod container;
 mod edge;
 mod history;
 mod image;

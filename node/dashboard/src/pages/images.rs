@@ -1,6 +1,7 @@
 //! The pages `/images` and `/containers`, which show one node, and the cluster's registry logins.
 
-use rswarm_api::pb;
+use rswarm_api::container::{ContainerState, ContainerView, Health};
+use rswarm_api::{Wire as _, pb};
 use rswarm_client::human;
 use rswarm_types::registry_login::RegistryLogin;
 use rswarm_types::sort::SortExt as _;
@@ -69,7 +70,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
     let rows = contents.show(|own| {
         let mut all: Vec<Row> = match scene.section.as_str() {
             "images" => own.images.iter().map(|one| image(one, own.used_images.contains(&one.id))).collect(),
-            _ => own.containers.iter().map(container).collect(),
+            _ => own.containers.iter().cloned().flat_map(ContainerView::from_pb).map(container_row).collect(),
         };
         all.retain(|row| scene.matches(&[&row.name, &row.note]));
         all.order_by(|a, b| a.name.cmp(&b.name));
@@ -99,22 +100,21 @@ fn image(own: &pb::Image, is_in_use: bool) -> Row {
     }
 }
 
-fn container(own: &pb::Container) -> Row {
-    let is_in_use = !matches!(own.state.as_str(), "created" | "exited" | "dead");
-    let tone = match own.state.as_str() {
-        _ if own.health == "unhealthy" && is_in_use => Tone::Fault,
-        "running" => Tone::Ok,
+fn container_row(container: ContainerView) -> Row {
+    let is_in_use = !container.state.is_stopped();
+    let tone = match container.state {
+        _ if container.health == Health::Unhealthy && is_in_use => Tone::Fault,
+        ContainerState::Running => Tone::Ok,
         _ if is_in_use => Tone::Warning,
         _ => Tone::Neutral,
     };
-    let ports: Vec<_> = rswarm_api::Wire::from_pb(own.ports.clone()).unwrap_or_default();
     Row {
-        id: own.id.clone(),
-        name: own.name.clone(),
-        note: format!("{}, {}", own.image, own.status),
-        badge: Badge::new(tone, human::capital(&own.state)),
+        id: container.id.to_string(),
+        name: container.name,
+        note: format!("{}, {}", container.image, container.status),
+        badge: Badge::new(tone, human::capital(container.state.as_str())),
         is_in_use,
-        detail: human::ports(&ports, None),
+        detail: human::ports(&container.ports, None),
     }
 }
 

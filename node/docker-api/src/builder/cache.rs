@@ -8,7 +8,7 @@ use tonic::Status;
 use super::frontend::number;
 use super::messages::{DiskUsage, Prune, Timestamp, UsageRecord};
 use crate::answer::{ApiError, Response, ok};
-use crate::filters::Filters;
+use crate::filters::parse_filters;
 use crate::json::{Json, Object, list, some_or_null};
 use crate::request::Request;
 use crate::server::Engine;
@@ -87,7 +87,7 @@ async fn remove(daemon: &Daemon, prune: Prune, until: u64) -> Result<Vec<pb::Bui
 
 /// Handles `POST /build/prune`.
 pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let mut filters = Filters::read(asked.option("filters"), &FILTERS)?;
+    let mut filters = parse_filters(asked.option("filters"), &FILTERS)?;
     if let Some(age) = filters.values("unused-for").last().map(str::to_owned) {
         filters.add("until", &age);
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rswarm_api::pb;
 pub use rswarm_client::human::image_name;
+pub use rswarm_client::selection::find_image;
 use rswarm_types::TimestampMs;
 
 use super::standalone::graph_driver;
@@ -26,19 +27,6 @@ fn glob(pattern: &str, text: &str) -> bool {
             (0..=reach).filter(|at| rest.is_char_boundary(*at)).any(|at| glob(after, &rest[at..]))
         }),
     }
-}
-
-/// Finds an image by its name with or without a tag, by a digest, or by the beginning of its id.
-pub fn find_image<'a>(images: &'a [pb::Image], name: &str) -> Option<&'a pb::Image> {
-    let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    let tagged = image_name(&if has_tag { name.to_owned() } else { format!("{name}:latest") });
-    let is_named = |image: &&pb::Image| match name.split_once('@') {
-        Some((_, digest)) => image.digests.iter().any(|own| own.ends_with(digest)),
-        None => image.tags.iter().any(|own| image_name(own) == tagged),
-    };
-    let id = name.trim_start_matches("sha256:");
-    let begins = |image: &&pb::Image| !id.is_empty() && image.id.trim_start_matches("sha256:").starts_with(id);
-    images.iter().find(is_named).or_else(|| images.iter().find(begins))
 }
 
 /// Parses the config of an image. It was already validated when the image was pulled.

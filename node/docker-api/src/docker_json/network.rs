@@ -1,14 +1,14 @@
 //! Docker's `Network` object.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use rswarm_api::{Wire, pb};
+use rswarm_api::container::{ContainerView, JoinedNetwork};
+use rswarm_client::human::now;
 use rswarm_types::network::{Addresses, LocalNetwork, Network, SubnetBlock};
-use rswarm_types::sort::{CollectExt, SortExt};
+use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{NetworkDriver, NetworkSpec};
 use rswarm_types::task::Task;
-use rswarm_types::{NetworkId, TaskId};
 
 use crate::json::{Json, Object, list};
 use crate::time::rfc3339;
@@ -54,49 +54,28 @@ impl Attached {
     }
 }
 
-/// A container on a network.
-pub struct OnNetwork {
-    pub id: TaskId,
-    pub name: String,
-    pub addresses: Addresses,
-    /// MAC address; empty if unknown.
-    pub mac: String,
+/// Adds the standalone containers that managers know about to this node's containers.
+pub fn with_remote_containers(mut containers: Vec<ContainerView>, tasks: &[Task]) -> Vec<ContainerView> {
+    containers.retain(|container| container.attachments.iter().any(|joined| !joined.addresses.is_empty()));
+    for task in tasks {
+        if containers.iter().all(|container| container.id != task.id) {
+            let attachments = task.attachments.iter().map(|attached| JoinedNetwork {
+                id: attached.network,
+                addresses: attached.addresses,
+                ..JoinedNetwork::default()
+            });
+            containers
+                .push(ContainerView { attachments: attachments.collect(), ..ContainerView::from_task(task, now()) });
+        }
+    }
+    containers
 }
 
-impl OnNetwork {
-    /// Returns the known containers on a network: those of this node, and standalone containers that managers know
-    /// about.
-    pub fn all(network: NetworkId, containers: &[pb::Container], tasks: &[Task]) -> Vec<Self> {
-        let mut all: Vec<Self> = containers.iter().filter_map(|one| Self::of_container(one, network)).collect();
-        let own: BTreeSet<TaskId> = all.iter().map(|place| place.id).collect_tree();
-        let others = tasks.iter().filter(|task| !own.contains(&task.id));
-        all.extend(others.filter_map(|task| Self::of_task(task, network)));
-        all
-    }
-
-    fn of_task(task: &Task, network: NetworkId) -> Option<Self> {
-        let place = task.attachments.iter().find(|place| place.network == network)?;
-        Some(Self { id: task.id, name: task.spec.name.clone(), addresses: place.addresses, mac: String::new() })
-    }
-
-    fn of_container(container: &pb::Container, network: NetworkId) -> Option<Self> {
-        let is_it =
-            |place: &&pb::JoinedNetwork| Wire::from_pb(place.id.clone()).is_ok_and(|id: NetworkId| id == network);
-        let place = container.joined.iter().find(is_it)?;
-        let addresses: Addresses = Wire::from_pb(place.addresses.clone()).ok()?;
-        let id = container.id.parse().ok()?;
-        (!addresses.is_empty()).then(|| Self {
-            id,
-            name: container.name.clone(),
-            addresses,
-            mac: place.mac_address.clone(),
-        })
-    }
-}
-
-/// Returns a network of the cluster with its containers. `services` is only set for `--verbose`.
-pub fn network(network: &Network, places: &[OnNetwork], services: Option<&[Attached]>) -> Json {
-    let shown = shown(network, if places.is_empty() { Json::Null } else { containers(network, places) });
+/// Returns a network of the cluster with those containers that have addresses in it. `services` is only set for
+/// `--verbose`.
+pub fn network(network: &Network, containers: &[ContainerView], services: Option<&[Attached]>) -> Json {
+    let members = list_members(network, containers);
+    let shown = shown(network, if members == Object::new() { Json::Null } else { members.into() });
     match services {
         None => shown.into(),
         Some(services) => {
@@ -106,20 +85,25 @@ pub fn network(network: &Network, places: &[OnNetwork], services: Option<&[Attac
     }
 }
 
-fn containers(network: &Network, places: &[OnNetwork]) -> Json {
-    places.iter().fold(Object::new(), |all, place| all.with(place.id.to_string(), container(network, place))).into()
+fn list_members(network: &Network, containers: &[ContainerView]) -> Object {
+    let member = |container: &ContainerView| {
+        let joined =
+            container.attachments.iter().find(|joined| joined.id == network.id && !joined.addresses.is_empty())?;
+        Some((container.id.to_string(), Json::from(describe_member(network, container, joined))))
+    };
+    containers.iter().filter_map(member).collect()
 }
 
-fn container(network: &Network, place: &OnNetwork) -> Object {
-    let addresses = place.addresses;
+fn describe_member(network: &Network, container: &ContainerView, joined: &JoinedNetwork) -> Object {
+    let addresses = joined.addresses;
     let of = |address: Option<IpAddr>| {
         let block = address.and_then(|a| network.blocks.iter().find(|block| block.subnet.contains(&a)));
         address.zip(block).map(|(a, block)| format!("{a}/{}", block.subnet.prefix_len())).unwrap_or_default()
     };
     Object::new()
-        .with("Name", &place.name)
+        .with("Name", container.display_name())
         .with("EndpointID", network.id.to_string())
-        .with("MacAddress", &place.mac)
+        .with("MacAddress", &joined.mac_address)
         .with("IPv4Address", of(addresses.v4.map(IpAddr::V4)))
         .with("IPv6Address", of(addresses.v6.map(IpAddr::V6)))
 }
@@ -160,8 +144,8 @@ fn shown(network: &Network, containers: Json) -> Object {
 }
 
 /// Returns a network of this node with its containers.
-pub fn local_network(local: &LocalNetwork, places: &[OnNetwork]) -> Json {
-    shown(&local.network, containers(&local.network, places)).into()
+pub fn local_network(local: &LocalNetwork, containers: &[ContainerView]) -> Json {
+    shown(&local.network, list_members(&local.network, containers).into()).into()
 }
 
 /// Returns the scope of a network in Docker's spelling.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use rswarm_api::container::{ContainerState, Health, JoinedNetwork, MountPoint};
 use rswarm_api::{Wire, WireError, pb};
 use rswarm_types::TimestampMs;
 use rswarm_types::log::DEFAULT_DRIVER;
-use rswarm_types::network::{Addresses, SubnetBlock};
 use rswarm_types::parse::network::is_exclusive;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Healthcheck, PortConfig, PortRange};
@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::as_given::former_network;
 use super::container::health;
 use super::host_config::host_config;
-use super::mount_point::MountPoint;
+use super::mount_point::{flag_mount_point, is_listed, mount_point};
 use crate::json::{Json, Object, list};
 use crate::time::rfc3339;
 
@@ -45,11 +45,11 @@ pub fn standalone(details: pb::ContainerDetails, image: &[u8]) -> Result<Json, W
         true => [config.entrypoint.clone(), config.cmd.clone()].concat(),
         false => details.argv.clone(),
     };
-    let mounts = MountPoint::read(details.mounted.clone())?;
+    let mounts: Vec<MountPoint> = Wire::from_pb(details.mounted.clone())?;
     let host = host_config(&details, &record)?;
     let mounts = mounts.iter().filter_map(|point| match is_in_mounts(&host, &point.mount.target) {
-        true => Some(point.shown_as_mount()),
-        false => point.is_listed().then(|| point.shown()),
+        true => Some(flag_mount_point(point)),
+        false => is_listed(point).then(|| mount_point(point)),
     });
     let mounts = list(mounts, |shown| shown);
     let shown = Object::new()
@@ -95,33 +95,33 @@ pub(super) fn graph_driver(folders: &BTreeMap<String, String>) -> Object {
 }
 
 fn state(details: &pb::ContainerDetails, record: &Standalone, has_check: bool) -> Object {
-    let is = |word: &str| details.state == word;
+    let state = details.state();
     let last = record.last.clone().unwrap_or_default();
     let time = |at: TimestampMs| if at.0 == 0 { NEVER.to_owned() } else { rfc3339(at) };
-    let wellness = match details.health.as_str() {
-        _ if !has_check || is("created") => "none",
+    let wellness = match details.health() {
+        _ if !has_check || state == ContainerState::Created => Health::None,
         // As in Docker, a stopped container is unhealthy, whatever its last state was.
-        _ if details.pid == 0 => "unhealthy",
+        _ if details.pid == 0 => Health::Unhealthy,
         // The first health check has not run yet.
-        "none" => "starting",
+        Health::None => Health::Starting,
         asked => asked,
     };
-    let health = (wellness != "none").then(|| {
+    let health = (wellness != Health::None).then(|| {
         Object::new()
-            .with("Status", wellness)
+            .with("Status", wellness.as_str())
             .with("FailingStreak", details.failed_checks)
             .with("Log", list(&details.checks, check_run))
     });
     Object::new()
         .with("Status", &details.state)
-        .with("Running", is("running") || is("paused"))
-        .with("Paused", is("paused"))
-        .with("Restarting", is("restarting"))
+        .with("Running", state.has_process())
+        .with("Paused", state == ContainerState::Paused)
+        .with("Restarting", state == ContainerState::Restarting)
         .with("OOMKilled", details.oom_killed)
-        .with("Dead", is("dead"))
+        .with("Dead", state == ContainerState::Dead)
         .with("Pid", details.pid)
-        .with("ExitCode", Json::Signed(if is("running") || is("paused") { 0 } else { last.code.into() }))
-        .with("Error", if is("running") || is("paused") { String::new() } else { last.error })
+        .with("ExitCode", Json::Signed(if state.has_process() { 0 } else { last.code.into() }))
+        .with("Error", if state.has_process() { String::new() } else { last.error })
         .with("StartedAt", time(TimestampMs(details.started_at)))
         .with("FinishedAt", time(last.at))
         .with_some("Health", health)
@@ -243,8 +243,8 @@ fn network_settings(
         published.iter().map(|port| (format!("{}/{}", port.target, port.protocol), *port)).collect();
     let mut networks = Object::new();
     let mut default = Object::new();
-    for joined in &details.networks {
-        let shown = endpoint(joined)?;
+    for joined in &Vec::<JoinedNetwork>::from_pb(details.networks.clone())? {
+        let shown = endpoint(joined);
         if joined.name == "bridge" {
             default = shown.clone();
         }
@@ -272,7 +272,7 @@ fn network_settings(
 }
 
 /// Returns the names by which other containers on a network find this one. The default network has no DNS.
-fn dns_names(joined: &pb::JoinedNetwork, record: &Standalone) -> Json {
+fn dns_names(joined: &JoinedNetwork, record: &Standalone) -> Json {
     if joined.name == "bridge" {
         return Json::Null;
     }
@@ -286,10 +286,8 @@ fn dns_names(joined: &pb::JoinedNetwork, record: &Standalone) -> Json {
     Json::from(&names)
 }
 
-pub(super) fn endpoint(joined: &pb::JoinedNetwork) -> Result<Object, WireError> {
-    let addresses: Addresses = Wire::from_pb(joined.addresses.clone())?;
-    let blocks: Vec<SubnetBlock> = Wire::from_pb(joined.blocks.clone())?;
-    let id: rswarm_types::NetworkId = Wire::from_pb(joined.id.clone())?;
+pub(super) fn endpoint(joined: &JoinedNetwork) -> Object {
+    let JoinedNetwork { id, addresses, blocks, .. } = joined;
     let block = |is_v4: bool| blocks.iter().find(|block| block.gateway.is_ipv4() == is_v4);
     let text = |address: Option<String>| address.unwrap_or_default();
     let (four, six) = (addresses.v4, addresses.v6);
@@ -309,7 +307,7 @@ pub(super) fn endpoint(joined: &pb::JoinedNetwork) -> Result<Object, WireError> 
     let mut options = joined.driver_opts.clone();
     options.retain(|key, _| !OWN_OPTIONS.contains(&key.as_str()));
     let or_null = |is_empty: bool, value: Json| if is_empty { Json::Null } else { value };
-    Ok(Object::new()
+    Object::new()
         .with("IPAMConfig", ipam)
         .with("Links", or_null(links.is_empty(), Json::from(&links)))
         .with("Aliases", or_null(joined.aliases.is_empty(), Json::from(&joined.aliases)))
@@ -324,7 +322,7 @@ pub(super) fn endpoint(joined: &pb::JoinedNetwork) -> Result<Object, WireError> 
         .with("IPv6Gateway", gateway(six.is_some(), false))
         .with("GlobalIPv6Address", text(six.map(|a| a.to_string())))
         .with("GlobalIPv6PrefixLen", length(six.is_some(), false))
-        .with("Interface", &joined.interface))
+        .with("Interface", &joined.interface)
 }
 
 /// Returns the bindings of published ports, by the container's port. `any` is the text for all addresses of the node.

@@ -1,10 +1,12 @@
 use std::net::Ipv6Addr;
 
+use rswarm_api::container::{ContainerView, JoinedNetwork};
 use rswarm_api::{Wire, pb};
+use rswarm_types::ServiceId;
 use rswarm_types::network::{Addresses, Network};
 use rswarm_types::service::VirtualIp;
-use rswarm_types::spec::{Balance, SubnetSpec};
-use rswarm_types::task::Task;
+use rswarm_types::spec::{Balance, ServiceSpec, SubnetSpec};
+use rswarm_types::task::{Attachment, Task};
 
 use super::*;
 use crate::trust::{Trust, Trusts};
@@ -176,4 +178,28 @@ fn a_network_shows_its_reserved_addresses_and_its_containers() {
     assert_eq!(text("{{range .IPAM.Config}}{{with .AuxiliaryAddresses}}{{.router}}{{end}},{{end}}"), ",fd00:7::9,");
     assert_eq!(text("{{.Services.web.VIP}} {{.Services.web.VIPv6}}"), "10.0.0.2 fd00:7::2");
     assert_eq!(text("{{range .Services.web.Tasks}}{{.EndpointIP}} {{.EndpointIPv6}}{{end}}"), "10.0.0.3 fd00:7::3");
+}
+
+#[test]
+fn a_network_lists_a_container_of_a_project_by_composes_name_and_a_remote_one_by_its_own() {
+    let network = ingress();
+    let local = ContainerView {
+        id: TaskId(1),
+        name: "shop_web.1.a".into(),
+        compose_name: "shop-web-1".into(),
+        attachments: vec![JoinedNetwork { id: network.id, addresses: both(3), ..JoinedNetwork::default() }],
+        ..ContainerView::default()
+    };
+    let attached_task = |id| Task {
+        id: TaskId(id),
+        service: ServiceId::NONE,
+        spec: ServiceSpec { name: "box".into(), ..ServiceSpec::default() }.into(),
+        attachments: vec![Attachment { network: network.id, addresses: both(4), aliases: Vec::new() }],
+        ..Task::default()
+    };
+    let containers = with_remote_containers(vec![local], &[attached_task(1), attached_task(2)]);
+    let json = super::network(&network, &containers, None);
+    let Json::Object(shown) = &json else { panic!("{json:?}") };
+    let members = shown.get("Containers").unwrap().compact();
+    assert_eq!((members.matches("\"shop-web-1\"").count(), members.matches("\"box\"").count()), (1, 1), "{members}");
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures::FutureExt as _;
 use http::header::{CONNECTION, CONTENT_TYPE, SEC_WEBSOCKET_ACCEPT, UPGRADE};
 use http::{HeaderValue, StatusCode};
+use rswarm_api::container::ContainerState;
 use rswarm_api::pb;
 use rswarm_api::pb::EnterFailure;
 use rswarm_api::pb::enter_message::{End, Message, Nothing};
@@ -77,9 +78,9 @@ pub async fn attach_by_websocket(engine: &Engine, asked: Request, name: &str) ->
 /// Attaches to a container, which may not be running yet: `docker run` attaches before it starts the container.
 pub async fn attach(engine: &Engine, mut asked: Request, name: &str) -> Result<Response, ApiError> {
     let details = details(engine, name).await?;
-    let refused = match details.state.as_str() {
-        "paused" => "paused, unpause the container before attach",
-        "restarting" => "restarting, wait until the container is running",
+    let refused = match details.state() {
+        ContainerState::Paused => "paused, unpause the container before attach",
+        ContainerState::Restarting => "restarting, wait until the container is running",
         _ => "",
     };
     if !refused.is_empty() {
@@ -102,8 +103,8 @@ pub async fn attach(engine: &Engine, mut asked: Request, name: &str) -> Result<R
     let is_once = details.record.as_ref().is_some_and(|record| record.closes_input);
     let order = pb::AttachOrder { has_input: streams.stdin, window: None, closes_input: streams.stdin && is_once };
     let what = What::Attach(order);
-    let call = match details.state.as_str() {
-        "running" => call_to_running(engine, &id, what.clone(), name).await?,
+    let call = match details.state() {
+        ContainerState::Running => call_to_running(engine, &id, what.clone(), name).await?,
         _ => None,
     };
     let runs = details.record.map_or(0, |record| record.runs);
@@ -230,8 +231,12 @@ pub async fn create_exec(engine: &Engine, mut asked: Request, name: &str) -> Res
     if engine.token.as_ref().is_some_and(|rights| rights.grants.iter().all(|grant| grant.role < AccessRole::Deployer)) {
         return Err(ApiError::new(StatusCode::FORBIDDEN, "running a command in a container needs the role deployer"));
     }
-    if details.state != "running" {
-        let text = if details.state == "paused" { "paused, unpause the container before exec" } else { "not running" };
+    if details.state() != ContainerState::Running {
+        let text = if details.state() == ContainerState::Paused {
+            "paused, unpause the container before exec"
+        } else {
+            "not running"
+        };
         return Err(ApiError::conflict(format!("Container {} is {text}", container_id(&container))));
     }
     let argv = given.cmd.unwrap_or_default();

@@ -5,18 +5,19 @@ use std::task::Poll;
 use std::time::Duration;
 
 use http::StatusCode;
+use rswarm_api::container::{ContainerState, ContainerView};
 use rswarm_api::pb::run_progress::Progress;
 use rswarm_api::{Reason, Wire, pb};
+use rswarm_client::human::now;
 use rswarm_client::reference;
+use rswarm_client::selection::{CONTAINER_FILTERS, Selection, may_prune};
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::host_access::HostAccess;
 use rswarm_types::parse::network::CONTAINER_PREFIX;
-use rswarm_types::signal;
-use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{COMPOSE_LABEL, ServiceSpec};
 use rswarm_types::standalone::Standalone;
 use rswarm_types::task::Task;
-use rswarm_types::task_state::TaskState;
+use rswarm_types::{TimestampMs, signal};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -24,8 +25,9 @@ use tonic::{Code, Status};
 
 use super::{images, tasks};
 use crate::answer::{ApiError, Response, empty, json, ok, stream as streamed, violates};
-use crate::docker_json::{self, CONTAINER_FILTERS, Listed, container_id, find_image, find_listed, is_port};
-use crate::filters::Filters;
+use crate::compose;
+use crate::docker_json::{self, container_id, container_listed};
+use crate::filters::parse_filters;
 use crate::folded::field;
 use crate::json::{Json, Object, some_or_null};
 use crate::node_info::PATIENCE;
@@ -71,28 +73,24 @@ pub async fn details(engine: &Engine, name: &str) -> Result<pb::ContainerDetails
     };
     let found = engine.daemon.read(reference(&task), |mut c, r| async move { c.get_task(r).await }).await;
     let task: Task = Wire::from_pb(found.map_err(|status| missing(name, status))?)?;
-    task.node.map(|_| task_details(&task)).ok_or_else(|| ApiError::not_found(format!("No such container: {own}")))
+    if task.node.is_none() {
+        return Err(ApiError::not_found(format!("No such container: {own}")));
+    }
+    // Callers pass the id on, and only the task's id finds this run in the cluster.
+    let container = ContainerView { id: task.id, ..ContainerView::from_task(&task, now()) };
+    Ok(remote_details(&container, ServiceSpec::clone(&task.spec)))
 }
 
-/// Describes the container of a task with what the managers know about it.
-fn task_details(task: &Task) -> pb::ContainerDetails {
-    let spec = Arc::new(ServiceSpec { name: task.name(), ..ServiceSpec::clone(&task.spec) });
-    let image = spec.task.container.image.clone();
-    let record = Standalone {
-        id: task.id,
+/// Returns the details of a container on another node, as far as the managers know them.
+pub fn remote_details(container: &ContainerView, spec: ServiceSpec) -> pb::ContainerDetails {
+    container.to_details(&Standalone {
+        id: container.id,
         host: Arc::clone(&spec.task.container.host),
-        spec,
-        image,
-        created: task.meta.created_at,
+        spec: Arc::new(ServiceSpec { name: container.name.clone(), ..spec }),
+        image: container.image.clone(),
+        created: container.created_at,
         ..Standalone::default()
-    };
-    let (state, pid) = match task.status.state {
-        TaskState::Running => ("running", task.status.pid),
-        state if state < TaskState::Running => ("created", 0),
-        _ => ("exited", 0),
-    };
-    let (record, health) = (Some(record.to_pb()), "none".to_owned());
-    pb::ContainerDetails { record, state: state.to_owned(), pid, health, ..Default::default() }
+    })
 }
 
 /// Returns the details of a container on this node.
@@ -106,7 +104,7 @@ pub async fn details_here(engine: &Engine, name: &str) -> Result<pb::ContainerDe
 /// would find nothing to do, and the container would run afterwards.
 pub async fn started_details(engine: &Engine, name: &str) -> Result<pb::ContainerDetails, ApiError> {
     let found = details(engine, name).await?;
-    if found.state == "running" {
+    if found.state() == ContainerState::Running {
         return Ok(found);
     }
     engine.sessions.await_start(&facts(&found).0).await;
@@ -133,7 +131,7 @@ fn is_of_project(details: &pb::ContainerDetails) -> bool {
 /// Stops the service of a project's container that runs, so that the cluster does not replace what the client kills.
 /// Returns `false` for other containers, and for those of a service with replicas.
 async fn kill_service(engine: &Engine, name: &str, details: &pb::ContainerDetails) -> Result<bool, ApiError> {
-    if !is_of_project(details) || details.state != "running" {
+    if !is_of_project(details) || details.state() != ContainerState::Running {
         return Ok(false);
     }
     let stop = Some(pb::StopOrder { signal: "SIGKILL".into(), grace: Some(0) });
@@ -151,44 +149,22 @@ fn image_of(details: &pb::ContainerDetails) -> String {
     container.map(|container| container.image.clone()).unwrap_or_default()
 }
 
-pub async fn all(engine: &Engine, size: bool) -> Result<Vec<Listed>, ApiError> {
-    let request = pb::ContainersRequest { all: true, size };
-    let list = engine.daemon.node(request, |mut c, r| async move { c.containers(r).await }).await?;
-    Ok(list.containers.into_iter().map(Listed::read).collect::<Result<_, _>>()?)
+pub async fn all(engine: &Engine, size: bool) -> Result<Vec<ContainerView>, ApiError> {
+    Ok(engine.daemon.list_containers(pb::ContainersRequest { all: true, size }).await?)
 }
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &CONTAINER_FILTERS)?;
-    if let Some(text) = filters.values("publish").chain(filters.values("expose")).find(|text| !is_port(text)) {
-        return Err(ApiError::invalid(format!("invalid port filter \"{text}\"; allowed: PORT[-PORT][/PROTOCOL]")));
-    }
+    let mut filters = parse_filters(asked.option("filters"), &CONTAINER_FILTERS)?;
     let mut containers = all(engine, asked.is("size")).await?;
-    crate::compose::add_tasks(engine, &filters, &mut containers).await?;
-    let bound = |key: &str| -> Result<Option<u64>, ApiError> {
-        let Some(name) = filters.values(key).last() else { return Ok(None) };
-        find_listed(containers.iter().map(|listed| &listed.container), name)
-            .map(|found| Some(found.created_at))
-            .ok_or_else(|| ApiError::not_found(format!("No such container: {name}")))
-    };
-    let (before, since) = (bound("before")?, bound("since")?);
-    let limit = asked.option("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
-    // As in Docker, a limit or a status filter also includes containers that are not running.
-    let is_all = asked.is("all") || limit.is_some() || filters.has("status");
+    let marked = compose::add_tasks(engine, &mut filters, &mut containers).await?;
     let images = images::all(engine).await?;
-    containers.retain(|listed| {
-        let at = listed.container.created_at;
-        (is_all || matches!(listed.container.state.as_str(), "running" | "paused" | "restarting"))
-            && listed.passes(&filters, &images)
-            && before.is_none_or(|bound| at < bound)
-            && since.is_none_or(|bound| at > bound)
-    });
-    containers.order_by(|a, b| {
-        let (a, b) = (&a.container, &b.container);
-        b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id))
-    });
-    containers.truncate(limit.unwrap_or(usize::MAX));
-    let image_of = |listed: &Listed| find_image(&images, &listed.container.image).map_or("", |image| image.id.as_str());
-    Ok(json(StatusCode::OK, &Json::List(containers.iter().map(|listed| listed.shown(image_of(listed))).collect())))
+    let last = asked.option("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
+    let selection = Selection { filters: &filters, all: asked.is("all"), last, images: &images };
+    let show = |container: &ContainerView| match container_listed(container, &images) {
+        shown if marked.contains(&container.id) => shown.changing(&["Id"], |_| compose::marked_id(container.id)),
+        shown => shown,
+    };
+    Ok(json(StatusCode::OK, &Json::List(selection.select_containers(containers)?.iter().map(show).collect())))
 }
 
 pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
@@ -199,11 +175,9 @@ pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Res
     // The image may have been removed.
     let image = engine.daemon.node(image, |mut c, r| async move { c.inspect_image(r).await }).await;
     let image = image.map(|image| image.config).unwrap_or_default();
-    let listed = if is_of_project(&details) { all(engine, false).await? } else { Vec::new() };
-    let named = listed.iter().map(|it| &it.container).find(|own| own.id == id && !own.compose_name.is_empty());
+    let display_name = engine.daemon.find_display_name(&details).await?;
     let shown = docker_json::standalone(details, &image)?.changing(&["Id"], container_id);
-    let shown =
-        shown.changing(&["Name"], |name| named.map_or_else(|| name.to_owned(), |own| format!("/{}", own.compose_name)));
+    let shown = shown.changing(&["Name"], |_| format!("/{display_name}"));
     let modes = ["NetworkMode", "PidMode", "IpcMode"];
     let shown = modes.into_iter().fold(shown, |shown, mode| shown.changing(&["HostConfig", mode], with_container_id));
     // Clients in Go treat the task's `ID` and the container's `Id` as the same field, and keep the last value. They
@@ -215,8 +189,8 @@ pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Res
     if !asked.is("size") {
         return Ok(ok(shown));
     }
-    let sized = all(engine, true).await?.into_iter().map(|listed| listed.container).find(|one| one.id == id);
-    let (written, whole) = sized.map_or((0, 0), |one| (one.size_written, one.size_whole));
+    let sized = all(engine, true).await?.into_iter().find(|container| container.id.to_string() == id);
+    let (written, whole) = sized.map_or((0, 0), |container| (container.size_written, container.size_whole));
     Ok(ok(shown.and(Object::new().with("SizeRw", written).with("SizeRootFs", whole).into())))
 }
 
@@ -328,12 +302,12 @@ pub async fn start(engine: &Engine, asked: &Request, name: &str) -> Result<Respo
         let started = engine.daemon.node(request, |mut c, r| async move { c.start_container(r).await }).await;
         return started.map(|_| empty(StatusCode::NO_CONTENT)).map_err(|status| missing(name, status));
     };
-    if details.state == "paused" {
+    if details.state() == ContainerState::Paused {
         return Err(ApiError::conflict("cannot start a paused container, try unpause instead"));
     }
     let (id, _) = facts(&details);
     let waiting = engine.sessions.take_waiting(&id);
-    if details.state == "running" {
+    if details.state() == ContainerState::Running {
         // Another client has started the container since these clients attached.
         tell(waiting).await;
         return Ok(empty(StatusCode::NOT_MODIFIED));
@@ -417,9 +391,7 @@ fn stop_request(asked: &Request, name: &str) -> pb::StopContainerRequest {
 
 pub async fn stop(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
     // The cluster would replace a project's container that has just ended.
-    let stays_ended = |found: pb::ContainerDetails| {
-        !is_of_project(&found) && !matches!(found.state.as_str(), "running" | "paused" | "restarting")
-    };
+    let stays_ended = |found: pb::ContainerDetails| !is_of_project(&found) && !found.state().is_alive();
     if if_found(started_details(engine, name).await)?.is_some_and(stays_ended) {
         return Ok(empty(StatusCode::NOT_MODIFIED));
     }
@@ -522,20 +494,17 @@ async fn remove_link(engine: &Engine, name: &str) -> Result<Response, ApiError> 
 }
 
 pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &["label", "label!", "until"])?;
-    let until = super::until(&filters)?;
+    let filters = parse_filters(asked.option("filters"), &["label", "label!", "until"])?;
+    let until = super::until(&filters)?.map(TimestampMs);
     let (mut gone, mut freed) = (Vec::new(), 0);
-    for Listed { container, .. } in all(engine, true).await? {
-        let may_go = matches!(container.state.as_str(), "created" | "exited" | "dead")
-            && container.service.is_empty()
-            && filters.labels("label", &container.labels)
-            && filters.no_labels("label!", &container.labels)
-            && until.is_none_or(|until| container.created_at < until);
-        let request = pb::RemoveContainerRequest { name: container.id.clone(), force: false, volumes: false };
+    for container in all(engine, true).await? {
+        // The stopped containers of tasks stay, because they hold the logs of their services.
+        let may_go = container.service.is_empty() && may_prune(&container, &filters, until);
+        let request = pb::RemoveContainerRequest { name: container.id.to_string(), force: false, volumes: false };
         // Removal fails if another client has started the container in the meantime.
         if may_go && engine.daemon.node(request, |mut c, r| async move { c.remove_container(r).await }).await.is_ok() {
             freed += container.size_written;
-            gone.push(container_id(&container.id));
+            gone.push(container.id.container_id());
         }
     }
     Ok(ok(Object::new().with("ContainersDeleted", some_or_null(&gone)).with("SpaceReclaimed", freed)))
@@ -549,7 +518,7 @@ pub async fn wait(engine: &Engine, asked: &Request, name: &str) -> Result<Respon
     }
     let details = details(engine, name).await?;
     let (id, _) = facts(&details);
-    if matches!(condition, "" | "not-running") && details.state == "created" {
+    if matches!(condition, "" | "not-running") && details.state() == ContainerState::Created {
         return Ok(ok(Object::new().with("StatusCode", 0u64)));
     }
     // With these conditions, runs that have already ended do not count.

@@ -7,7 +7,7 @@ use rswarm_client::EventStream;
 
 use crate::answer::{ApiError, Response, stream as streamed};
 use crate::docker_json::{EVENT_FILTERS, container_id, event, is_wanted};
-use crate::filters::Filters;
+use crate::filters::parse_filters;
 use crate::json::Json;
 use crate::request::Request;
 use crate::server::Engine;
@@ -39,7 +39,7 @@ fn with_container_ids(mut event: pb::Event) -> pb::Event {
 
 pub async fn events(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let known: Vec<&str> = EVENT_FILTERS.into_iter().chain(NOTHING_HAPPENS_TO).collect();
-    let filters = Filters::read(asked.option("filters"), &known)?;
+    let filters = parse_filters(asked.option("filters"), &known)?;
     let (mut since, until) = (at(asked, "since")?, at(asked, "until")?);
     if !asked.option("since").is_empty() {
         // For the daemon, 0 means that the client wants no earlier events.

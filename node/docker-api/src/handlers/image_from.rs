@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::containers::missing;
 use crate::answer::{ApiError, Response, json, ok, stream as streamed};
-use crate::filters::Filters;
+use crate::filters::parse_filters;
 use crate::json::{Json, Object, list};
 use crate::request::{Request, typed};
 use crate::server::Engine;
@@ -106,7 +106,7 @@ pub async fn import(engine: &Engine, asked: Request) -> Result<Response, ApiErro
 
 /// Handles `GET /images/search`.
 pub async fn search(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &["is-automated", "is-official", "stars"])?;
+    let filters = parse_filters(asked.option("filters"), &["is-automated", "is-official", "stars"])?;
     let (official, automated) = (filters.is("is-official")?, filters.is("is-automated")?);
     let stars = filters
         .values("stars")

@@ -7,6 +7,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::StatusCode;
 use http_body_util::BodyExt as _;
+use rswarm_api::container::ContainerView;
 use rswarm_api::{Reason, pb};
 use rswarm_client::{Daemon, reference};
 use rswarm_types::sort::SortExt;
@@ -16,7 +17,7 @@ use tonic::{Code, Status, Streaming};
 use super::layers::Layers;
 use crate::answer::{ApiError, Response, empty, json, ok, stream as streamed};
 use crate::docker_json::{Step, find_image, fits_reference, go_arch, image, image_listed, image_name, parent, steps};
-use crate::filters::Filters;
+use crate::filters::parse_filters;
 use crate::folded::field;
 use crate::json::{Json, Object, list as rows};
 use crate::request::Request;
@@ -32,7 +33,7 @@ pub async fn all(engine: &Engine) -> Result<Vec<pb::Image>, ApiError> {
 }
 
 /// Returns the number of containers that use an image.
-pub fn users(containers: &[pb::Container], images: &[pb::Image], image: &pb::Image) -> usize {
+pub fn users(containers: &[ContainerView], images: &[pb::Image], image: &pb::Image) -> usize {
     containers.iter().filter(|c| find_image(images, &c.image).is_some_and(|found| found.id == image.id)).count()
 }
 
@@ -51,7 +52,7 @@ fn has_tag(name: &str) -> bool {
 }
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &FILTERS)?;
+    let filters = parse_filters(asked.option("filters"), &FILTERS)?;
     let dangling = filters.is("dangling")?;
     let images = all(engine).await?;
     let until = super::until(&filters)?;
@@ -68,8 +69,7 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
             && (!filters.has("reference") || image.tags.iter().any(|tag| is_meant(tag)))
             && filters.labels("label", &image.labels)
     };
-    let request = pb::ContainersRequest { all: true, size: false };
-    let containers = engine.daemon.node(request, |mut c, r| async move { c.containers(r).await }).await?.containers;
+    let containers = super::containers::all(engine, false).await?;
     let named = |image: &pb::Image| {
         let tags = image.tags.iter().filter(|tag| is_meant(tag)).cloned().collect();
         pb::Image { tags, ..image.clone() }
@@ -354,7 +354,7 @@ pub async fn history(engine: &Engine, name: &str) -> Result<Response, ApiError> 
 }
 
 pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &["dangling", "label", "label!", "until"])?;
+    let filters = parse_filters(asked.option("filters"), &["dangling", "label", "label!", "until"])?;
     let given = |key: &str| filters.values(key).map(str::to_owned).collect();
     let request = pb::PruneImagesRequest {
         all: filters.is("dangling")? == Some(false),

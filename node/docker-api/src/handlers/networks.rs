@@ -19,8 +19,8 @@ use tonic::{Code, Status};
 use super::containers::details;
 use super::services::all as services;
 use crate::answer::{ApiError, Response, empty, json, ok};
-use crate::docker_json::{self, Attached, OnNetwork};
-use crate::filters::Filters;
+use crate::docker_json::{self, Attached};
+use crate::filters::parse_filters;
 use crate::folded::field;
 use crate::json::{Json, Object, some_or_null};
 use crate::request::{Request, typed};
@@ -100,12 +100,6 @@ impl Found {
     }
 }
 
-/// Returns the running containers of this node.
-async fn running(engine: &Engine) -> Result<Vec<pb::Container>, ApiError> {
-    let request = pb::ContainersRequest { all: false, size: false };
-    Ok(engine.daemon.node(request, |mut c, r| async move { c.containers(r).await }).await?.containers)
-}
-
 /// Returns the networks that services or containers use.
 async fn used(engine: &Engine, local: &[LocalNetwork]) -> Result<BTreeSet<NetworkId>, ApiError> {
     let mut used: BTreeSet<NetworkId> =
@@ -117,7 +111,7 @@ async fn used(engine: &Engine, local: &[LocalNetwork]) -> Result<BTreeSet<Networ
 }
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &FILTERS)?;
+    let filters = parse_filters(asked.option("filters"), &FILTERS)?;
     let (local, mut of_cluster) = (local(engine).await?, of_cluster(engine).await?);
     engine.daemon.label_networks(&mut of_cluster).await;
     let dangling = filters.is("dangling")?;
@@ -147,14 +141,14 @@ pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Res
         return Ok(ok(shown.changing(&["Scope"], |_| "swarm".into())));
     }
     let found = find(engine, name, asked.option("scope")).await?;
-    let (id, containers) = (found.network().id, running(engine).await?);
+    let containers = engine.daemon.list_containers(pb::ContainersRequest { all: false, size: false }).await?;
     let shown = match found {
-        Found::Local(local) => docker_json::local_network(&local, &OnNetwork::all(id, &containers, &[])),
+        Found::Local(local) => docker_json::local_network(&local, &containers),
         Found::Cluster(mut network) => {
             engine.daemon.label_networks(std::slice::from_mut(&mut network)).await;
-            let places = OnNetwork::all(id, &containers, &tasks(engine, &network).await?);
+            let containers = docker_json::with_remote_containers(containers, &tasks(engine, &network).await?);
             let attached = if asked.is("verbose") { Some(attached(engine, &network).await?) } else { None };
-            docker_json::network(&network, &places, attached.as_deref())
+            docker_json::network(&network, &containers, attached.as_deref())
         }
     };
     Ok(ok(shown.renaming(&["Containers"], docker_json::container_id)))
@@ -258,7 +252,7 @@ pub async fn remove(engine: &Engine, name: &str) -> Result<Response, ApiError> {
 }
 
 pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &PRUNE_FILTERS)?;
+    let filters = parse_filters(asked.option("filters"), &PRUNE_FILTERS)?;
     let until = super::until(&filters)?;
     let (local, mut of_cluster) = (local(engine).await?, of_cluster(engine).await?);
     engine.daemon.label_networks(&mut of_cluster).await;

@@ -8,7 +8,7 @@ use rswarm_types::spec::{Control, Role};
 
 use crate::answer::{ApiError, Response, empty, ok};
 use crate::docker_json::node;
-use crate::filters::Filters;
+use crate::filters::{Filters, parse_filters};
 use crate::json::Json;
 use crate::pages::{List, Pages, respond};
 use crate::request::Request;
@@ -39,7 +39,7 @@ pub async fn named(engine: &Engine, name: &str) -> Result<NodeView, ApiError> {
 }
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &FILTERS)?;
+    let filters = parse_filters(asked.option("filters"), &FILTERS)?;
     let request = pb::ListNodesRequest { without_images: true, from: first_page(), ..Default::default() };
     respond(Listing { daemon: engine.daemon.clone(), trusts: trusts(engine).await, filters, request }).await
 }

@@ -14,7 +14,7 @@ use rswarm_types::sort::CollectExt;
 
 use crate::answer::{ApiError, Response, empty, json, ok};
 use crate::docker_json::payload;
-use crate::filters::Filters;
+use crate::filters::parse_filters;
 use crate::json::{Json, Object};
 use crate::request::Request;
 use crate::server::Engine;
@@ -29,7 +29,7 @@ async fn named(engine: &Engine, kind: PayloadKind, name: &str) -> Result<Payload
 }
 
 pub async fn list(engine: &Engine, asked: &Request, kind: PayloadKind) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &FILTERS)?;
+    let filters = parse_filters(asked.option("filters"), &FILTERS)?;
     let wanted = pb::PayloadRef { kind: kind.to_pb(), name: String::new() };
     let list = engine.daemon.read(wanted, |mut c, r| async move { c.list_payloads(r).await }).await?;
     let all: Vec<Payload> = Wire::from_pb(list.payloads)?;

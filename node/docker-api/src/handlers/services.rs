@@ -16,7 +16,7 @@ use tonic::Status;
 
 use crate::answer::{ApiError, Response, empty, json, ok, violates};
 use crate::docker_json::{Defaults, Networks, service_with};
-use crate::filters::Filters;
+use crate::filters::{Filters, parse_filters};
 use crate::json::{Json, Object};
 use crate::pages::{List, Pages, respond};
 use crate::request::Request;
@@ -92,7 +92,7 @@ fn for_client(service: &Service, networks: &Networks, defaults: Defaults) -> Jso
 }
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &ServiceView::FILTERS)?;
+    let filters = parse_filters(asked.option("filters"), &ServiceView::FILTERS)?;
     let request =
         pb::ListServicesRequest { from: first_page(), skips_counts: !asked.is("status"), ..filters.service_request() };
     let (daemon, defaults, has_status) = (engine.daemon.clone(), defaults(asked), asked.is("status"));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
 use http::{HeaderValue, StatusCode};
+use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 use super::layers::Layers;
 use super::usage;
 use crate::answer::{ApiError, Response, ok, text};
-use crate::docker_json::{self, Listed, find_image, go_arch, image_listed};
+use crate::docker_json::{self, container_listed, go_arch, image_listed};
 use crate::folded::field;
 use crate::handlers::images::users;
 use crate::json::{Json, Object, list};
@@ -146,8 +147,7 @@ pub async fn disk_usage(engine: &Engine, asked: &Request) -> Result<Response, Ap
         return Err(ApiError::invalid(format!("unknown object type: {unknown}")));
     }
     let is_wanted = |kind: &str| kinds.is_empty() || kinds.iter().any(|wanted| wanted == kind);
-    let request = pb::ContainersRequest { all: true, size: is_wanted("container") };
-    let containers = daemon.node(request, |mut c, r| async move { c.containers(r).await }).await?.containers;
+    let containers = super::containers::all(engine, is_wanted("container")).await?;
     let images = daemon.node(pb::Empty {}, |mut c, r| async move { c.list_images(r).await }).await?.images;
     let layers = Layers::read(engine, if is_wanted("image") { &images } else { &[] }).await?;
     let mut shown = Object::new().with("LayersSize", layers.total());
@@ -157,17 +157,14 @@ pub async fn disk_usage(engine: &Engine, asked: &Request) -> Result<Response, Ap
     };
     let listed = |image| image_listed(image, users(&containers, &images, image), Some(layers.shared(&image.id)));
     add("Images", "image", images.iter().map(listed).collect());
-    let image_of =
-        |container: &pb::Container| find_image(&images, &container.image).map_or("", |image| image.id.as_str());
-    let rows = containers.iter().map(|c| Ok(Listed::read(c.clone())?.shown(image_of(c))));
-    add("Containers", "container", rows.collect::<Result<_, ApiError>>()?);
+    add("Containers", "container", containers.iter().map(|container| container_listed(container, &images)).collect());
     let volumes = match is_wanted("volume") {
         true => daemon.node(pb::Empty {}, |mut c, r| async move { c.measure_volumes(r).await }).await?.volumes,
         false => Vec::new(),
     };
     let mut users: BTreeMap<&str, u64> = BTreeMap::new();
-    for mount in containers.iter().flat_map(|container| &container.mounts) {
-        *users.entry(&mount.source).or_default() += 1;
+    for source in containers.iter().flat_map(ContainerView::mount_sources) {
+        *users.entry(source).or_default() += 1;
     }
     let volume = |volume: &pb::Volume| {
         let size = volume.size.map_or(-1, |size| i64::try_from(size).unwrap_or(i64::MAX));

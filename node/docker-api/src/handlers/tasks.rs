@@ -16,7 +16,7 @@ use rswarm_types::{NetworkId, NodeId, ServiceId};
 use super::services::{named, networks};
 use crate::answer::{ApiError, Response, ok};
 use crate::docker_json::{Networks, container_id, ingress_of, task_template, task_with};
-use crate::filters::Filters;
+use crate::filters::{Filters, parse_filters};
 use crate::json::{Json, Object};
 use crate::pages::{List, Pages, respond};
 use crate::request::Request;
@@ -136,7 +136,7 @@ impl Pages for Listing {
 }
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &FILTERS)?;
+    let filters = parse_filters(asked.option("filters"), &FILTERS)?;
     let up_to_date = filters.is("_up-to-date")?;
     // Clients that watch one service send several requests per second.
     let only = only_service(engine, &filters).await.map(|view| (view.service.id, Version::of(&view.service)));

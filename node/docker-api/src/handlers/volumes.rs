@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bollard_stubs::models::VolumeCreateRequest;
 use http::StatusCode;
+use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
 use rswarm_client::reference;
 use rswarm_types::conflict::VolumeInUse;
@@ -13,7 +14,7 @@ use rswarm_types::spec::ANONYMOUS_LABEL;
 
 use crate::answer::{ApiError, Response, empty, json, ok};
 use crate::docker_json::volume;
-use crate::filters::Filters;
+use crate::filters::parse_filters;
 use crate::json::{Json, Object, list as rows};
 use crate::request::{Request, VERSION_MAX};
 use crate::server::Engine;
@@ -31,9 +32,8 @@ fn labels(volume: &pb::Volume) -> BTreeMap<String, String> {
 
 /// Returns the names of the volumes that this node's containers use, including stopped containers.
 async fn used(engine: &Engine) -> Result<BTreeSet<String>, ApiError> {
-    let request = pb::ContainersRequest { all: true, size: false };
-    let list = engine.daemon.node(request, |mut c, r| async move { c.containers(r).await }).await?;
-    Ok(list.containers.into_iter().flat_map(|container| container.mounts).map(|mount| mount.source).collect())
+    let containers = super::containers::all(engine, false).await?;
+    Ok(containers.iter().flat_map(ContainerView::mount_sources).map(str::to_owned).collect())
 }
 
 /// Returns which of these volumes services use or wait for.
@@ -46,7 +46,7 @@ async fn needed(engine: &Engine, names: Vec<String>) -> Result<Vec<String>, ApiE
 }
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &FILTERS)?;
+    let filters = parse_filters(asked.option("filters"), &FILTERS)?;
     let dangling = filters.is("dangling")?;
     let mut volumes =
         engine.daemon.node(pb::Empty {}, |mut c, r| async move { c.list_volumes(r).await }).await?.volumes;
@@ -114,7 +114,7 @@ pub async fn remove(engine: &Engine, asked: &Request, name: &str) -> Result<Resp
 }
 
 pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
-    let filters = Filters::read(asked.option("filters"), &PRUNE_FILTERS)?;
+    let filters = parse_filters(asked.option("filters"), &PRUNE_FILTERS)?;
     let is_all = asked.version < SPARES_NAMED || filters.is("all")? == Some(true);
     let mut volumes =
         engine.daemon.node(pb::Empty {}, |mut c, r| async move { c.measure_volumes(r).await }).await?.volumes;

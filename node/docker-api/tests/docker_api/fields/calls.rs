@@ -9,6 +9,7 @@ use bollard_stubs::models::{
 };
 use bollard_stubs::query_parameters::*;
 use prost::Message;
+use rswarm_api::container::{ContainerState, ContainerView, MountPoint};
 use rswarm_api::pb::enter_message::Message as Told;
 use rswarm_api::{Wire, pb};
 use rswarm_types::cluster::Meta;
@@ -344,16 +345,13 @@ pub fn replies(call: &str) -> Vec<Vec<u8>> {
     let view = || pb::ServiceView { service: Some(service().to_pb()), running: 1, ..Default::default() };
     let node =
         || pb::NodeView { node: Some(Node { id: NodeId(1), meta, ..Node::default() }.to_pb()), ..Default::default() };
-    let container = |name: &str, state: &str| {
-        let mounts = vec![Mount { source: "data".into(), ..Mount::default() }].to_pb();
-        pb::Container {
-            id: name.into(),
-            name: name.into(),
-            image: "busybox".into(),
-            state: state.into(),
-            mounts,
-            ..Default::default()
-        }
+    let container = |id, name: &str, state| ContainerView {
+        id: TaskId(id),
+        name: name.into(),
+        image: "busybox".into(),
+        state,
+        mounts: vec![MountPoint::from(&Mount { source: "data".into(), ..Mount::default() })],
+        ..Default::default()
     };
     let image = || pb::Image { id: "sha256:0123".into(), tags: vec!["busybox:latest".into()], ..Default::default() };
     let log = |is_stderr| LogLine { at_ns: 5_000_000_000, text: b"hello".to_vec(), is_stderr, ..LogLine::default() };
@@ -382,8 +380,8 @@ pub fn replies(call: &str) -> Vec<Vec<u8>> {
             })
         }
         "NodeApi/Containers" => {
-            let old = pb::Container { created_at: 1, ..container("old", "exited") };
-            encoded(&pb::ContainerList { containers: vec![container("box", "running"), old] })
+            let old = pb::Container { created_at: 1, ..container(2, "old", ContainerState::Exited).to_pb() };
+            encoded(&pb::ContainerList { containers: vec![container(1, "box", ContainerState::Running).to_pb(), old] })
         }
         "NodeApi/RunContainer" => {
             let made = pb::run_progress::Made { id: TaskId(1).to_string() };
