@@ -19,8 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use prost::Message as _;
 use rswarm_api::Wire;
-use rswarm_manager::changes::feed::everything;
-use rswarm_manager::{Catalog, ReaderId, Snapshot};
+use rswarm_reconcile::assign::{AppliedState, Catalog, ReaderId};
 use rswarm_store::{Changed, State};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::cluster::{Cluster, GossipKeys, JoinTokens, RootCa};
@@ -119,15 +118,15 @@ impl Line {
     }
 
     /// Returns the state for a round, with its own log index.
-    fn at(&self, round: usize) -> Snapshot {
-        let mut snapshot = Snapshot { state: self.states[round % 2].clone(), ..Snapshot::default() };
-        snapshot.at.index = 1_000_000 + round as u64;
+    fn at(&self, round: usize) -> AppliedState {
+        let mut snapshot = AppliedState { state: self.states[round % 2].clone(), ..AppliedState::default() };
+        snapshot.log_id.index = 1_000_000 + round as u64;
         snapshot
     }
 
     fn catalog(&self) -> Catalog {
         let mut catalog = Catalog::default();
-        catalog.follow(self.at(0), &everything(&self.states[0]));
+        catalog.follow(self.at(0), &Changed::everything(&self.states[0]));
         catalog
     }
 
@@ -192,7 +191,7 @@ impl Line {
         .unwrap();
         down.send(Down::Opened { epoch: 1, size_factor: 0 }.to_pb().encode_to_vec()).unwrap();
         down.send(message(&mut catalog, reader)).unwrap();
-        while ordered.recv().await.unwrap().1 != first.at.index {}
+        while ordered.recv().await.unwrap().1 != first.log_id.index {}
         let mut times = Vec::new();
         for round in 1..=rounds {
             let snapshot = self.at(round);
@@ -202,7 +201,7 @@ impl Line {
             down.send(message).unwrap();
             let at = loop {
                 let (at, index) = ordered.recv().await.unwrap();
-                if index == snapshot.at.index {
+                if index == snapshot.log_id.index {
                     break at;
                 }
             };

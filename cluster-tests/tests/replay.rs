@@ -13,8 +13,8 @@ use base64::Engine as _;
 use bytes::Bytes;
 use prost::Message as _;
 use rswarm_api::pb;
-use rswarm_manager::consensus::machine::{Machine, Snapshot};
-use rswarm_manager::recover::Saved;
+use rswarm_manager::cluster::consensus::machine::{Machine, Snapshot};
+use rswarm_manager::cluster::recover::Saved;
 use rswarm_raft::{
     ClusterTag, Disk, Folder, Halt, LogPosition, MemberId, Membership, SnapshotSource, StateMachine, WrapKey,
 };

@@ -1,48 +1,26 @@
-//! The manager: replicates the cluster's state, reconciles it, and serves the API.
+//! The manager's shell: replicates the cluster's state, runs the reconcilers, and serves the API.
+//!
+//! The decisions are in the crates `rswarm-reconcile` and `rswarm-review`. The modules are listed from the bottom to
+//! the top, and none imports one above it.
 
-mod admit;
-mod alerts;
-mod aside;
-mod assign;
-mod autoscale;
-pub mod changes;
-pub mod cluster_backup;
-pub mod consensus;
+pub mod cluster;
+
+pub mod leader;
+
 mod control;
-pub mod core;
-mod deploy_watch;
-mod diagnose;
-pub mod dispatcher;
-mod edge;
-pub mod environment;
-pub mod follow;
-mod images;
-mod jobs;
-mod leader;
-pub mod liveness;
-pub mod load;
-mod lookup;
-pub mod manager;
-pub mod orchestrate;
-mod preview;
-pub mod recover;
-mod roles;
-mod server;
-mod sign_in;
-mod sites;
-pub mod troubles;
-pub mod trust;
-mod upgrade;
-mod volumes;
 
-pub use admit::admit;
-pub use assign::{Catalog, ReaderId, whole_orders};
-pub use consensus::machine::{Machine, Snapshot};
-pub use consensus::peers::NodeCalls;
+mod server;
+
+pub mod manager;
+
+#[cfg(test)]
+#[path = "../reconcile/tests/harness/mod.rs"]
+mod harness;
+
+pub use cluster::consensus::machine::{Machine, Snapshot};
+pub use cluster::consensus::peers::NodeCalls;
+pub use cluster::core::Core;
+pub use cluster::environment::Environment;
 pub use control::ControlService;
-pub use core::Core;
-pub use environment::Environment;
-pub use images::needed as needed_images;
 pub use manager::{InitRequest, Manager, ManagerConfig, ManagerError};
 pub use rswarm_raft::{ELECTION_MAX_MS, ELECTION_MIN_MS, HEARTBEAT_MS, WrapKey, in_step, keep_in_step};
-pub use volumes::needed as needed_volumes;

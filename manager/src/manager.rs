@@ -27,22 +27,21 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 
-use crate::consensus::ProposeError;
-use crate::consensus::distance::keep_pace;
-use crate::consensus::grpc_peers::GrpcPeers;
-use crate::consensus::machine::Machine;
+use crate::cluster::consensus::ProposeError;
+use crate::cluster::consensus::distance::keep_pace;
+use crate::cluster::consensus::grpc_peers::GrpcPeers;
+use crate::cluster::consensus::machine::Machine;
+use crate::cluster::consensus::upgrade::SNAPSHOT_WITHIN;
+use crate::cluster::core::Core;
+use crate::cluster::environment::Environment;
+use crate::cluster::recover::announce::announce;
+use crate::cluster::trust::admission::{self, AdmissionError, Issued};
+use crate::cluster::trust::token;
 use crate::control::ControlService;
-use crate::core::Core;
-use crate::environment::Environment;
-use crate::recover::announce::announce;
 use crate::server::{CaService, DispatcherService, ManagersService};
-use crate::trust::admission::{self, AdmissionError, Issued};
-use crate::trust::token;
 
 /// Time between two checks whether the Raft engine is still running.
 const LOOK: Duration = Duration::from_secs(1);
-/// Maximum time to write a snapshot. A large state on a slow disk needs a while.
-pub(crate) const SNAPSHOT_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum size of a gRPC message: a part of a snapshot or a batch of commands, with some reserve.
 const MESSAGE_BYTES_MAX: usize = 4 * SNAPSHOT_CHUNK_BYTES;
 /// Time without data after which a connection gets a ping. Heartbeats come more often, even with 5,000 nodes, so that
@@ -95,6 +94,7 @@ pub enum ManagerError {
 #[derive(Clone)]
 pub struct Manager {
     core: Core,
+    control: ControlService,
     peers: GrpcPeers,
     cluster: ClusterId,
     node: NodeId,
@@ -134,26 +134,26 @@ impl Manager {
         let (machine, current, feed) = Machine::new();
         let machine = machine.with_journal(config.environment.wall());
         let raft = Raft::start(raft_config, Arc::new(peers.clone()), machine).await.map_err(ManagerError::Start)?;
-        let core = Core::start(
-            Arc::new(raft.clone()),
-            Arc::new(peers.clone()),
-            current,
-            feed,
-            config.environment,
-            config.rest,
+        let core = Core::start(Arc::new(raft.clone()), Arc::new(peers.clone()), current, feed, config.environment);
+        crate::leader::start(&core, config.rest);
+        let control = ControlService::new(core.clone(), peers.clone(), config.node);
+        let door = crate::cluster::consensus::upgrade::pass_door(
+            core.consensus.clone(),
+            raft.clone(),
+            peers.clone(),
+            config.level,
         );
-        let door = crate::upgrade::pass_door(core.consensus.clone(), raft.clone(), peers.clone(), config.level);
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(door)));
         core.tasks().spawn(keep_pace(core.consensus.clone(), peers.clone(), core.stopping()));
-        let copies = crate::images::copies::keep_copies(core.clone(), peers.clone());
+        let copies = crate::leader::copies::keep_copies(core.clone(), peers.clone());
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(copies)));
-        let overdue = crate::volumes::events::tell_overdue(core.clone());
+        let overdue = crate::cluster::core::overdue::tell_overdue(core.clone());
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(overdue)));
-        let alerts = ControlService::new(core.clone(), peers.clone(), config.node).send_alerts();
+        let alerts = control.for_other_callers().send_alerts();
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(alerts)));
-        let sites = ControlService::new(core.clone(), peers.clone(), config.node).follow_sites();
+        let sites = control.for_other_callers().follow_sites();
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(sites)));
-        let encryption = ControlService::new(core.clone(), peers.clone(), config.node).encrypt_when_possible();
+        let encryption = control.for_other_callers().encrypt_when_possible();
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(encryption)));
         core.tasks().spawn(announce(
             core.consensus.clone(),
@@ -163,6 +163,7 @@ impl Manager {
         ));
         Ok(Self {
             core,
+            control,
             peers,
             cluster: config.cluster,
             node: config.node,
@@ -220,7 +221,7 @@ impl Manager {
 
     /// Returns the control API, for calls inside the daemon.
     pub fn control_service(&self) -> ControlService {
-        ControlService::new(self.core.clone(), self.peers.clone(), self.node)
+        self.control.for_other_callers()
     }
 
     /// Returns the control API, for the daemon's local socket.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
-use rswarm_manager::trust::autolock::DiskLock;
+use rswarm_manager::cluster::trust::autolock::DiskLock;
 use rswarm_types::cluster::UnlockKey;
 use tokio_util::sync::CancellationToken;
 

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
 use rswarm_api::Reason;
 use rswarm_api::tls::Credentials;
-use rswarm_manager::consensus::Consensus;
+use rswarm_manager::cluster::consensus::Consensus;
 use rswarm_worker::Worker;
 use tonic::body::Body;
 use tonic::server::NamedService;

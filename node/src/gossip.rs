@@ -1,6 +1,6 @@
 //! Provides the gossip of the worker to the manager on the same node.
 
-use rswarm_manager::liveness::{Gossip, GossipStatus};
+use rswarm_manager::cluster::liveness::{Gossip, GossipStatus};
 use rswarm_types::NodeId;
 use rswarm_worker::Worker;
 

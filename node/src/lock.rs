@@ -182,7 +182,7 @@ impl DataDir {
 mod tests {
     use std::path::Path;
 
-    use rswarm_manager::trust::ca::{self, Grant};
+    use rswarm_manager::cluster::trust::ca::{self, Grant};
     use rswarm_types::assignment::LogId;
     use rswarm_types::spec::Role;
     use rswarm_types::{ClusterId, NodeId, TimestampMs};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use rswarm_api::tls::Credentials;
-use rswarm_manager::consensus::Consensus;
+use rswarm_manager::cluster::consensus::Consensus;
 use rswarm_manager::{Manager, ManagerConfig, Snapshot};
 use rswarm_types::MemberId;
 use rswarm_types::limits::LOG_KEPT_ENTRIES;

@@ -17,7 +17,8 @@ impl Digests {
     pub fn observe(&mut self, manager: &str, index: u64, digest: u64) -> Option<Violation> {
         let (first, who) = self.of_index.entry(index).or_insert_with(|| (digest, manager.to_owned()));
         (*first != digest).then(|| {
-            let text = format!("after entry {index} the state of {manager} is {digest:016x}, that of {who} {first:016x}");
+            let text =
+                format!("after entry {index} the state of {manager} is {digest:016x}, that of {who} {first:016x}");
             Violation::new(NAME, text)
         })
     }

@@ -24,7 +24,7 @@ use super::dice::Dice;
 use super::host::Host;
 use crate::invariants::i01_acknowledged_writes::Write;
 use crate::invariants::i05_fresh_reads;
-use rswarm_manager::consensus::ProposeError;
+use rswarm_manager::cluster::consensus::ProposeError;
 
 const NAMES: [&str; 6] = ["web", "api", "db", "cache", "agent", "batch"];
 const NETWORKS: [&str; 3] = ["front", "back", "side"];

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_manager::changes::feed::everything;
-use rswarm_manager::orchestrate::{self, Scope};
-use rswarm_manager::{Snapshot, troubles};
+use rswarm_manager::Snapshot;
+use rswarm_reconcile::explain;
+use rswarm_reconcile::orchestrate::{self, Scope};
+use rswarm_store::Changed;
 use rswarm_types::NodeId;
 use rswarm_types::node::{Membership, Node, NodeState};
 use rswarm_types::service::Service;
@@ -167,12 +168,12 @@ impl Cluster {
         let hosts: BTreeMap<NodeId, Actual> = self.hosts.iter().map(|h| (h.node(), h.kernel.actual())).collect();
         let mut ids = || 1;
         let mut memory = orchestrate::Memory::default();
-        let scope = everything(&snapshot.state);
+        let scope = Changed::everything(&snapshot.state);
         let plan =
             orchestrate::reconcile(&snapshot.state, &Scope::Dirty(&scope), consensus.now(), &mut ids, &mut memory);
         let left_to_decide = plan.changes.iter().map(|change| format!("{change:?}")).collect();
         all.extend(unmet(&World { state: &snapshot.state, left_to_decide, hosts: &hosts }));
-        let is_shown = |service: &Service| troubles::stall(&snapshot.state, service, consensus.now()).is_some();
+        let is_shown = |service: &Service| explain::stall(&snapshot.state, service, consensus.now()).is_some();
         all.extend(i22_updates::unmet(&snapshot.state, is_shown));
         all
     }

@@ -5,7 +5,7 @@
 //! timing.
 
 use rswarm_manager::Snapshot;
-use rswarm_manager::liveness::{Gossip, GossipStatus};
+use rswarm_manager::cluster::liveness::{Gossip, GossipStatus};
 use rswarm_types::NodeId;
 use tokio::sync::watch;
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::future::BoxFuture;
 use rswarm_api::identity::Identity;
-use rswarm_manager::cluster_backup::Source;
-use rswarm_manager::recover::Saved;
+use rswarm_manager::cluster::recover::Saved;
+use rswarm_manager::cluster::recover::restore::Source;
 use rswarm_manager::{Environment, WrapKey};
 use rswarm_node::life::{Event as LifeEvent, Failure, State};
 use rswarm_node::runner;

@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use rswarm_api::orders::{endpoint_row, peer_row, service_row};
 use rswarm_api::pb;
-use rswarm_manager::dispatcher::{Arrival, DOWN_QUEUE};
+use rswarm_manager::cluster::dispatcher::{Arrival, DOWN_QUEUE};
 use rswarm_types::assignment::Assignments;
 use rswarm_types::delta::{Delta, Digests, EncodedOrders};
 use rswarm_types::examination::Examination;

@@ -11,10 +11,10 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
 use rswarm_api::identity::Identity;
 use rswarm_api::pb;
-use rswarm_manager::consensus::engine::Engine;
-use rswarm_manager::consensus::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
-use rswarm_manager::recover::announce;
-use rswarm_manager::trust::access::Denied;
+use rswarm_manager::cluster::consensus::engine::Engine;
+use rswarm_manager::cluster::consensus::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
+use rswarm_manager::cluster::recover::announce;
+use rswarm_manager::cluster::trust::access::Denied;
 use rswarm_manager::{Core, Environment, Machine, Snapshot, WrapKey};
 use rswarm_raft::{
     ChangeError, ClusterTag, Config, Halt, LogPosition, MemberId, Membership, MemoryDisk, ProposeError, Raft,
@@ -105,7 +105,8 @@ impl Serving {
         let start = Raft::start(config, Arc::new(port.clone()), observed);
         let raft = seeded(dice.number(), start).await?;
         let engine = Scoped { raft: raft.clone(), dice: dice.clone() };
-        let core = Core::start(Arc::new(engine), Arc::new(port.clone()), current, feed, environment, rest);
+        let core = Core::start(Arc::new(engine), Arc::new(port.clone()), current, feed, environment);
+        rswarm_manager::leader::start(&core, rest);
         core.liveness.listen_to(Arc::new(gossip));
         core.tasks().spawn(summon(core.clone(), port));
         Ok(Arc::new(Self { core, raft, dice }))

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use rswarm_manager::recover::announce;
+use rswarm_manager::cluster::recover::announce;
 use rswarm_types::NodeId;
 use rswarm_types::limits::CONTROL_PORT;
 use tokio::sync::watch;

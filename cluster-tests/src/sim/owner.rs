@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use rswarm_api::identity::Identity;
 use rswarm_manager::WrapKey;
-use rswarm_manager::cluster_backup::Source;
-use rswarm_manager::recover::{Heir, Saved};
-use rswarm_manager::trust::admission::identify;
-use rswarm_manager::trust::token;
+use rswarm_manager::cluster::recover::restore::Source;
+use rswarm_manager::cluster::recover::{Heir, Saved};
+use rswarm_manager::cluster::trust::admission::identify;
+use rswarm_manager::cluster::trust::token;
 use rswarm_node::life::{
     Certificate as CertificateFacts, Event, Facts, Failure, Files, IdentityFile, Life, ManagerFacts, MembershipError,
     Request, State, Step, Ticket, Way, WorkerFacts,

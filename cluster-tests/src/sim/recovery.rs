@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_manager::recover::Saved;
+use rswarm_manager::cluster::recover::Saved;
 use rswarm_raft::End;
 use rswarm_types::cluster::UnlockKey;
 use rswarm_types::command::Body;

@@ -126,8 +126,7 @@ impl Witness {
                 }
             }
         }
-        let short = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
-        self.trace.note(format!("{manager} applied {index} {short:08x}"));
+        self.trace.note(format!("{manager} applied {index} {digest:016x}"));
         self.accuse_all(found);
     }
 

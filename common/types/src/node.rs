@@ -277,6 +277,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the address that a router puts in the place of the node's own.
+    pub fn router(&self) -> Option<IpAddr> {
+        self.seen_address.filter(|source| crate::site::is_translated(*source, &self.description.addresses))
+    }
+
     /// Returns whether the node can get new tasks: it is ready and active, and is not shutting down.
     pub fn is_schedulable(&self) -> bool {
         let is_active = self.spec.availability == Availability::Active && !self.description.is_leaving;

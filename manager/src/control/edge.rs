@@ -22,9 +22,9 @@ use tonic::{Request, Status};
 
 use super::access::authorize::Permit;
 use super::{ControlService, refuse};
-use crate::consensus::machine::Snapshot;
-use crate::diagnose::shorten;
-use crate::edge::Replicated;
+use crate::cluster::consensus::machine::Snapshot;
+use crate::cluster::edge::Replicated;
+use rswarm_review::diagnose::shorten;
 
 impl ControlService {
     pub(super) async fn domains(&self, request: Request<pb::Ref>) -> Result<pb::DomainList, Status> {

@@ -19,7 +19,7 @@ use super::access::authorize::Permit;
 use super::access::calls;
 use super::access::visible::stack_of_task;
 use super::{ControlService, refuse};
-use crate::dispatcher::{call, forward};
+use crate::cluster::dispatcher::{call, forward};
 
 pub(super) type EnterStream = BoxStream<'static, Result<pb::EnterMessage, Status>>;
 

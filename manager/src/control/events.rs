@@ -8,7 +8,7 @@ use tonic::{Request, Status};
 
 use super::ControlService;
 use super::access::authorize::Permit;
-use crate::changes::events::STACK_ATTRIBUTE;
+use crate::cluster::changes::events::STACK_ATTRIBUTE;
 
 pub(super) type EventStream = BoxStream<'static, Result<pb::Event, Status>>;
 
@@ -45,12 +45,12 @@ fn is_seen(permit: &Permit, state: &State, event: &pb::Event, stack: Option<&str
 
 #[cfg(test)]
 mod tests {
+    use rswarm_store::Changed;
     use rswarm_types::command::Body;
     use rswarm_types::{ServiceId, TimestampMs};
 
     use super::*;
-    use crate::changes::events::happened;
-    use crate::changes::feed::everything;
+    use crate::cluster::changes::events::happened;
     use crate::control::access::visible::tests::two_stacks;
 
     #[test]
@@ -60,7 +60,7 @@ mod tests {
         for id in 50..53 {
             lab.run(Body::RemoveService { id: ServiceId(id) }).unwrap();
         }
-        let events = happened(&before, &lab.state, &everything(&before), TimestampMs(0));
+        let events = happened(&before, &lab.state, &Changed::everything(&before), TimestampMs(0));
         let names = |grant: &str| {
             let seen = events.iter().filter(|event| {
                 let stack = event.attributes.get(STACK_ATTRIBUTE).map(String::as_str);

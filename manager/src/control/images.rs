@@ -10,7 +10,7 @@ use rswarm_types::{Refusal, validate};
 use tonic::{Request, Status};
 
 use super::{ControlService, refuse};
-use crate::images::names::Holdings;
+use crate::cluster::images::names::survey;
 
 impl ControlService {
     /// Returns the newest image with this name, and the nodes that have it.
@@ -23,7 +23,7 @@ impl ControlService {
         if !permit.rights.is_admin() && !state.allowances().any(|allowance| is_allowed(&allowance.stack)) {
             return Err(refuse(Refusal::not_found("image", &wanted.name)));
         }
-        let holdings = Holdings::survey(&self.core, &self.peers, &state, &wanted).await;
+        let holdings = survey(&self.core, &self.peers, &state, &wanted).await;
         let newest =
             holdings.newest(&wanted, permit.node).ok_or_else(|| refuse(Refusal::not_found("image", &wanted.name)))?;
         let (image, mut nodes) = (newest.image, holdings.up_with(&newest.image.digest));
@@ -57,10 +57,7 @@ impl ControlService {
             let is_later = |other: &&TagRecord| {
                 (&other.name, other.source) == (&pull.name, TagSource::Registry) && other.index > pull.index
             };
-            let later = state
-                .tag_records()
-                .filter(is_later)
-                .filter(|other| !super::access::deployers::has_deployers(&state, &other.stack));
+            let later = state.tag_records().filter(is_later).filter(|other| !state.has_deployers(&other.stack));
             let newest =
                 (!is_used(&pull.name)).then(|| later.max_by_key(|other| other.index)).flatten().unwrap_or(pull);
             TagRecord { stack: String::new(), service: String::new(), ..newest.clone() }.to_pb()

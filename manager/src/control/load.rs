@@ -28,7 +28,7 @@ impl ControlService {
             state = self.read().await?.state;
         }
         let (question, node) = select(&permit, &state, &wanted)?;
-        crate::load::recent(&self.core, &self.peers, &state, &question, node).await
+        crate::cluster::load::recent(&self.core, &self.peers, &state, &question, node).await
     }
 
     /// Callers without rights for the whole cluster select services by id, so a new owner of a name sees nothing old.
@@ -38,7 +38,7 @@ impl ControlService {
         let state = self.read_or_local().await?.state;
         let (question, _) = select(&permit, &state, &pb::LoadRequest { service, ..Default::default() })?;
         let question = LoadQuestion { incidents_since: Some(since), ..question };
-        let (answers, missing) = crate::load::histories(&self.core, &self.peers, &state, &question).await;
+        let (answers, missing) = crate::cluster::load::histories(&self.core, &self.peers, &state, &question).await;
         let mut incidents: Vec<pb::Incident> = answers.into_iter().flat_map(|(_, own)| own.incidents).collect();
         incidents.order_by_key(|incident| incident.at);
         let left_out = incidents.drain(..incidents.len().saturating_sub(INCIDENTS_MAX)).count() as u64;

@@ -1,6 +1,7 @@
 //! The control API, which clients use to read and change the cluster. Every manager serves it.
 
 mod access;
+mod alerts;
 mod claim;
 mod cluster;
 mod compute;
@@ -17,11 +18,14 @@ mod page;
 mod payloads;
 mod plan_secrets;
 mod preflight;
-mod review;
+mod preview;
 mod services;
+mod sign_in;
 mod stack;
 mod volumes;
 mod watch_cluster;
+
+use std::sync::Arc;
 
 use rswarm_api::{Reason, status};
 use rswarm_store::State;
@@ -29,14 +33,16 @@ use rswarm_types::command::{Answer, Body};
 use rswarm_types::{NodeId, Refusal, RequestId};
 use tonic::Status;
 
-use crate::consensus::ProposeError;
-use crate::consensus::grpc_peers::GrpcPeers;
-use crate::consensus::machine::Snapshot;
-use crate::core::Core;
+use crate::cluster::consensus::ProposeError;
+use crate::cluster::consensus::grpc_peers::GrpcPeers;
+use crate::cluster::consensus::machine::Snapshot;
+use crate::cluster::consensus::peers::NodeCalls;
+use crate::cluster::core::Core;
 use access::authorize::{Ask, Permit};
 pub(crate) use claim::{check_own_call, request_id};
 use named::found;
-pub(crate) use watch_cluster::Mirrors;
+use sign_in::SignIns;
+use watch_cluster::Mirrors;
 
 /// Serves `ControlApi`. Clones share the same state.
 #[derive(Clone)]
@@ -46,13 +52,28 @@ pub struct ControlService {
     peers: GrpcPeers,
     notes: access::notes::Notes,
     threads: compute::Threads,
+    mirrors: Mirrors,
+    sign_ins: Arc<SignIns>,
     /// The node on which this manager runs.
     node: NodeId,
 }
 
 impl ControlService {
     pub(crate) fn new(core: Core, peers: GrpcPeers, node: NodeId) -> Self {
-        Self { core, peers, notes: access::notes::Notes::default(), threads: compute::Threads::default(), node }
+        Self {
+            core,
+            peers,
+            notes: access::notes::Notes::default(),
+            threads: compute::Threads::default(),
+            mirrors: Mirrors::default(),
+            sign_ins: Arc::default(),
+            node,
+        }
+    }
+
+    /// Returns a service with its own limits for threads and notes. It shares the sign-ins and the mirrors.
+    pub(crate) fn for_other_callers(&self) -> Self {
+        Self { notes: access::notes::Notes::default(), threads: compute::Threads::default(), ..self.clone() }
     }
 
     /// Returns the service of a manager that reaches its nodes through `nodes`.
@@ -60,7 +81,7 @@ impl ControlService {
         core: Core,
         credentials: rswarm_api::tls::Credentials,
         node: NodeId,
-        nodes: std::sync::Arc<dyn crate::NodeCalls>,
+        nodes: Arc<dyn NodeCalls>,
     ) -> Self {
         let mut peers = GrpcPeers::new(credentials);
         peers.nodes = Some(nodes);
@@ -78,9 +99,9 @@ impl ControlService {
         if local.index() >= index { local } else { self.read().await.map_or(local, |latest| latest.state) }
     }
 
-    /// See [`crate::admit()`]. Changes and their plans both pass here.
+    /// See [`rswarm_review::admit()`]. Changes and their plans both pass here.
     fn admit_change(&self, state: &State, body: Body) -> Result<Body, Status> {
-        crate::admit(state, body, self.core.consensus.now()).map_err(refuse)
+        rswarm_review::admit(state, body, self.core.consensus.now()).map_err(refuse)
     }
 
     /// Makes the change that a client requested. `decide` computes the command from the latest state. If the client
@@ -163,11 +184,7 @@ fn refuse(refusal: Refusal) -> Status {
     status::from_refusal(&refusal)
 }
 
-fn node_named<'a>(
-    state: &'a State,
-    name: &str,
-    this: NodeId,
-) -> Result<&'a std::sync::Arc<rswarm_types::node::Node>, Status> {
+fn node_named<'a>(state: &'a State, name: &str, this: NodeId) -> Result<&'a Arc<rswarm_types::node::Node>, Status> {
     if name == "self" {
         return found(state, state.node(this).ok_or_else(|| Refusal::not_found("node", "self")));
     }

@@ -15,7 +15,7 @@ use rswarm_types::{NetworkId, Refusal, validate};
 use tonic::{Request, Status};
 
 use super::{ControlService, refuse, unexpected};
-use crate::consensus::machine::Snapshot;
+use crate::cluster::consensus::machine::Snapshot;
 
 /// Maximum time to wait for networks that are being removed. Most containers stop within their grace period of ten
 /// seconds.

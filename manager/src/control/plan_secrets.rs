@@ -142,7 +142,7 @@ mod tests {
 
     use super::*;
     use crate::control::access::visible::tests::web_of;
-    use crate::orchestrate::harness::Lab;
+    use crate::harness::Lab;
 
     const WEB: ServiceId = ServiceId(50);
 

@@ -10,9 +10,9 @@ use rswarm_types::limits::BATCH_CHANGES_MAX;
 use rswarm_types::service::{Split, Tally};
 
 use super::{commit, reigns};
-use crate::core::Core;
-use crate::deploy_watch::canaries::{Counts, is_judged, judge, with_unanswered};
-use crate::load::{self, Outcomes, SplitLoad};
+use crate::cluster::core::Core;
+use crate::cluster::load::{self, Outcomes, SplitLoad};
+use rswarm_reconcile::deploy_watch::canaries::{Counts, is_judged, judge, with_unanswered};
 
 /// Time between two verdicts. A bad version gets its share of the requests for about this much longer than necessary.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ mod tests {
     use rswarm_types::spec::ServiceSpec;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, replicated};
+    use crate::harness::{Lab, replicated};
 
     #[test]
     fn the_edges_are_asked_about_every_trial_in_their_table() {

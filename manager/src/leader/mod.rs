@@ -2,11 +2,14 @@
 //! certificates and commit the time.
 
 mod canaries;
+pub(crate) mod copies;
 mod passes;
-pub(crate) mod scaling;
+mod roles;
+mod scaling;
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use rswarm_raft::in_step;
 use rswarm_store::Changed;
 use rswarm_types::command::{Body, Change};
@@ -16,17 +19,16 @@ use rswarm_types::units::TimestampMs;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::aside::{aside, is_large};
-use crate::consensus::{Consensus, ProposeError};
-use crate::core::Core;
-use crate::edge::keep_certificates;
-use crate::jobs::schedule;
-use crate::liveness::{Liveness, missed_goodbyes};
-use crate::orchestrate::rebalance;
-use crate::roles;
-use crate::trust::gossip_keys;
-use crate::trust::root_change;
-use crate::volumes::steps;
+use crate::cluster::aside::{aside, is_large};
+use crate::cluster::consensus::{Consensus, ProposeError};
+use crate::cluster::core::Core;
+use crate::cluster::edge::keep_certificates;
+use crate::cluster::liveness::{Liveness, missed_goodbyes};
+use crate::cluster::trust::gossip_keys;
+use crate::cluster::trust::root_change;
+use rswarm_reconcile::jobs::schedule;
+use rswarm_reconcile::orchestrate::rebalance;
+use rswarm_reconcile::volumes::steps;
 
 /// Time between two checks of all nodes, times the size factor.
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
@@ -55,8 +57,13 @@ const ROLES_PERIOD: Duration = Duration::from_secs(1);
 /// Like `ROLES_PERIOD`, while a role change is waiting, for example until a new manager has received the log.
 const ROLES_LOOK: Duration = Duration::from_millis(50);
 
-/// Performs the leader's tasks while this manager leads. Runs on every manager until `stop` is cancelled.
-pub async fn lead(core: Core, rest: Duration, stop: CancellationToken) {
+/// Starts the task that does the leader's work whenever this manager leads. It makes no decisions before the time
+/// `rest` has passed.
+pub fn start(core: &Core, rest: Duration) {
+    core.tasks().spawn(lead(core.clone(), rest, core.stopping()).boxed());
+}
+
+async fn lead(core: Core, rest: Duration, stop: CancellationToken) {
     let (consensus, liveness) = (core.consensus.clone(), core.liveness.clone());
     let rested = Instant::now() + rest;
     loop {
@@ -254,7 +261,7 @@ async fn rotate_gossip_keys(consensus: &Consensus, term: u64) {
 /// Performs periodic checks that do not depend on changes.
 async fn go_round(consensus: &Consensus, liveness: &Liveness, term: u64) {
     let mut timetable = schedule::Timetable::default();
-    let mut backups = crate::volumes::backups::Timetable::default();
+    let mut backups = rswarm_reconcile::volumes::backups::Timetable::default();
     while reigns(consensus, term) {
         raise_level(consensus).await;
         change_root(consensus).await;
@@ -286,7 +293,7 @@ async fn raise_level(consensus: &Consensus) {
 }
 
 async fn end_deploys(consensus: &Consensus, liveness: &Liveness) {
-    let verdicts = crate::deploy_watch::ended(&consensus.local().state, consensus.now());
+    let verdicts = rswarm_reconcile::deploy_watch::ended(&consensus.local().state, consensus.now());
     for body in verdicts {
         if let Body::EndDeploy { stack, number, failure, .. } = &body {
             // On a silent node, a task may have failed without a report.

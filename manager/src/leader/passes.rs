@@ -11,10 +11,10 @@ use rswarm_types::limits::BATCH_CHANGES_MAX;
 use tokio::time::Instant;
 
 use super::{commit, reigns, sleep_until};
-use crate::aside::aside;
-use crate::consensus::Consensus;
-use crate::liveness::Liveness;
-use crate::orchestrate::{self, Memory, SWEEP_PAUSE, Scope};
+use crate::cluster::aside::aside;
+use crate::cluster::consensus::Consensus;
+use crate::cluster::liveness::Liveness;
+use rswarm_reconcile::orchestrate::{self, Memory, SWEEP_PAUSE, Scope};
 
 /// Time before all objects are checked again after decisions could not be applied. It doubles with each failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -101,7 +101,7 @@ mod tests {
     use rswarm_types::task_state::TaskState;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, replicated};
+    use crate::harness::{Lab, replicated};
 
     #[test]
     fn no_log_entry_ends_between_the_creation_of_a_task_and_its_assignment() {

@@ -1,38 +1,16 @@
 //! The leader's loop for services that scale automatically.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use rswarm_api::pb;
-use rswarm_types::ServiceId;
 use rswarm_types::command::Change;
 use rswarm_types::limits::BATCH_CHANGES_MAX;
 
 use super::{commit, reigns};
-use crate::aside::{aside, is_large};
-use crate::autoscale::{self, Memory, Round};
-use crate::core::Core;
-use crate::load::{self, TaskLoads};
-
-/// The reasons for the latest decisions of this manager as the leader. They change too often for the log. Clones share
-/// them.
-#[derive(Clone, Default)]
-pub(crate) struct Verdicts(Arc<Mutex<BTreeMap<ServiceId, pb::ScalingVerdict>>>);
-
-impl Verdicts {
-    pub fn of(&self, services: &[ServiceId]) -> Vec<pb::ScalingVerdict> {
-        let all = self.lock();
-        services.iter().filter_map(|id| all.get(id).cloned()).collect()
-    }
-
-    fn set(&self, all: BTreeMap<ServiceId, pb::ScalingVerdict>) {
-        *self.lock() = all;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceId, pb::ScalingVerdict>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+use crate::cluster::aside::{aside, is_large};
+use crate::cluster::core::Core;
+use crate::cluster::load;
+use rswarm_reconcile::autoscale::TaskLoads;
+use rswarm_reconcile::autoscale::{self, Memory, Round};
 
 pub(super) async fn follow_load(core: &Core, term: u64) {
     let (consensus, mut memory) = (&core.consensus, Memory::default());

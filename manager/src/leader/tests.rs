@@ -21,12 +21,12 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::consensus::engine::Engine;
-use crate::consensus::machine::Machine;
-use crate::consensus::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
-use crate::dispatcher::Arrival;
-use crate::environment::Environment;
-use crate::orchestrate::harness::{MANAGER, init};
+use crate::cluster::consensus::engine::Engine;
+use crate::cluster::consensus::machine::Machine;
+use crate::cluster::consensus::peers::{PeerError, Peers, Proposed, RelayAnswer, SessionFact};
+use crate::cluster::dispatcher::Arrival;
+use crate::cluster::environment::Environment;
+use crate::harness::{MANAGER, init};
 
 const TERM: u64 = 1;
 
@@ -257,7 +257,8 @@ async fn states_without_a_session(reads: Reads, attempts: u32, volumes: &[Volume
     machine.applied_blank(LogPosition { term: TERM, index: 1 });
     let engine = Arc::new(Alone { machine: Mutex::new((machine, 1)), fate: Mutex::default(), reads });
     // The long delay keeps the leader's own tasks from starting, so that only `judge` below changes the node.
-    let core = Core::start(engine, Arc::new(Nobody), current, feed, environment(), Duration::from_secs(1_000));
+    let core = Core::start(engine, Arc::new(Nobody), current, feed, environment());
+    start(&core, Duration::from_secs(1_000));
     let (node, boot_id, description) = (MANAGER, String::new(), Box::default());
     let first = Body::OpenSession { node, boot_id, description, address: None, raft_lost: false, sandboxes: vec![] };
     for body in [init(), first].into_iter().chain(volumes.iter().cloned().map(Box::new).map(Body::Volume)) {

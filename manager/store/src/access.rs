@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_types::access::allowance::Allowance;
-use rswarm_types::access::{Grant, Holder, Rights, Subject, SubjectKind, Token};
+use rswarm_types::access::{AccessRole, Grant, Holder, Rights, Subject, SubjectKind, Token};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::{TimestampMs, TokenId};
@@ -12,6 +12,16 @@ use rswarm_types::{TimestampMs, TokenId};
 use crate::state::State;
 
 impl State {
+    /// Returns whether a user, a group or a token has the role of a deployer for this stack.
+    pub fn has_deployers(&self, stack: &str) -> bool {
+        let deploys = |grants: &[Grant]| {
+            let applies = |grant: &Grant| grant.stack.as_deref().is_none_or(|own| own == stack);
+            grants.iter().any(|grant| grant.role == AccessRole::Deployer && applies(grant))
+        };
+        self.subjects().any(|subject| deploys(&subject.grants))
+            || self.tokens().any(|token| matches!(&token.holder, Holder::Itself(grants) if deploys(grants)))
+    }
+
     /// Returns a token or session. It may have expired; [`Self::rights_of`] decides whether it is valid.
     pub fn token(&self, id: TokenId) -> Option<&Arc<Token>> {
         self.tokens.get(&id).map(|row| &row.record)

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use rswarm_types::{GroupId, NetworkId, NodeId, ServiceId, TaskId};
 
+use crate::State;
+
 /// Ids of the records that a log entry created, changed or removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changed {
@@ -34,6 +36,27 @@ pub struct Changed {
 }
 
 impl Changed {
+    /// Returns all objects of a state as changed. A new leader needs this, and every subscriber after a snapshot was
+    /// installed.
+    pub fn everything(state: &State) -> Self {
+        Self {
+            cluster: true,
+            nodes: state.nodes().map(|n| n.id).collect(),
+            networks: state.networks().map(|n| n.id).collect(),
+            services: state.services().map(|s| s.id).collect(),
+            tasks: state.tasks().map(|t| t.id).collect(),
+            task_services: state.tasks().map(|t| t.service).collect(),
+            task_nodes: state.tasks().filter_map(|t| t.node).collect(),
+            payloads: true,
+            certificates: true,
+            routes: true,
+            groups: state.volume_groups().map(|group| group.id).collect(),
+            policies: true,
+            stacks: state.stacks().map(|stack| stack.name.clone()).collect(),
+            access: true,
+        }
+    }
+
     /// Returns whether the entry changed nothing except the cluster time.
     pub fn is_empty(&self) -> bool {
         !self.cluster

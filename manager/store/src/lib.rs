@@ -41,6 +41,7 @@ mod audit_log;
 
 mod apply;
 pub use apply::{Applied, kept_spec, makes_same_tasks};
+mod trial;
 
 mod admin_lists;
 mod allocate;

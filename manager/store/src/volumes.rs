@@ -20,6 +20,11 @@ use crate::state::State;
 pub(crate) const SLOT: &str = "{{.Task.Slot}}";
 
 impl State {
+    /// Returns whether this is a restored cluster that may be a rehearsal, whose problems must not wake anybody.
+    pub fn are_alerts_held(&self) -> bool {
+        self.backup_targets().any(|target| target.holds_alerts)
+    }
+
     /// Returns all groups of managed volumes, ordered by id.
     pub fn volume_groups(&self) -> impl Iterator<Item = &Arc<VolumeGroup>> {
         self.groups.values().map(|row| &row.record)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use rswarm_manager::consensus::ProposeError;
+use rswarm_manager::cluster::consensus::ProposeError;
 use rswarm_types::command::{Answer, Body};
 use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::spec::{Availability, Role};

@@ -3,7 +3,7 @@
 use rswarm_api::pb;
 use rswarm_api::pb::change_volume_request::{Action, Plain};
 use rswarm_manager::Snapshot;
-use rswarm_manager::consensus::Consensus;
+use rswarm_manager::cluster::consensus::Consensus;
 use rswarm_types::follow::DEPLOY_TIME_MAX;
 use rswarm_types::volume::BackupResult;
 use tokio::time::timeout;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rswarm_api::{Wire as _, pb};
 use rswarm_build::CheckoutError;
 use rswarm_client::token;
-use rswarm_manager::consensus::Consensus;
+use rswarm_manager::cluster::consensus::Consensus;
 use rswarm_stack::source::FOLDER;
 use rswarm_types::access::audit::printable;
 use rswarm_types::command::Body;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use rswarm_client::deploy::BUILT_LABEL;
 use rswarm_image::{ImageError, RegistryAuth, RegistryError};
-use rswarm_manager::consensus::Consensus;
-use rswarm_manager::follow::{backed_up_volumes, changed_with, is_busy, next, unfit_node};
+use rswarm_manager::cluster::consensus::Consensus;
+use rswarm_reconcile::follow::{backed_up_volumes, changed_with, is_busy, next, unfit_node};
 use rswarm_types::access::audit::{Author, AuthorKind, printable};
 use rswarm_types::command::Body;
 use rswarm_types::follow::ImageReport;
@@ -110,7 +110,7 @@ impl Checker<'_> {
             })
         });
         let body = Body::ReportImage(Box::new(report));
-        let result = match rswarm_manager::admit(&self.consensus.local().state, body, self.consensus.now()) {
+        let result = match rswarm_review::admit(&self.consensus.local().state, body, self.consensus.now()) {
             Ok(body) => self
                 .consensus
                 .propose_asked(body, Default::default(), Default::default(), None, author)

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use rswarm_manager::consensus::Consensus;
-use rswarm_manager::follow::must_wait;
+use rswarm_manager::cluster::consensus::Consensus;
+use rswarm_reconcile::follow::must_wait;
 use rswarm_types::follow::Follow;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

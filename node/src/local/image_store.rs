@@ -210,7 +210,7 @@ impl LocalApi {
             // A full disk stops the only manager, and must be cleaned without it.
             let last = self.daemon.last_state.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
             let state = last.map(|last| last.state).filter(|state| state.node(node).is_some()).ok_or(why)?;
-            Ok(rswarm_manager::needed_images(&state, &images).into_iter().map(|place| place as usize).collect())
+            Ok(rswarm_reconcile::images::needed(&state, &images).into_iter().map(|place| place as usize).collect())
         })
     }
 }

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use rswarm_api::{Reason, Wire, pb, status};
-use rswarm_manager::trust::token::TokenError;
+use rswarm_manager::cluster::trust::token::TokenError;
 use rswarm_types::spec::ClusterSpec;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};

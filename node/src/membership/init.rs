@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rswarm_manager::InitRequest;
-use rswarm_manager::trust::ca::{self, Grant};
+use rswarm_manager::cluster::trust::ca::{self, Grant};
 use rswarm_types::assignment::LogId;
 use rswarm_types::cluster::{JoinTokens, RootCa, UnlockKey};
 use rswarm_types::spec::Role;

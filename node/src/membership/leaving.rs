@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rswarm_manager::consensus::{Consensus, ProposeError};
+use rswarm_manager::cluster::consensus::{Consensus, ProposeError};
 use rswarm_types::command::Body;
 use rswarm_types::spec::{NodeSpec, Role};
 use rswarm_types::{NodeId, Refusal};

@@ -12,7 +12,7 @@ pub mod runner;
 mod site;
 
 use rswarm_api::pb;
-use rswarm_manager::trust::ca;
+use rswarm_manager::cluster::trust::ca;
 use rswarm_types::NodeId;
 use rswarm_types::spec::{Availability, ClusterSpec, Role};
 use rswarm_types::validate::Violation;
@@ -58,7 +58,7 @@ pub enum MembershipError {
     #[error(transparent)]
     Manager(#[from] rswarm_manager::ManagerError),
     #[error(transparent)]
-    Recover(#[from] rswarm_manager::recover::RecoverError),
+    Recover(#[from] rswarm_manager::cluster::recover::RecoverError),
     #[error("cannot start the worker")]
     Worker(#[from] rswarm_worker::WorkerError),
     #[error("invalid settings:\n{0}")]
@@ -107,7 +107,7 @@ pub struct Restore {
     /// Restore the cluster even if it is still running.
     pub force: bool,
     /// The backup target that the records came from; `None` = a file.
-    pub source: Option<Box<rswarm_manager::cluster_backup::Source>>,
+    pub source: Option<Box<rswarm_manager::cluster::recover::restore::Source>>,
 }
 
 /// The result of a join.

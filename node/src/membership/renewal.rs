@@ -2,7 +2,7 @@
 
 use rswarm_api::tls::Credentials;
 use rswarm_manager::Manager;
-use rswarm_manager::trust::ca;
+use rswarm_manager::cluster::trust::ca;
 use rswarm_types::TimestampMs;
 use rswarm_types::cluster::UnlockKey;
 use rswarm_worker::Worker;

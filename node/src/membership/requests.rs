@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_api::identity::Identity;
-use rswarm_manager::consensus::Consensus;
+use rswarm_manager::cluster::consensus::Consensus;
 use rswarm_runtime::Blocking;
 use rswarm_types::cluster::JoinTokens;
 use rswarm_types::spec::Control;

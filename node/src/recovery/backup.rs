@@ -2,8 +2,8 @@
 
 use rswarm_api::{Wire, pb};
 use rswarm_manager::Snapshot;
-use rswarm_manager::recover::{Heir, Saved, write_state};
-use rswarm_manager::trust::ca;
+use rswarm_manager::cluster::recover::{Heir, Saved, write_state};
+use rswarm_manager::cluster::trust::ca;
 use rswarm_types::cluster::JoinTokens;
 use rswarm_types::spec::Role;
 use rswarm_types::{MemberId, NodeId};

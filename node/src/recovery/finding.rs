@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_manager::trust::token;
+use rswarm_manager::cluster::trust::token;
 use rswarm_worker::Worker;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use rswarm_manager::consensus::Consensus;
-use rswarm_manager::recover::{Heir, RecoverError, Saved};
-use rswarm_manager::trust::ca;
+use rswarm_manager::cluster::consensus::Consensus;
+use rswarm_manager::cluster::recover::{Heir, RecoverError, Saved};
+use rswarm_manager::cluster::trust::ca;
 use rswarm_types::cluster::{JoinTokens, UnlockKey};
 use rswarm_types::spec::ClusterSpec;
 use rswarm_types::{ClusterId, MemberId, NodeId, validate};

@@ -11,8 +11,8 @@ pub mod target;
 
 use std::net::SocketAddr;
 
-use rswarm_manager::recover::{RecoverError, Saved};
-use rswarm_manager::trust::ca::{self, Grant, Request};
+use rswarm_manager::cluster::recover::{RecoverError, Saved};
+use rswarm_manager::cluster::trust::ca::{self, Grant, Request};
 use rswarm_types::NodeId;
 use rswarm_types::assignment::LogId;
 use rswarm_types::spec::Role;

@@ -7,8 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use rswarm_api::{notice, tls};
-use rswarm_manager::recover::Saved;
-use rswarm_manager::trust::ca;
+use rswarm_manager::cluster::recover::Saved;
+use rswarm_manager::cluster::trust::ca;
 use rswarm_types::NodeId;
 use rswarm_types::limits::{GOSSIP_PORT, NOTICE_BYTES_MAX};
 use rswarm_types::sort::CollectExt;

@@ -12,7 +12,7 @@ use crate::{Result, lab, sh};
 
 const PROGRAM: &str = "swarmsim-bugs";
 /// Crates that patches may change. Nearly everything else depends on the lower ones, and would be compiled again.
-const CRATES: [&str; 5] = ["raft", "manager/store", "manager", "worker", "node"];
+const CRATES: [&str; 6] = ["raft", "manager/store", "manager/reconcile", "manager", "worker", "node"];
 /// Addition to the root of each patched crate.
 const SWITCH: &str = r#"
 fn bug(name: &str) -> bool {

@@ -36,11 +36,13 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-edge", 4),
     ("rswarm-overlay", 4),
     ("rswarm-lab", 4),
-    ("rswarm-manager", 5),
+    ("rswarm-reconcile", 4),
+    ("rswarm-review", 5),
     ("rswarm-worker", 5),
     ("rswarm-docker-api", 5),
     ("rswarm-dashboard", 5),
     ("rswarm-fuzz", 5),
+    ("rswarm-manager", 6),
     ("rswarm-build", 6),
     ("rswarm-cli", 6),
     ("rswarm-node", 7),
@@ -57,9 +59,12 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("rswarm-manager", "rswarm-overlay", "a manager decides; it never touches a kernel"),
     ("rswarm-manager", "rswarm-image", "a manager decides; it never runs a container"),
     ("rswarm-manager", "rswarm-runtime", "a manager decides; it never runs a container"),
+    ("rswarm-manager", "rswarm-worker", "a manager decides; it never runs a container"),
     ("rswarm-worker", "rswarm-store", "a worker is told what should be true; it never reads the replicated state"),
+    ("rswarm-worker", "rswarm-reconcile", "a worker is told what should be true; it never decides that"),
     ("rswarm-worker", "rswarm-raft", "a worker takes no part in consensus"),
-    ("rswarm-cli", "rswarm-manager", "the command line is a client"),
+    ("rswarm-cli", "rswarm-reconcile", "the command line is a client"),
+    ("rswarm-cli", "rswarm-review", "the command line is a client"),
     ("rswarm-cli", "rswarm-worker", "the command line is a client"),
     ("rswarm", "rswarm-manager", "the daemon is composed in node"),
     ("rswarm", "rswarm-worker", "the daemon is composed in node"),
@@ -70,6 +75,22 @@ const REFUSED: &[(&str, &str, &str)] = &[
 const HIDDEN: &[(&str, &[&str], &str)] = &[
     ("openraft", &["rswarm-raft"], "raft hides its engine, so that another can take its place"),
     ("sled", &["rswarm-worker"], "sled holds only what can be rebuilt: the ledger"),
+];
+
+/// The pure crates of the manager.
+const PURE: [&str; 2] = ["rswarm-reconcile", "rswarm-review"];
+
+/// Crates for I/O, which the [`PURE`] ones must not import.
+const FOR_IO: [&str; 9] = [
+    "tokio",
+    "tonic",
+    "reqwest",
+    "rswarm-raft",
+    "rswarm-client",
+    "rswarm-netd",
+    "rswarm-overlay",
+    "rswarm-image",
+    "rswarm-runtime",
 ];
 
 /// Returns all forbidden dependencies, crates without a layer, and crates without the workspace's lints.
@@ -114,6 +135,10 @@ pub fn check(manifests: &[Manifest]) -> Vec<Finding> {
                 HIDDEN.iter().find(|(hidden, owners, _)| *hidden == name && !owners.contains(&&*manifest.package));
             if let Some((_, _, why)) = hidden {
                 found.push(finding(dependency.line, format!("{} must not import {name}: {why}", manifest.package)));
+            }
+            if PURE.contains(&&*manifest.package) && FOR_IO.contains(&name) {
+                let reason = format!("{} must not import {name}: the shell does all I/O", manifest.package);
+                found.push(finding(dependency.line, reason));
             }
             let refused = REFUSED.iter().find(|(from, to, _)| *from == manifest.package && *to == name);
             if let Some((_, _, why)) = refused.filter(|_| !dependency.is_dev) {
@@ -186,6 +211,9 @@ mod tests {
             ("rswarm-manager", "openraft", 1),
             ("rswarm-worker", "sled", 0),
             ("rswarm-manager", "sled", 1),
+            ("rswarm-review", "rswarm-reconcile", 0),
+            ("rswarm-reconcile", "rswarm-review", 1),
+            ("rswarm-reconcile", "tokio", 1),
         ] {
             let found = reasons(package, &format!("[dependencies]\n{dependency}.workspace = true\n"));
             assert_eq!(found.len(), count, "{package} -> {dependency}: {found:?}");

@@ -2,6 +2,7 @@
 
 mod docs;
 mod edges;
+mod floors;
 mod rules;
 mod source;
 

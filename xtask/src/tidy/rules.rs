@@ -35,21 +35,17 @@ pub const CORES: &[(&str, &[&str])] = &[
     ("manager/domains/src/table", &[]),
     ("manager/domains/src/status", &[]),
     ("manager/domains/src/certificates/plan", &[]),
-    ("manager/src/assign", &["HashMap", "HashSet"]),
-    ("manager/src/autoscale", &[]),
-    ("manager/src/alerts/message", &[]),
-    ("manager/src/alerts/pace", &[]),
-    ("manager/src/alerts/watch", &[]),
-    ("manager/src/deploy_watch/canaries", &[]),
-    ("manager/src/orchestrate", &[]),
-    ("manager/src/preview", &[]),
+    ("manager/reconcile/src/assign", &["HashMap", "HashSet"]),
+    ("manager/reconcile/src", &[]),
+    ("manager/review/src", &[]),
+    ("manager/src/control/alerts/message", &[]),
+    ("manager/src/control/alerts/pace", &[]),
+    ("manager/src/control/alerts/watch", &[]),
     ("node/src/life", &[]),
     ("worker/src/plan", &[]),
     ("worker/src/volumes/plan", &[]),
     ("worker/src/load/history", &[]),
     ("worker/src/load/sample", &[]),
-    ("manager/src/volumes/backups", &[]),
-    ("manager/src/volumes/steps", &[]),
     ("worker/src/local/merge", &[]),
     ("worker/src/local/address_pool", &[]),
     ("worker/src/local/rules", &[]),
@@ -72,7 +68,7 @@ const UNFINISHED: &[&str] = &["todo!", "unimplemented!", "dbg!"];
 /// Returns all violations in a file, as line numbers with reasons.
 pub fn check(path: &Path, text: &str) -> Vec<(usize, String)> {
     let source = Source::parse(path, text);
-    let mut found = Vec::new();
+    let mut found = super::floors::check(path, &source);
     let lines = source.lines_outside_tests();
     if lines > MAX_LINES {
         found.push((

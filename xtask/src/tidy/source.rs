@@ -51,6 +51,25 @@ impl Source {
         found
     }
 
+    /// Returns each path that starts with one of these words, with its line. A path includes its lists in braces.
+    pub fn paths_outside_tests(&self, starts: &[&str]) -> Vec<(usize, &str)> {
+        let is_in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+        let mut found = Vec::new();
+        for (at, _) in
+            starts.iter().flat_map(|start| self.code.match_indices(&format!("{start}::")).collect::<Vec<_>>())
+        {
+            let (rest, (line, is_test)) = (&self.code[at..], self.place(at));
+            let mut end = rest.find(|c| !is_in_path(c)).unwrap_or(rest.len());
+            if rest[..end].ends_with("::") && rest[end..].starts_with('{') {
+                end += 2 + closing(&rest[end + 1..], '{', '}');
+            }
+            if !is_test && !self.code[..at].ends_with(is_in_path) {
+                found.push((line, &rest[..end]));
+            }
+        }
+        found
+    }
+
     /// Returns the number of lines that are not in tests.
     pub fn lines_outside_tests(&self) -> usize {
         self.tests.iter().filter(|is_test| !**is_test).count()

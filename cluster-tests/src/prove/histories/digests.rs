@@ -9,7 +9,7 @@ use futures::future::join_all;
 use rswarm_api::pb;
 use rswarm_api::pb::backup_part::Part;
 use rswarm_client::Daemon;
-use rswarm_manager::recover::Saved;
+use rswarm_manager::cluster::recover::Saved;
 use rswarm_store::State;
 
 use crate::sim::dice::Dice;

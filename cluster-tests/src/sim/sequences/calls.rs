@@ -123,7 +123,7 @@ impl Simulated {
         let leader = self.cluster.leader().ok_or_else(|| Status::unavailable("no manager leads"))?;
         let (consensus, dice) = (&leader.core.consensus, &self.cluster.dice);
         let state = consensus.local().state;
-        let service = state.service_named(name).filter(|service| !rswarm_manager::follow::is_busy(&state, service));
+        let service = state.service_named(name).filter(|service| !rswarm_reconcile::follow::is_busy(&state, service));
         let service = service.ok_or_else(|| Status::failed_precondition("the service is missing or busy"))?;
         let tag = ImageName::of(&service.spec.task.container.image).name;
         let report = ImageReport {
@@ -133,7 +133,7 @@ impl Simulated {
             updates: true,
             ..ImageReport::default()
         };
-        let admitted = rswarm_manager::admit(&state, Body::ReportImage(Box::new(report)), consensus.now());
+        let admitted = rswarm_review::admit(&state, Body::ReportImage(Box::new(report)), consensus.now());
         let body = admitted.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         if self.cluster.order(body).await { Ok(Vec::new()) } else { Err(Status::aborted("the update has failed")) }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rswarm_manager::cluster_backup::{self, Source};
+use rswarm_manager::cluster::recover::restore::{self, Source};
 use rswarm_types::cluster::RootCa;
 use rswarm_types::command::Body;
 use rswarm_types::node::NodeState;
@@ -89,7 +89,7 @@ impl Simulated {
         for name in names {
             self.boot(name).await;
         }
-        cluster_backup::notes(&saved.state)
+        restore::notes(&saved.state)
     }
 
     /// Returns the volumes that `volume prune --all` has deleted.
@@ -97,7 +97,7 @@ impl Simulated {
         let (host, state) = (self.host(name), self.cluster.witness.newest());
         let Some(node) = state.node(host.node()) else { return Vec::new() };
         let mut names = self.storage.names(host.id);
-        let needed = rswarm_manager::needed_volumes(&state, node, names.clone());
+        let needed = rswarm_reconcile::volumes::needed(&state, node, names.clone());
         names.retain(|name| !needed.contains(name) && host.kernel.users(name).is_empty());
         names.retain(|name| self.storage.remove_volume(host.id, name));
         host.kernel.tell();

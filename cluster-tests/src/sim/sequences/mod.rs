@@ -21,7 +21,7 @@ use rswarm_api::tls::Credentials;
 use rswarm_api::{Wire, pb};
 use rswarm_client::view::ServiceView;
 use rswarm_client::{Behalf, Daemon, status, token};
-use rswarm_manager::trust::ca;
+use rswarm_manager::cluster::trust::ca;
 use rswarm_manager::{ControlService, NodeCalls};
 use rswarm_types::node::Node;
 use rswarm_types::spec::Role;

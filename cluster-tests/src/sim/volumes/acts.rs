@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_manager::{needed_volumes, whole_orders};
+use rswarm_reconcile::assign::whole_orders;
+use rswarm_reconcile::volumes;
 use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::limits::STANDBY_EVERY_MIN_MS;
@@ -242,7 +243,7 @@ impl Stage<'_> {
     async fn repeat_orders(&self, standby: &Arc<Host>) -> Done {
         let snapshot = self.cluster.leader().ok_or("no manager leads")?.core.consensus.local();
         let node = snapshot.state.node(standby.node()).ok_or("the standby is no node")?;
-        let orders = whole_orders(&snapshot, node);
+        let orders = whole_orders(&snapshot.applied(), node);
         self.move_calmly(standby).await?;
         standby.kill();
         {
@@ -306,7 +307,7 @@ impl Stage<'_> {
         let state = self.state();
         for host in &self.cluster.hosts {
             let node = state.node(host.node()).ok_or("a host is no node")?;
-            if needed_volumes(&state, node, vec![VOLUME.to_owned()]).is_empty() {
+            if volumes::needed(&state, node, vec![VOLUME.to_owned()]).is_empty() {
                 self.storage.change(host.id, |folders| folders.volumes.clear());
             }
         }

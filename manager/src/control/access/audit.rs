@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
 use super::visible::has_prefix;
-use crate::consensus::Consensus;
+use crate::cluster::consensus::Consensus;
 use crate::control::ControlService;
 
 /// Maximum number of entries in one message. Clients accept 4 MiB.

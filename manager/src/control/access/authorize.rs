@@ -25,12 +25,11 @@ use tonic::{Request, Status};
 
 use super::calls;
 use super::calls::{Need, Who};
-use crate::consensus::Consensus;
-use crate::consensus::machine::Snapshot;
+use crate::cluster::consensus::Consensus;
+use crate::cluster::consensus::machine::Snapshot;
+use crate::cluster::trust::access::{self, denied};
 use crate::control::claim::Claim;
 use crate::control::{ControlService, refuse};
-use crate::server::denied;
-use crate::trust::access;
 
 /// Time between two checks whether the token of a stream has expired.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(1);
@@ -369,7 +368,7 @@ mod tests {
     use tonic::metadata::MetadataMap;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, MANAGER};
+    use crate::harness::{Lab, MANAGER};
 
     const WORKER: NodeId = NodeId(2);
 

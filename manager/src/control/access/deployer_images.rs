@@ -14,8 +14,9 @@ use rswarm_types::spec::ServiceSpec;
 use rswarm_types::{Refusal, validate};
 use tonic::Status;
 
+use crate::cluster::images::names::order_node;
+use crate::cluster::images::names::survey;
 use crate::control::{ControlService, refuse};
-use crate::images::names::{Holdings, order_node};
 
 /// Maximum time for a registry to confirm an image.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,7 +43,7 @@ impl ControlService {
             let wanted = ImageName::of(&image);
             let by_name = ImageName { digest: None, ..wanted.clone() };
             if wanted.digest.is_none()
-                || Holdings::survey(&self.core, &self.peers, state, &by_name).await.newest(&wanted, self.node).is_some()
+                || survey(&self.core, &self.peers, state, &by_name).await.newest(&wanted, self.node).is_some()
             {
                 return Ok(());
             }

@@ -4,12 +4,11 @@
 //! later steps would show which objects other stacks have.
 
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_api::{Wire, pb};
 use rswarm_store::{State, rules};
-use rswarm_types::access::{AccessRole, Grant, Holder};
+use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Body, StackChange};
 use rswarm_types::edge::domain::{self, Tls};
 use rswarm_types::network::DEFAULT_BRIDGE;
@@ -178,7 +177,7 @@ impl ControlService {
         if permit.rights.is_admin() {
             let state = self.core.consensus.local().state;
             rules::prepare_for_admin(&state, &change.name, &mut specs);
-            if has_deployers(&state, &change.name) {
+            if state.has_deployers(&change.name) {
                 for spec in specs {
                     rules::keep_on_workers(&state, &change.name, spec);
                     rules::keep_capabilities(&state, &change.name, spec);
@@ -252,40 +251,6 @@ fn prepare_spec(state: &State, stack: &str, spec: &mut ServiceSpec) -> Result<()
     crate::control::stack::volumes::check_off_managers(state, stack, spec)
 }
 
-/// Returns warnings if a change takes a stack away from its deployers.
-pub(in crate::control) fn lock_warnings(before: &State, after: &State, stack: Option<&str>) -> Vec<String> {
-    let Some(own) = stack else { return Vec::new() };
-    let mut stacks = BTreeSet::from([own]);
-    if before.services_labelled_with_stack(own).next().is_none() {
-        stacks.extend(after.stack_names().into_iter().filter(|other| rules::overlaps(own, other)));
-    }
-    let mut all = Vec::new();
-    for stack in stacks.into_iter().filter(|stack| has_deployers(after, stack)) {
-        let known = rules::locked(before, stack);
-        let new = rules::locked(after, stack).into_iter().filter(|why| !known.contains(why));
-        all.extend(new.map(|why| format!("only admins can change or enter stack {stack} after this change: {why}")));
-    }
-    all
-}
-
-/// Returns a warning if a deploy has given a project services that lack capabilities because of its deployers.
-pub(in crate::control) fn capability_warning(before: &State, after: &State, stack: &str) -> Option<String> {
-    let has_new = || after.members(stack).iter().any(|own| own.spec.is_compose() && before.service(own.id).is_none());
-    (has_deployers(after, stack) && has_new()).then(|| {
-        let names = rswarm_types::validate::DOCKER_ADDS.join(" and ");
-        format!("in a stack with deployers, new services get Docker's capabilities {names} only with cap_add")
-    })
-}
-
-pub(in crate::control) fn has_deployers(state: &State, stack: &str) -> bool {
-    let deploys = |grants: &[Grant]| {
-        let applies = |grant: &Grant| grant.stack.as_deref().is_none_or(|own| own == stack);
-        grants.iter().any(|grant| grant.role == AccessRole::Deployer && applies(grant))
-    };
-    state.subjects().any(|subject| deploys(&subject.grants))
-        || state.tokens().any(|token| matches!(&token.holder, Holder::Itself(grants) if deploys(grants)))
-}
-
 #[cfg(test)]
 mod tests {
     use rswarm_types::spec::NetworkSpec;
@@ -294,7 +259,7 @@ mod tests {
 
     use super::*;
     use crate::control::access::visible::tests::web_of;
-    use crate::orchestrate::harness::{Lab, MANAGER, join_network};
+    use crate::harness::{Lab, MANAGER, join_network};
 
     #[test]
     fn a_new_object_needs_the_label_and_the_prefix_of_the_callers_stack() {

@@ -24,8 +24,8 @@ use rswarm_types::{Refusal, TimestampMs, TokenId};
 use tonic::{Request, Status};
 
 use super::{ControlService, refuse};
-use crate::follow::{handover, is_orphan};
-use crate::sign_in::hash_password;
+use crate::control::sign_in::hash_password;
+use rswarm_reconcile::follow::{handover, is_orphan};
 
 impl ControlService {
     pub(super) async fn access_list(&self, request: Request<pb::Empty>) -> Result<pb::AccessList, Status> {
@@ -291,7 +291,7 @@ mod tests {
     use rswarm_types::spec::STACK_LABEL;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, replicated};
+    use crate::harness::{Lab, replicated};
 
     const WALL: TimestampMs = TimestampMs(1_700_000_000_000);
 

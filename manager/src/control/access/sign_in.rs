@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use super::authorize::{Ask, Permit};
+use crate::control::sign_in::oidc::{Identity, Provider};
+use crate::control::sign_in::throttle::Attempt;
+use crate::control::sign_in::{hash_password, is_password};
 use crate::control::{ControlService, refuse};
-use crate::sign_in::oidc::{Identity, Provider};
-use crate::sign_in::throttle::Attempt;
-use crate::sign_in::{hash_password, is_password};
 
 const SESSION_LIFE: Duration = Duration::from_secs(12 * 3_600);
 /// Maximum size of a provider's code with its verifier and nonce, in bytes.
@@ -147,7 +147,7 @@ impl ControlService {
             self.note_failure(permit, object, why).await;
             return Err(Status::unauthenticated("wrong user name or password"));
         }
-        self.core.sign_ins.throttle().succeeded(&attempt);
+        self.sign_ins.throttle().succeeded(&attempt);
         let (password_hash, expires_at) = (known.unwrap_or_default(), now.after(SESSION_LIFE));
         Ok(Proven { name: user.clone(), holder: Holder::User(user), password_hash, expires_at, remark: None })
     }
@@ -178,7 +178,7 @@ impl ControlService {
                 return Err(Status::unauthenticated(why));
             }
         };
-        self.core.sign_ins.throttle().succeeded(&attempt);
+        self.sign_ins.throttle().succeeded(&attempt);
         let holder = Holder::Oidc { issuer: ui.oidc_issuer, subject, groups };
         Ok(Proven { name, holder, password_hash: String::new(), expires_at: now.after(SESSION_LIFE), remark })
     }
@@ -186,12 +186,12 @@ impl ControlService {
     async fn provider(&self, state: &State, ui: &UiSpec) -> Result<Arc<Provider>, String> {
         // The provider may be a service of this cluster with `tls=internal`.
         let root = state.edge_keys().and_then(|keys| keys.root.as_ref());
-        self.core.sign_ins.discovery.provider(&ui.oidc_issuer, root.map_or("", |root| root.certificate.as_str())).await
+        self.sign_ins.discovery.provider(&ui.oidc_issuer, root.map_or("", |root| root.certificate.as_str())).await
     }
 
     fn begin_attempt(&self, permit: &Permit, user: Option<&str>) -> Result<Attempt, Status> {
         let attempt = Attempt::new(user, &permit.author.address);
-        let begun = self.core.sign_ins.throttle().begin(&attempt, Instant::now());
+        let begun = self.sign_ins.throttle().begin(&attempt, Instant::now());
         let refused = |wait: Duration| format!("too many failed sign-ins; try again in {} s", wait.as_secs() + 1);
         begun.map(|()| attempt).map_err(|wait| Status::resource_exhausted(refused(wait)))
     }

@@ -263,7 +263,7 @@ pub(in crate::control) mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, replicated};
+    use crate::harness::{Lab, replicated};
 
     /// Returns the spec of `STACK_web`, with a password.
     pub(in crate::control) fn web_of(stack: &str) -> ServiceSpec {

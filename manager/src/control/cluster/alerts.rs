@@ -17,13 +17,13 @@ use rswarm_types::task_state::TaskState;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
-use crate::alerts::{Failure, Look, Message, Retries, Watch, Webhook, are_held, delivered, is_allowed};
-use crate::consensus::ProposeError;
-use crate::consensus::machine::Snapshot;
+use crate::cluster::consensus::ProposeError;
+use crate::cluster::consensus::machine::Snapshot;
 use crate::control::ControlService;
+use crate::control::alerts::{Failure, Look, Message, Retries, Watch, Webhook, delivered, is_allowed};
 use crate::control::services::{Counts, counts};
-use crate::diagnose::{Check, Examined, Finding, diagnose};
-use crate::troubles;
+use rswarm_review::diagnose::{Check, Examined, Finding, diagnose};
+use rswarm_review::troubles;
 
 /// Maximum time between two looks at the replicated state.
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
@@ -113,7 +113,7 @@ impl ControlService {
         loop {
             tokio::time::sleep(in_step(period)).await;
             let spec = consensus.peek(|at| at.state.cluster().map(|cluster| cluster.spec.notify.clone()));
-            let is_on = |spec: &NotifySpec| !spec.secret.is_empty() && !consensus.peek(|at| are_held(&at.state));
+            let is_on = |spec: &NotifySpec| !spec.secret.is_empty() && !consensus.peek(|at| at.state.are_alerts_held());
             let Some(spec) = spec.filter(is_on) else {
                 (term, alone, own, period) = (None, Notifier::default(), Alerts::default(), LOOK_PERIOD);
                 continue;
@@ -287,7 +287,7 @@ mod tests {
     use rswarm_types::parse::parse_canary;
 
     use super::*;
-    use crate::orchestrate::harness::{Fate, Lab, replicated};
+    use crate::harness::{Fate, Lab, replicated};
 
     #[test]
     fn waiting_canaries_hide_no_missing_task() {

@@ -17,12 +17,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::alerts::missing_tasks;
-use crate::consensus::machine::Snapshot;
+use crate::cluster::consensus::machine::Snapshot;
+use crate::cluster::dispatcher::NoReply;
 use crate::control::ControlService;
 use crate::control::access::authorize::Permit;
-use crate::diagnose::{Check, Diagnosis, Domains, Examined, Finding, Observed, diagnose};
-use crate::dispatcher::NoReply;
-use crate::{alerts, troubles, volumes};
+use crate::control::alerts;
+use rswarm_review::diagnose::{Check, Diagnosis, Domains, Examined, Finding, Observed, diagnose};
+use rswarm_review::troubles;
 
 /// Maximum number of messages that wait for the client.
 const QUEUE_LENGTH: usize = 64;
@@ -154,22 +155,22 @@ impl ControlService {
             state
                 .follows()
                 .filter(|follow| permit.sees(Some(&follow.stack)))
-                .filter_map(|follow| crate::follow::of_stack(state, follow)),
+                .filter_map(|follow| troubles::follow::of_stack(state, follow)),
         );
         // Clients see missing tasks from their numbers, except those that canaries make up for.
         troubles.extend(missing_tasks(state, &|service| service.canary().is_some() && permit.sees_service(service)));
         let (mut summary, mut alerts) = (String::new(), String::new());
         if permit.sees(None) {
-            troubles.extend(volumes::troubles::all(state, now, wall));
-            summary = volumes::troubles::summary(state);
-            troubles.extend(crate::sites::troubles(state));
+            troubles.extend(troubles::volumes::all(state, now, wall));
+            summary = troubles::volumes::summary(state);
+            troubles.extend(troubles::sites::all(state));
             troubles.extend(troubles::pressure::shortages(state));
             troubles.extend(alerts::trouble(state));
             alerts = alerts::summary(state);
         } else {
             let groups = state.volume_groups().filter(|group| !group.volumes.is_empty());
             let groups = groups.filter(|group| group.volumes.iter().all(|name| permit.sees_volume(state, name)));
-            troubles.extend(groups.flat_map(|group| volumes::troubles::of_group(state, group, now, wall)));
+            troubles.extend(groups.flat_map(|group| troubles::volumes::of_group(state, group, now, wall)));
         }
         hide_quotes(permit, state, &mut troubles);
         pb::TroubleList { troubles: troubles.iter().map(finding).collect(), volumes: summary, alerts }
@@ -237,7 +238,8 @@ impl ControlService {
         let (latest, now, all) = (self.core.consensus.local(), self.core.consensus.wall(), ready.len());
         let judged = self.threads.run(all, move || {
             let scope = scope(&examined, all);
-            let mut diagnosis = diagnose(&Observed { examined, now, ..Observed::of_nodes(&latest) });
+            let mut diagnosis =
+                diagnose(&Observed { examined, now, ..Observed::of_nodes(&latest.state, latest.voters()) });
             if let Some(summary) = diagnosis.summaries.get_mut(&Check::DataPath) {
                 summary.push_str(&scope);
             }
@@ -307,18 +309,18 @@ impl ControlService {
     ) -> Observed {
         let (state, now, wall) = (&snapshot.state, self.core.consensus.now(), self.core.consensus.environment().wall());
         let mut troubles = troubles::all(state, now);
-        troubles.extend(volumes::troubles::all(state, now, wall));
+        troubles.extend(troubles::volumes::all(state, now, wall));
         troubles.extend(alerts::trouble(state));
-        troubles.extend(crate::trust::root_change::trouble(state));
-        troubles.extend(crate::sites::troubles(state));
+        troubles.extend(crate::cluster::trust::root_change::trouble(state));
+        troubles.extend(troubles::sites::all(state));
         troubles.extend(troubles::pressure::shortages(state));
         Observed {
             progress: self.core.standings.all(),
             examined,
-            domains: Domains::of(snapshot, probes, wall),
+            domains: Domains::of(&snapshot.state, snapshot.edge(), probes, wall),
             troubles,
             now: wall,
-            ..Observed::of(snapshot)
+            ..Observed::of(&snapshot.state, snapshot.voters())
         }
     }
 

@@ -12,7 +12,7 @@ use rswarm_types::spec::{ClusterSpec, TrafficSpec};
 
 use super::doctor::{Depth, GROUP_NODES_MAX};
 use crate::control::ControlService;
-use crate::diagnose::Examined;
+use rswarm_review::diagnose::Examined;
 
 /// Time between two attempts. Each one makes the nodes probe their links.
 const ATTEMPT_PERIOD: Duration = Duration::from_secs(30);

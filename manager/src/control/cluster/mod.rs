@@ -20,11 +20,11 @@ use tonic::{Request, Status};
 use super::access::authorize::Permit;
 use super::edge::check_edge_settings;
 use super::{ControlService, refuse, unexpected};
-use crate::alerts::Webhook;
-use crate::consensus::machine::Snapshot;
-use crate::trust::ca::{self, CaError};
-use crate::trust::root_change;
-use crate::trust::token;
+use crate::cluster::consensus::machine::Snapshot;
+use crate::cluster::trust::ca::{self, CaError};
+use crate::cluster::trust::root_change;
+use crate::cluster::trust::token;
+use crate::control::alerts::Webhook;
 
 /// Returns the cluster as everybody may see it: without keys and tokens, and with only the names of the edge's rules,
 /// whose headers may contain passwords.

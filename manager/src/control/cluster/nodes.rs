@@ -15,11 +15,12 @@ use rswarm_types::spec::Role;
 use rswarm_types::{NodeId, Refusal, level, validate};
 use tonic::{Request, Status};
 
-use crate::consensus::machine::Snapshot;
-use crate::consensus::standings::{self, Standing};
+use crate::cluster::consensus::machine::Snapshot;
+use crate::cluster::consensus::standings;
 use crate::control::access::authorize::{Ask, Permit};
 use crate::control::page::page;
 use crate::control::{ControlService, node_named, refuse};
+use rswarm_review::diagnose::Standing;
 
 /// Maximum time to wait for a demoted node to leave the managers.
 const DEMOTED_WITHIN: Duration = Duration::from_secs(5);
@@ -99,7 +100,7 @@ impl ControlService {
             let change = SiteChange::from_pb(change).map_err(status::from_wire)?;
             let decide = |state: &State| {
                 let node = node_named(state, &message.name, this)?;
-                let moved = change.site.map(|name| crate::sites::change_of_site(state, node, &name));
+                let moved = change.site.map(|name| crate::cluster::sites::change_of_site(state, node, &name));
                 let moved = moved.transpose().map_err(refuse)?.unwrap_or_default();
                 Ok(Body::SetSite(SiteChange { node: node.id, public_address: change.public_address, ..moved }))
             };
@@ -168,7 +169,7 @@ impl ControlService {
         let decide = |state: &State| {
             let node = node_named(state, &message.name, this)?.id;
             if !message.force {
-                crate::admit::kept_data::check_node_removal(state, node).map_err(refuse)?;
+                rswarm_review::admit::kept_data::check_node_removal(state, node).map_err(refuse)?;
             }
             Ok(Body::RemoveNode { node, force: message.force })
         };
@@ -218,7 +219,7 @@ fn selected(state: &State, wanted: &pb::ListNodesRequest, this: NodeId) -> Vec<A
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::orchestrate::harness::{Lab, MANAGER};
+    use crate::harness::{Lab, MANAGER};
 
     #[test]
     fn a_request_selects_the_nodes_that_meet_one_of_its_conditions() {

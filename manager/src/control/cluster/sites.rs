@@ -1,4 +1,4 @@
-//! Lets nodes prove their sites, and follows this manager's public address. `manager/src/sites/` has the rules.
+//! Lets nodes prove their sites, and follows this manager's public address. `manager/src/cluster/sites/` has the rules.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use rswarm_types::command::Body;
 use rswarm_types::examination::ExamineRequest;
 use rswarm_types::site::SiteChange;
 
+use crate::cluster::sites::{Prover, Step, new_public_address};
 use crate::control::ControlService;
-use crate::in_step;
-use crate::sites::{Prover, Step, new_public_address};
+use rswarm_raft::in_step;
 
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 

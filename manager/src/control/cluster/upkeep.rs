@@ -11,8 +11,8 @@ use rswarm_types::access::audit::Note;
 use rswarm_types::command::Body;
 use tonic::{Request, Status};
 
+use crate::cluster::images::names::order_node;
 use crate::control::{ControlService, node_named};
-use crate::images::names::order_node;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(90);
 

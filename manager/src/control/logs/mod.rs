@@ -203,7 +203,7 @@ impl Reading {
             return pb::StreamData::default();
         }
         let question = LoadQuestion { services: vec![id], is_of_logs: true, ..LoadQuestion::default() };
-        let (answers, missing) = crate::load::histories(core, &self.service.peers, &state, &question).await;
+        let (answers, missing) = crate::cluster::load::histories(core, &self.service.peers, &state, &question).await;
         let (state, mut all) = (core.consensus.local().state, Vec::new());
         for (node, history) in answers {
             let is_recent = |log: &pb::LoggedTask| log.ended_at == 0 || log.ended_at >= wanted.since_ns / 1_000_000;
@@ -215,8 +215,10 @@ impl Reading {
             }
         }
         // These nodes may never have had a task of the service, so this is a note and no failure.
-        let note =
-            format!("logs of removed tasks may be on nodes that do not answer: {}", crate::diagnose::shorten(&missing));
+        let note = format!(
+            "logs of removed tasks may be on nodes that do not answer: {}",
+            rswarm_review::diagnose::shorten(&missing)
+        );
         let is_gone = !missing.is_empty() && wanted.since_ns > 0;
         pb::StreamData { former: all, is_gone, error: if is_gone { note } else { String::new() }, ..Default::default() }
     }
@@ -327,7 +329,7 @@ mod tests {
     use rswarm_types::task::TaskStatus;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, replicated};
+    use crate::harness::{Lab, replicated};
 
     #[test]
     fn a_containers_name_wins_over_the_beginning_of_a_services_id() {

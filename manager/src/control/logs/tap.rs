@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::merge::Item;
-use crate::consensus::grpc_peers::GrpcPeers;
-use crate::core::Core;
+use crate::cluster::consensus::grpc_peers::GrpcPeers;
+use crate::cluster::core::Core;
 
 /// Time between two checks whether the node is still available.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);

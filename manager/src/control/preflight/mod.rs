@@ -24,7 +24,6 @@ use tonic::Status;
 
 use super::access::authorize::Permit;
 use super::{ControlService, refuse};
-use crate::volumes::requests::try_out;
 use paths::Start;
 
 /// Maximum wait for a node. A typed command then goes on, and its task says what it lacks.
@@ -75,7 +74,7 @@ impl ControlService {
     ) -> BoxFuture<'a, Result<Vec<String>, Status>> {
         Box::pin(async move {
             let (mut after, wall) = (before.clone(), self.core.consensus.wall());
-            let applied = try_out(&mut after, body.clone(), wall);
+            let applied = after.try_out(body.clone(), wall);
             // The log refuses such a command, and records that.
             if applied.result.is_err() || permit.check_plan(before, &after, wall, body).is_err() {
                 return Ok(Vec::new());
@@ -109,7 +108,7 @@ impl ControlService {
         Box::pin(async move {
             let before = self.core.consensus.local().state;
             let mut after = before.clone();
-            let applied = try_out(&mut after, Body::ReportImage(Box::new(report)), self.core.consensus.wall());
+            let applied = after.try_out(Body::ReportImage(Box::new(report)), self.core.consensus.wall());
             let services = present(&after, applied.changed.services.iter().copied().collect());
             let trial = Trial { before: &before, after: &after, accepted: &[], is_admin: false, is_unattended: true };
             self.prepare_paths(&trial, &services).await.map(drop).map_err(|status| status.message().to_owned())

@@ -10,7 +10,7 @@ use rswarm_types::task::Slot;
 use rswarm_types::{NodeId, Refusal, shell};
 
 use super::{Trial, nodes_of};
-use crate::troubles::left::left_data;
+use rswarm_review::troubles::left::left_data;
 
 /// A path of a host that a command concerns.
 pub(super) struct Start<'a> {
@@ -161,7 +161,7 @@ mod tests {
     use rswarm_types::spec::COMPOSE_LABEL;
 
     use super::*;
-    use crate::orchestrate::harness::replicated;
+    use crate::harness::replicated;
 
     /// Returns what happens to a used folder that is missing, under the conditions that these words name.
     fn outcome(words: &str) -> &'static str {

@@ -23,9 +23,9 @@ use tonic::{Request, Status};
 use super::tasks::selected;
 use crate::control::ControlService;
 use crate::control::access::authorize::Permit;
-use crate::orchestrate::home::{self, Bond};
-use crate::orchestrate::{depend, drain, restart, volumes};
-use crate::troubles;
+use rswarm_reconcile::orchestrate::home::{self, Bond};
+use rswarm_reconcile::orchestrate::{depend, drain, restart, volumes};
+use rswarm_review::troubles;
 
 /// Maximum number of tasks with shortages in one answer, and of nodes for each. Thousands of tasks may wait.
 const SHORT_TASKS_MAX: usize = 100;
@@ -152,7 +152,10 @@ fn unanswered(state: &State, service: &Service) -> Vec<pb::Explanation> {
 fn stalled(state: &State, service: &Service, now: TimestampMs) -> Option<pb::Explanation> {
     Some(pb::Explanation {
         task: service.spec.name.clone(),
-        summary: format!("makes no progress with its update: {}", troubles::stall(state, service, now)?),
+        summary: format!(
+            "makes no progress with its update: {}",
+            rswarm_reconcile::explain::stall(state, service, now)?
+        ),
         details: Vec::new(),
         advice: Vec::new(),
         shortages: Vec::new(),
@@ -263,7 +266,7 @@ impl About<'_> {
         let plain = |summary: String| Some((summary, Vec::new(), Vec::new()));
         let service = self.state.service(task.service)?;
         let is_gated = task.status.failure() == TaskFailure::Held;
-        if let Some(why) = crate::orchestrate::gate::remark(self.state, task)
+        if let Some(why) = rswarm_reconcile::orchestrate::gate::remark(self.state, task)
             .map(|why| why.text)
             .or_else(|| is_gated.then(|| task.status.error.clone()))
         {
@@ -275,7 +278,7 @@ impl About<'_> {
             let advice = "find out why these services are not ready: rswarm service ps --explain NAME".to_owned();
             return Some((waits.text, Vec::new(), vec![advice]));
         }
-        if let Some(waits) = crate::orchestrate::update::image_remark(self.state, task) {
+        if let Some(waits) = rswarm_reconcile::orchestrate::update::image_remark(self.state, task) {
             return plain(waits.text);
         }
         if let Some((summary, advice)) = volumes::explanation(self.state, task) {
@@ -444,7 +447,7 @@ mod tests {
     use rswarm_types::spec::{PortConfig, ServiceSpec};
 
     use super::*;
-    use crate::orchestrate::harness::{Fate, Lab, database, global, replicated};
+    use crate::harness::{Fate, Lab, database, global, replicated};
 
     /// Returns each explanation as one text.
     fn told(lab: &Lab) -> Vec<String> {

@@ -1,10 +1,8 @@
 //! API calls for services.
 
-pub(super) mod domain_guards;
 pub(super) mod explain;
 pub(super) mod explain_scaling;
 pub(super) mod plan;
-pub(super) mod port_access;
 pub(super) mod port_capacity;
 pub(super) mod rebalance;
 pub(super) mod tasks;
@@ -33,9 +31,10 @@ use super::access::authorize::Permit;
 use super::edge::domain_violations;
 use super::named::with_nearest;
 use super::page::page;
-use super::review::{Review, Subject};
 use super::{ControlService, refuse, unexpected};
-use crate::jobs::schedule;
+use rswarm_reconcile::inherit::ports;
+use rswarm_reconcile::jobs::schedule;
+use rswarm_review::review::{Review, Subject};
 
 /// Checks a service's spec, and replaces the names of networks with their ids.
 ///
@@ -53,7 +52,7 @@ pub(super) fn prepare(
     }
     let mut violations = validate::service_spec(&spec);
     violations.extend(domain_violations(state, &spec, made));
-    violations.extend(port_access::violation(&spec, state.unfiltered_network(&spec)));
+    violations.extend(ports::violation(&spec, state.unfiltered_network(&spec)));
     let is_made = |file: &FileRef| made.iter().any(|new| (new.spec.kind, &new.spec.name) == (file.kind, &file.source));
     for file in spec.task.container.files.iter().filter(|file| file.id == PayloadId::default() && !is_made(file)) {
         if let Err(refusal) = state.find_payload(file.kind, &file.source) {
@@ -230,7 +229,7 @@ impl ControlService {
         let (mut spec, auth) = (spec_from(spec)?, RegistryAuth(registry_auth));
         self.confine_new(&ask.permit, &mut spec, &auth).await?;
         if spec.stack().is_some() && !spec.endpoint.ports.is_empty() {
-            port_access::inherit_alone(&self.read().await?.state, &mut spec);
+            ports::inherit_alone(&self.read().await?.state, &mut spec);
         }
         let before = self.core.consensus.local().state.without_logs();
         let id = ServiceId(self.core.consensus.environment().random());

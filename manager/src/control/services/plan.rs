@@ -6,10 +6,9 @@ use tonic::{Request, Status};
 
 use super::update_body;
 use crate::control::plan_secrets::PlanSecrets;
-use crate::control::review::{Review, Subject};
+use crate::control::preview;
 use crate::control::{ControlService, refuse};
-use crate::preview;
-use crate::volumes::requests::try_out;
+use rswarm_review::review::{Review, Subject};
 
 impl ControlService {
     /// Updates the service in a copy of the state, by the same rules as `UpdateService`.
@@ -24,7 +23,7 @@ impl ControlService {
         let id = permit.service(&before, &message.name)?.id;
         let body = self.admit_change(&before, update_body(&permit, &before, message)?)?;
         let (mut after, wall) = (before.clone(), self.core.consensus.wall());
-        try_out(&mut after, body.clone(), wall).result.map_err(refuse)?;
+        after.try_out(body.clone(), wall).result.map_err(refuse)?;
         permit.check_plan(&before, &after, wall, &body)?;
         let shown = |state: &State| {
             let service = permit.shown(state.service(id)?).to_pb();

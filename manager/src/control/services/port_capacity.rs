@@ -48,7 +48,7 @@ mod tests {
     use rswarm_types::spec::PortConfig;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, replicated};
+    use crate::harness::{Lab, replicated};
 
     fn publishing(name: &str, ports: std::ops::Range<u16>) -> ServiceSpec {
         let mut spec = replicated(name, 1);

@@ -11,7 +11,7 @@ use rswarm_types::{NodeId, ServiceId, TimestampMs};
 use tonic::{Request, Status};
 
 use crate::control::{ControlService, found};
-use crate::orchestrate::rebalance::{self, Move};
+use rswarm_reconcile::orchestrate::rebalance::{self, Move};
 
 impl ControlService {
     pub(in crate::control) async fn rebalance(
@@ -82,7 +82,7 @@ mod tests {
     use rswarm_types::task_state::{DesiredState, TaskState};
 
     use super::*;
-    use crate::orchestrate::harness::{Fate, Lab, database, global, replicated};
+    use crate::harness::{Fate, Lab, database, global, replicated};
 
     fn ask(lab: &mut Lab, names: &[&str]) -> pb::RebalancePlan {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();

@@ -22,7 +22,7 @@ use tonic::{Request, Status};
 use crate::control::access::authorize::Permit;
 use crate::control::page::PAGE_BYTES;
 use crate::control::{ControlService, node_named};
-use crate::orchestrate::{depend, home, restart};
+use rswarm_reconcile::orchestrate::{depend, home, restart};
 
 /// Maximum number of tasks on a page.
 const PAGE_TASKS: usize = 4_096;
@@ -255,10 +255,10 @@ fn as_listed<'a>(state: &State, task: &'a Task) -> Cow<'a, Task> {
 fn with_remark(state: &State, task: &Task, now: TimestampMs) -> pb::Task {
     let mut told = without_spec(task);
     told.desired = as_listed(state, task).desired.to_pb();
-    let remark = crate::orchestrate::gate::remark(state, task)
+    let remark = rswarm_reconcile::orchestrate::gate::remark(state, task)
         .or_else(|| depend::remark(state, task))
         .or_else(|| home::remark(state, task, now))
-        .or_else(|| crate::orchestrate::update::image_remark(state, task));
+        .or_else(|| rswarm_reconcile::orchestrate::update::image_remark(state, task));
     if let Some(remark) = remark.or_else(|| restart::remark(state, task).map(Reason::other)) {
         (told.desired_reason, told.reason_kind) = (remark.text, Some(remark.kind.to_pb()));
     }
@@ -271,7 +271,7 @@ mod tests {
 
     use super::*;
     use crate::control::access::visible::tests::web_of;
-    use crate::orchestrate::harness::{Lab, global};
+    use crate::harness::{Lab, global};
 
     const USERS: &str = "traefik.http.middlewares.a.basicauth.users";
 

@@ -19,7 +19,6 @@ use rswarm_types::{NodeId, TimestampMs};
 use tonic::{Request, Status};
 
 use crate::control::ControlService;
-use crate::volumes::requests::try_out;
 
 /// Time in which a node reports a new volume.
 const REPORTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
@@ -101,7 +100,7 @@ fn home(state: &State, name: &str, first: NodeId) -> pb::StackHome {
         is_removed: lost.is_some(),
         written,
         folders,
-        has_deployers: crate::control::access::deployers::has_deployers(state, name),
+        has_deployers: state.has_deployers(name),
         volumes: project_volumes(state, name, &stack),
         secrets: secrets.map(|one| one.spec.name.clone()).collect(),
         record: state.stack(name).map(Wire::to_pb),
@@ -174,7 +173,7 @@ pub(in crate::control) fn keep_originals(state: &State, change: &mut StackChange
 pub(in crate::control) fn restart_ended(state: &State, change: &mut StackChange, is_unattended: bool) {
     let after = std::cell::LazyCell::new(|| {
         let mut after = state.clone().without_logs();
-        try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0));
+        after.try_out(Body::DeployStack(Box::new(change.clone())), TimestampMs(0));
         after
     });
     let is_changed = |name: &str| {
@@ -221,7 +220,7 @@ mod tests {
     use rswarm_types::task::TaskStatus;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, replicated};
+    use crate::harness::{Lab, replicated};
 
     #[test]
     fn only_a_failed_download_is_a_reason_to_run_again() {

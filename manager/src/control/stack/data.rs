@@ -10,7 +10,7 @@ use tonic::{Request, Status};
 
 use super::edited_files;
 use crate::control::{ControlService, refuse};
-use crate::volumes::{removed, stack_list};
+use rswarm_reconcile::volumes::{removed, stack_list};
 
 impl ControlService {
     pub(in crate::control) async fn stack_data(&self, request: Request<pb::Ref>) -> Result<pb::StackDataView, Status> {
@@ -27,8 +27,8 @@ impl ControlService {
             home,
             removed,
             has_operations: true,
-            round: crate::volumes::rounds::progress(&state, stack),
-            why_home_stays: crate::volumes::operations::why_home_stays(&state, stack).unwrap_or_default(),
+            round: rswarm_reconcile::volumes::rounds::progress(&state, stack),
+            why_home_stays: rswarm_reconcile::volumes::operations::why_home_stays(&state, stack).unwrap_or_default(),
         })
     }
 

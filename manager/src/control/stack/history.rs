@@ -16,9 +16,9 @@ use tonic::{Request, Status};
 use super::stack_answer;
 use crate::control::access::authorize::Permit;
 use crate::control::access::visible::has_prefix;
-use crate::control::review::{Review, Subject};
 use crate::control::services::port_capacity;
 use crate::control::{ControlService, refuse};
+use rswarm_review::review::{Review, Subject};
 
 impl ControlService {
     pub(in crate::control) async fn stack_history(
@@ -151,8 +151,8 @@ mod tests {
 
     use super::*;
     use crate::control::access::visible::tests::web_of;
-    use crate::control::review::skipped_deploy;
-    use crate::orchestrate::harness::Lab;
+    use crate::harness::Lab;
+    use rswarm_review::review::skipped_deploy;
 
     /// Returns a cluster with two deploys of `shop`, which change a password. The service `agent` has the stack's label.
     fn deployed_twice() -> Lab {

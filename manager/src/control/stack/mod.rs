@@ -29,11 +29,11 @@ use tonic::{Request, Status};
 
 use super::access::authorize::Permit;
 use super::plan_secrets::PlanSecrets;
-use super::review::{Review, Subject, check_commit};
-use super::services::{port_access, prepare};
+use super::services::prepare;
 use super::{ControlService, refuse, unexpected};
-use crate::environment::Environment;
-use crate::volumes::requests::try_out;
+use crate::cluster::environment::Environment;
+use rswarm_reconcile::inherit::{guards, ports};
+use rswarm_review::review::{Review, Subject, check_commit};
 
 impl ControlService {
     pub(super) async fn deploy(&self, request: Request<pb::StackChange>) -> Result<pb::StackAnswer, Status> {
@@ -103,7 +103,7 @@ impl ControlService {
         let body = self.admit_change(before, body)?;
         let (basis, wall) = (before.stack_basis(name), self.core.consensus.wall());
         let mut after = before.clone();
-        let mut applied = try_out(&mut after, body.clone(), wall);
+        let mut applied = after.try_out(body.clone(), wall);
         let Answer::Stack(outcomes) = applied.result.map_err(refuse)? else {
             return Err(Status::internal("unexpected answer to a stack change"));
         };
@@ -124,7 +124,8 @@ impl ControlService {
             left_databases: review.questions(*id),
         });
         let mut services =
-            crate::preview::with_effects(services.collect(), before, &after, self.core.consensus.now()).await?;
+            crate::control::preview::with_effects(services.collect(), before, &after, self.core.consensus.now())
+                .await?;
         let mut volumes = volumes::planned(before, &after);
         let changed = Vec::from_iter(applied.changed.services.iter().copied());
         let secrets = PlanSecrets::of(permit, [before, &after], Some(name), &changed);
@@ -251,9 +252,9 @@ fn resolve(
     };
     super::services::port_capacity::check(state, change.services.iter().map(|s| &*s.spec), &is_replaced)
         .map_err(refuse)?;
-    port_access::inherit(state, change);
-    super::services::domain_guards::inherit(state, change);
-    let unfiltered = |spec| port_access::violation(spec, port_access::unfiltered_network(state, change, spec));
+    ports::inherit(state, change);
+    guards::inherit(state, change);
+    let unfiltered = |spec| ports::violation(spec, ports::unfiltered_network(state, change, spec));
     if let Some(violation) = change.services.iter().find_map(|new| unfiltered(&new.spec)) {
         return Err(refuse(Refusal::Invalid(vec![violation])));
     }
@@ -310,7 +311,7 @@ mod tests {
     use rswarm_types::payload::Content;
 
     use super::*;
-    use crate::orchestrate::harness::Lab;
+    use crate::harness::Lab;
 
     #[test]
     fn a_plan_shows_the_changed_labels_of_a_secret() {

@@ -158,7 +158,7 @@ mod tests {
     use rswarm_types::{NetworkId, NodeId};
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, join_network, replicated};
+    use crate::harness::{Lab, join_network, replicated};
 
     const NETWORK: NetworkId = NetworkId(70);
     const WEB: ServiceId = ServiceId(50);

@@ -14,12 +14,12 @@ use tonic::{Request, Status};
 use super::history::check_rollback;
 use super::stack_answer;
 use crate::control::access::authorize::Permit;
-use crate::control::review::{Review, Subject};
 use crate::control::{Ask, ControlService, node_named, refuse};
-use crate::volumes::host_paths;
-use crate::volumes::requests::stacks::{self, StackPlan};
-use crate::volumes::requests::{Wish, try_out};
-use crate::volumes::views::Seen;
+use rswarm_reconcile::volumes::host_paths;
+use rswarm_reconcile::volumes::requests::Wish;
+use rswarm_reconcile::volumes::requests::stacks::{self, StackPlan};
+use rswarm_reconcile::volumes::views::Seen;
+use rswarm_review::review::{Review, Subject};
 
 /// The request for one volume, with what its nodes and its repository have answered, and the id for a new group.
 type Surveyed = (pb::ChangeVolumeRequest, Seen, GroupId);
@@ -219,7 +219,7 @@ impl ControlService {
         };
         let (body, mut after) = (Body::RollBackStack(rollback.clone()), state.clone());
         let mut warnings = self.preflight(permit, state, &body).await?;
-        let outcomes = try_out(&mut after, body, self.core.consensus.wall()).result.map_err(refuse)?;
+        let outcomes = after.try_out(body, self.core.consensus.wall()).result.map_err(refuse)?;
         warnings.extend(Review::of(state, &after, Subject::Rollback(rollback)).warnings());
         Ok(pb::StackAnswer { notes, warnings, restores, ..stack_answer(outcomes)? })
     }

@@ -53,7 +53,7 @@ mod tests {
     use rswarm_types::{PayloadId, ServiceId};
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, replicated};
+    use crate::harness::{Lab, replicated};
 
     /// Returns a deploy of a stack whose service has the config `app`. Without content, that config is external.
     fn file(stack: &str, content: Option<&str>) -> StackChange {

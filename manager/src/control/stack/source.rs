@@ -94,9 +94,13 @@ impl ControlService {
             let once = follow
                 .is_only_tried()
                 .then(|| rswarm_types::follow::OneDeploy { is_dry_run: true, ..Default::default() });
-            let is_orphan = crate::follow::is_orphan(&state, follow);
+            let is_orphan = rswarm_reconcile::follow::is_orphan(&state, follow);
             Follow {
-                poll_error: if is_orphan { crate::follow::handover(follow) } else { follow.poll_error.clone() },
+                poll_error: if is_orphan {
+                    rswarm_reconcile::follow::handover(follow)
+                } else {
+                    follow.poll_error.clone()
+                },
                 owner: None,
                 once,
                 replaced: Vec::new(),
@@ -106,7 +110,7 @@ impl ControlService {
             .to_pb()
         });
         let running = state.deploys_of(&name).pop().map(|entry| entry.commit.clone()).unwrap_or_default();
-        Ok(pb::FollowView { follow, drift: crate::follow::drift(&state, &name), running })
+        Ok(pb::FollowView { follow, drift: rswarm_reconcile::follow::drift(&state, &name), running })
     }
 
     /// Starts a poll after a signed webhook. All failures get the same answer, which reveals no stack.

@@ -12,7 +12,7 @@ use rswarm_types::task::Slot;
 use rswarm_types::volume::Writers;
 use rswarm_types::{Refusal, TimestampMs};
 
-use crate::volumes::{requests, usage};
+use rswarm_reconcile::volumes::{requests, usage};
 
 /// Checks that the cluster can honour the settings of the stack's volumes.
 pub(in crate::control) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> {
@@ -45,7 +45,7 @@ pub(in crate::control) fn check(state: &State, change: &StackChange) -> Result<(
         return Ok(());
     }
     let mut after = state.clone().without_logs();
-    requests::try_out(&mut after, Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result?;
+    after.try_out(Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result?;
     new.into_iter().try_for_each(|name| match usage::unmanaged(&after, name) {
         Ok(_) => Ok(()),
         Err(why) => Err(Refusal::Conflict(format!(
@@ -149,7 +149,7 @@ mod tests {
     use rswarm_types::service::RegistryAuth;
 
     use super::*;
-    use crate::orchestrate::harness::{Lab, database};
+    use crate::harness::{Lab, database};
 
     #[test]
     fn a_volume_without_a_backup_is_mentioned_only_before_its_first_use() {

@@ -14,12 +14,12 @@ use rswarm_types::volume::{BackupTarget, VolumeChange};
 use rswarm_types::{NodeId, Refusal, RequestId, validate};
 use tonic::{Request, Status};
 
-use crate::cluster_backup::runner;
+use crate::cluster::images::names::order_node;
 use crate::control::{ControlService, found, node_named, refuse};
-use crate::images::names::order_node;
-use crate::volumes::repositories::{Repository, access, of_volume};
-use crate::volumes::usage::suggestion;
-use crate::volumes::{removed, replaced, snapshots};
+use rswarm_reconcile::cluster_backup::runner;
+use rswarm_reconcile::volumes::repositories::{Repository, access, of_volume};
+use rswarm_reconcile::volumes::usage::suggestion;
+use rswarm_reconcile::volumes::{removed, replaced, snapshots};
 
 /// Maximum time to list the backups before a restore. The node may have to pull restic's image first.
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);

@@ -10,12 +10,12 @@ use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::{BackupStatus, Purpose, VolumeGroup};
 use rswarm_types::{NodeId, TimestampMs};
 
-use crate::cluster_backup;
-use crate::consensus::standings::Standing;
+use crate::cluster::core::Core;
 use crate::control::services::{Counts, counts};
-use crate::core::Core;
-use crate::jobs::runs;
-use crate::volumes::backups;
+use rswarm_reconcile::cluster_backup;
+use rswarm_reconcile::jobs::runs;
+use rswarm_reconcile::volumes::backups;
+use rswarm_review::diagnose::Standing;
 
 const NODE_STATES: [NodeState; 4] = [NodeState::Unknown, NodeState::Down, NodeState::Ready, NodeState::Disconnected];
 
@@ -116,7 +116,7 @@ mod tests {
     use rswarm_types::spec::{RestartCondition, ServiceMode};
 
     use super::*;
-    use crate::orchestrate::harness::{Fate, Lab, replicated};
+    use crate::harness::{Fate, Lab, replicated};
 
     #[test]
     fn tasks_on_a_lost_node_do_not_count_as_running_and_jobs_have_no_desired_count() {

@@ -18,10 +18,10 @@ use tonic::{Request, Status};
 
 use super::access::authorize::{Ask, Permit};
 use super::{ControlService, found, node_named, refuse};
-use crate::images::names::order_node;
-use crate::volumes::drain;
-use crate::volumes::requests::{self, Plan, Wish};
-use crate::volumes::views::{self, Call, Seen};
+use crate::cluster::images::names::order_node;
+use rswarm_reconcile::volumes::drain;
+use rswarm_reconcile::volumes::requests::{self, Plan, Wish};
+use rswarm_reconcile::volumes::views::{self, Call, Seen};
 
 /// Maximum time that a node spends on measuring its volumes.
 const MEASURE_MS: u64 = 3_000;
@@ -132,7 +132,7 @@ impl ControlService {
         let groups = outlook.into_iter().map(|one| views::drained(&state, one, node, &seen)).collect();
         let plan = pb::DrainPlan { groups, warnings: seen.warnings(&state), tasks: Vec::new() };
         match request.places_tasks {
-            true => crate::preview::with_tasks(plan, &state, node, self.core.consensus.now()).await,
+            true => crate::control::preview::with_tasks(plan, &state, node, self.core.consensus.now()).await,
             false => Ok(plan),
         }
     }

@@ -22,7 +22,7 @@ use tonic::{Request, Status};
 use super::ControlService;
 use super::access::authorize::Permit;
 use super::cluster::cluster_for;
-use crate::changes::feed::Inbox;
+use crate::cluster::changes::feed::Inbox;
 use rows::{Entry, Rows};
 
 /// Time between two messages.
@@ -118,7 +118,7 @@ impl ControlService {
     /// Runs until the future is dropped, or returns why it cannot continue.
     async fn send_rows(&self, permit: &Permit, sender: &Sender) -> Status {
         let consensus = &self.core.consensus;
-        let mirror = self.core.mirrors.of(permit, &|| consensus.subscribe());
+        let mirror = self.mirrors.of(permit, &|| consensus.subscribe());
         let mut sent: Option<(Table<Entry>, String)> = None;
         let (mut no_leader, mut explained_at) = (String::new(), None::<Instant>);
         loop {

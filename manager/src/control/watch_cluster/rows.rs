@@ -13,7 +13,6 @@ use rswarm_types::table::{Change, Row};
 use rswarm_types::task::Task;
 use rswarm_types::{NetworkId, NodeId, PayloadId, ServiceId, Table, TaskId, TimestampMs};
 
-use crate::changes::feed::everything;
 use crate::control::access::authorize::Permit;
 use crate::control::services::tasks;
 use crate::control::{payloads, services};
@@ -89,10 +88,10 @@ impl Rows {
         match &before {
             // A snapshot from the leader counts as a change of the cluster. It does not name the removed objects.
             Some(before) if changed.cluster => {
-                [before, state].into_iter().for_each(|it| changed.merge(&everything(it)))
+                [before, state].into_iter().for_each(|it| changed.merge(&Changed::everything(it)))
             }
             Some(before) => add_dependents(before, state, &mut changed),
-            None => changed = everything(state),
+            None => changed = Changed::everything(state),
         }
         // The leader and the contact between managers are not in the state.
         changed.nodes.extend(state.manager_nodes().map(|node| node.id));
@@ -256,7 +255,7 @@ mod tests {
 
     use super::*;
     use crate::control::access::visible::tests::two_stacks;
-    use crate::orchestrate::harness::{Lab, global, replicated};
+    use crate::harness::{Lab, global, replicated};
 
     fn node_view(node: &Node) -> pb::NodeView {
         pb::NodeView { node: Some(node.to_pb()), ..pb::NodeView::default() }
@@ -348,7 +347,7 @@ mod tests {
     fn a_snapshot_removes_the_objects_that_it_lacks() {
         let (mut rows, later) = (Rows::default(), Lab::new(1).state);
         follow(&mut rows, "admin", &two_stacks().state, &Changed::default());
-        let message = follow(&mut rows, "admin", &later, &everything(&later));
+        let message = follow(&mut rows, "admin", &later, &Changed::everything(&later));
         assert_eq!(message.removed.len(), 6);
         assert!(message.removed.contains(&ServiceId(51).to_pb()));
     }

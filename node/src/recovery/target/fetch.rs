@@ -4,9 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use rswarm_api::pb;
-use rswarm_manager::cluster_backup::{self, Source};
-use rswarm_manager::recover::Saved;
-use rswarm_manager::trust::ca;
+use rswarm_manager::cluster::recover::Saved;
+use rswarm_manager::cluster::recover::restore::{self, Source};
+use rswarm_manager::cluster::trust::ca;
+use rswarm_reconcile::cluster_backup;
 use rswarm_runtime::blocking;
 use rswarm_types::payload::Content;
 use rswarm_types::validate;
@@ -101,7 +102,7 @@ async fn read(folder: &Path, key: Content) -> Result<(Contents, Vec<u8>, Vec<Str
         let records = records.ok_or_else(|| "the state in the backup is damaged".to_owned())?;
         let saved = Saved::of_records(&records, (contents.term, contents.index))
             .map_err(|error| format!("{}; rswarm {} has saved it", chain(&error), contents.version))?;
-        let notes = cluster_backup::notes(&saved.state);
+        let notes = restore::notes(&saved.state);
         Ok((contents, records, notes))
     });
     reading.await.map_err(|error| error.to_string())?

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use rswarm_api::pb;
 use rswarm_manager::Snapshot;
-use rswarm_manager::cluster_backup::{self, LocalImage, Watch};
-use rswarm_manager::consensus::Consensus;
-use rswarm_manager::recover::write_state;
+use rswarm_manager::cluster::consensus::Consensus;
+use rswarm_manager::cluster::recover::write_state;
+use rswarm_reconcile::cluster_backup::{self, LocalImage, Watch};
 use rswarm_runtime::blocking;
 use rswarm_types::NodeId;
 use rswarm_types::command::Body;

@@ -1,5 +1,0 @@
-//! Tells others what a log entry has changed.
-
-pub(crate) mod events;
-pub mod feed;
-pub(crate) mod journal;

@@ -1,0 +1,15 @@
+//! Starts a task of a sleeping service when an edge holds a request for it.
+
+use rswarm_types::ServiceId;
+
+use crate::cluster::consensus::{Consensus, ProposeError};
+use rswarm_reconcile::autoscale::wake::command;
+
+/// Wakes those of the services that sleep.
+///
+/// This manager's own state decides, which saves a round trip to the leader. If the state is outdated, nothing
+/// happens, and the edge asks again.
+pub async fn wake(consensus: &Consensus, services: Vec<ServiceId>) -> Result<(), ProposeError> {
+    let Some(body) = command(&consensus.local().state, services) else { return Ok(()) };
+    consensus.propose_own(body).await.map(drop)
+}
