@@ -56,7 +56,9 @@ pub async fn containers(client: &Client, args: &Ps) -> Result<()> {
         true => client.node(pb::Empty {}, async |mut c, r| c.list_images(r).await).await?.images,
         false => Vec::new(),
     };
-    let selection = Selection { filters: &filters, all: args.all, last, images };
+    // Only stopped containers have an exit code.
+    let all = args.all || filters.has("exited");
+    let selection = Selection { filters: &filters, all, last, images };
     // Measuring sizes takes time, so do it only if the output contains them.
     let size = args.size || args.list.format.as_deref().is_some_and(|format| format.contains(".Size"));
     let containers = client.list_containers(pb::ContainersRequest { all: selection.needs_stopped(), size }).await?;

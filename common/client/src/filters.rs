@@ -78,15 +78,9 @@ impl Filters {
         self.0.get(key).is_none_or(|wanted| wanted.iter().all(|text| has_label(text, labels)))
     }
 
-    /// Returns whether `label` and `label!` let `prune` remove an object. As in Docker, `label!` keeps only an object
-    /// that has all of its labels.
+    /// Returns whether `label` and `label!` let `prune` remove an object. Each `label!` keeps the objects with that label.
     pub fn allows_prune(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.labels("label", labels) && !(self.has("label!") && self.labels("label!", labels))
-    }
-
-    /// Returns whether none of the labels exists. Used for keys that exclude objects.
-    pub fn no_labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
-        self.values(key).all(|text| !has_label(text, labels))
+        self.labels("label", labels) && self.values("label!").all(|text| !has_label(text, labels))
     }
 
     /// Returns the request that lets the manager leave out most services that [`Self::service`] rejects.

@@ -222,6 +222,6 @@ mod tests {
         assert_eq!(count_pruned(&[], None), 1);
         assert_eq!(count_pruned(&[], Some(TimestampMs(10))), 0);
         assert_eq!(count_pruned(&["label!=keep"], None), 0);
-        assert_eq!(count_pruned(&["label!=keep", "label!=other"], None), 1);
+        assert_eq!(count_pruned(&["label!=keep", "label!=other"], None), 0);
     }
 }

@@ -265,8 +265,7 @@ pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiErro
         let may_go = !spec.ingress
             && !PREDEFINED.contains(&spec.name.as_str())
             && !used.contains(&network.id)
-            && filters.labels("label", &spec.labels)
-            && filters.no_labels("label!", &spec.labels)
+            && filters.allows_prune(&spec.labels)
             && until.is_none_or(|until| network.meta.created_at.0 < until);
         // The removal fails if a container has joined the network in the meantime.
         if may_go && drop_one(engine, &found).await.is_ok() {

@@ -125,8 +125,7 @@ pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiErro
         !used.contains(&volume.name)
             && ["", LOCAL_DRIVER].contains(&volume.driver.as_str())
             && (is_all || volume.labels.contains_key(ANONYMOUS_LABEL))
-            && filters.labels("label", &labels(volume))
-            && filters.no_labels("label!", &labels(volume))
+            && filters.allows_prune(&labels(volume))
     });
     let names: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let needed = needed(engine, names).await?;
