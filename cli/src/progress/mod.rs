@@ -10,7 +10,8 @@ use rswarm_types::TimestampMs;
 use rswarm_types::limits::UPDATE_MONITOR_MS;
 use rswarm_types::message::StopReason;
 use rswarm_types::service::{Service, UpdateState, UpdateStatus};
-use rswarm_types::sort::{CollectExt, SortExt};
+use rswarm_types::slot_condition::{Condition, Now, SlotCondition, slot_condition};
+use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Dependency, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -229,7 +230,7 @@ impl Tracker {
         if view.service.spec.schedule.is_some() && self.has_changed && !self.has_own_run {
             return (Frame { overall: "job progress: scheduled".into(), ..Frame::default() }, Verdict::Converged);
         }
-        let mut slots = slots(view, &self.present.tasks);
+        let mut slots = slots(view, &self.present.tasks, &self.ended, now);
         if self.goal == Goal::Started {
             let started =
                 self.present.tasks.iter().filter(|task| is_present(&view.service, task) && task.has_started());
@@ -413,9 +414,12 @@ fn rolled_back(service: &Service, version: Option<u64>) -> Option<&UpdateStatus>
     service.update.as_ref().filter(|status| is_later && status.is_automatic_rollback())
 }
 
-/// The newest task of a slot with the current spec, and whether it is in its desired state.
+/// The verdict on a slot's tasks with the current spec, and whether the slot is in its desired state.
 struct SlotView<'a> {
     task: &'a Task,
+    condition: Condition,
+    /// The tasks that have failed in a row, the newest first.
+    failures: Vec<&'a Task>,
     is_good: bool,
     /// Error of the slot's newest failed task.
     error: &'a str,
@@ -426,38 +430,30 @@ fn is_present(service: &Service, task: &Task) -> bool {
     task.spec_version == service.spec_version && !service.has_restarted_since(task)
 }
 
-/// Returns the slots that have a task with the current spec.
-fn slots<'a>(view: &ServiceView, tasks: &'a [Task]) -> BTreeMap<Slot, SlotView<'a>> {
-    let mut slots: BTreeMap<Slot, SlotView<'a>> = BTreeMap::new();
-    let mut present: Vec<&Task> = tasks.iter().filter(|task| is_present(&view.service, task)).collect();
-    // The last task of a slot wins: tasks that should run come after others, and newer tasks after older ones.
-    present.order_by_key(|t| (t.desired <= DesiredState::Running, t.created, t.meta.created_at, t.id));
-    for task in present {
-        let error = task.status.error.as_str();
-        let earlier = slots.get(&task.slot).map_or("", |slot| slot.error);
-        let is_wanted = task.desired <= DesiredState::Running;
-        // If a node is down, the last state that it reported is out of date.
-        let is_lost = is_wanted && task.stop_reason().is_node_unavailable();
-        let is_running = task.status.state == TaskState::Running && is_wanted && !is_lost;
-        // A completed task is in its desired state if the restart policy does not replace it. The same applies to the
-        // last run of a periodic service.
-        let is_last_run = !task.spec.is_restarted_after(TaskState::Complete)
-            || task.spec.is_periodic() && task.desired_reason.is_empty();
-        let is_done = task.status.state == TaskState::Complete && is_last_run;
-        let is_next_run = task.spec.is_periodic() && task.status.state < TaskState::Starting;
-        if is_next_run && slots.get(&task.slot).is_some_and(|last| last.is_good) {
-            continue;
-        }
-        let is_good = is_done || is_running && !task.spec.mode.is_job();
-        let error = if is_running || is_done {
-            ""
-        } else if error.is_empty() {
-            earlier
-        } else {
-            error
-        };
-        slots.insert(task.slot, SlotView { task, is_good, error });
+/// Returns the slots that have a task with the current spec. `forgotten` are the tasks that managers no longer report.
+fn slots<'a>(
+    view: &ServiceView,
+    tasks: &'a [Task],
+    forgotten: &'a [Task],
+    now: TimestampMs,
+) -> BTreeMap<Slot, SlotView<'a>> {
+    let mut histories: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();
+    for task in tasks.iter().filter(|task| is_present(&view.service, task)) {
+        histories.entry(task.slot).or_default().push(task);
     }
+    for task in forgotten.iter().filter(|task| is_present(&view.service, task)) {
+        histories.entry(task.slot).and_modify(|history| history.push(task));
+    }
+    let judge = |(slot, history): (Slot, Vec<&'a Task>)| {
+        let verdict = slot_condition(&view.service, history.iter().copied(), Now::Wall(now))?;
+        let (is_running, is_done) = (verdict.is_running(), verdict.condition == Condition::Done);
+        let failed = history.into_iter().filter(|task| !task.status.error.is_empty() && !is_running && !is_done);
+        let error = failed.max_by_key(|task| (task.created, task.id)).map_or("", |task| &task.status.error);
+        let SlotCondition { condition, task, failures } = verdict;
+        let is_good = is_done || is_running && !task.spec.mode.is_job();
+        Some((slot, SlotView { task, condition, failures, is_good, error }))
+    };
+    let mut slots: BTreeMap<Slot, SlotView<'a>> = histories.into_iter().filter_map(judge).collect_tree();
     if let ServiceMode::Replicated { replicas } | ServiceMode::ReplicatedJob { completions: replicas, .. } =
         view.service.spec.mode
     {
@@ -474,7 +470,7 @@ fn slots<'a>(view: &ServiceView, tasks: &'a [Task]) -> BTreeMap<Slot, SlotView<'
         slots.retain(|_, slot| {
             let has_failed = view.service.spec.mode.is_job() && slot.task.status.state == TaskState::Failed;
             let is_wanted = slot.task.desired <= DesiredState::Running;
-            is_wanted && !slot.task.stop_reason().is_node_unavailable() || slot.is_good || has_failed
+            is_wanted && slot.condition != Condition::Unknown || slot.is_good || has_failed
         });
     }
     slots

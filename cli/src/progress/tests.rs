@@ -1,3 +1,6 @@
+#[path = "../../../common/types/tests/shared/histories.rs"]
+mod histories;
+
 use rswarm_api::pb;
 
 use super::*;
@@ -577,6 +580,16 @@ fn tasks_that_fail_slowly_in_turn_count_as_struggling() {
     let verdict = |second| play(vec![(second, progress.clone())]).1;
     assert!(matches!(verdict(550), Verdict::Struggles { .. }), "{:?}", verdict(550));
     assert_eq!(verdict(9 * 60 + 301), Verdict::Wait(None), "long ago");
+}
+
+#[test]
+fn only_a_slot_that_keeps_failing_is_a_problem_unless_its_task_runs() {
+    for (history, condition) in histories::HISTORIES {
+        let mut progress = message(1, ANY, None, &[]);
+        progress.tasks = histories::tasks(&progress.service.as_ref().unwrap().service, history, TimestampMs(9_000_000));
+        let is_problem = matches!(play(vec![(9_000, progress)]).1, Verdict::Struggles { .. } | Verdict::Failed(_));
+        assert_eq!(is_problem, condition == Condition::Failing && !history.ends_with("runs"), "{history}");
+    }
 }
 
 #[test]

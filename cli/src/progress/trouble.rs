@@ -8,7 +8,7 @@ use rswarm_types::limits::STOP_GRACE_MS;
 use rswarm_types::message::{Cause, StopReason, bare_error, blames, lists_unmet, unmet};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{UpdateState, UpdateStatus};
-use rswarm_types::sort::SortExt;
+use rswarm_types::slot_condition::Condition;
 use rswarm_types::spec::{FailureAction, UpdateConfig};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -17,12 +17,6 @@ use super::{SlotView, Verdict, is_being_updated};
 use crate::view::ServiceView;
 use rswarm_types::message::TaskFailure;
 
-/// Number of consecutive short runs that count as a problem.
-const ENDS_IN_A_ROW: usize = 3;
-/// A task that ran longer than this has started successfully.
-const SHORT_RUN: Duration = Duration::from_secs(30);
-/// Ended tasks only count as a series if each one ended less than this time before the next one was created.
-const RECENT: Duration = Duration::from_secs(300);
 /// Managers create missing tasks within this time, unless there is no leader.
 const DECIDED_WITHIN: Duration = Duration::from_secs(5);
 
@@ -37,10 +31,10 @@ pub(super) fn of(
     let managers_judge = judged_by_managers(view);
     let verdicts = unwell().filter_map(|slot| {
         let ends = || {
-            given_up(slot.task)
+            given_up(slot)
                 .or_else(|| never_healthy(slot.task))
                 .or_else(|| failed_until_later(view, slot.task, tasks))
-                .or_else(|| ends_again_and_again(view, slot.task.slot, tasks, now))
+                .or_else(|| keeps_failing(slot))
         };
         let has_no_node = || finds_no_node(slot.task, tasks, now);
         match managers_judge {
@@ -171,9 +165,9 @@ pub(super) fn ended(task: &Task) -> bool {
 }
 
 /// Returns a failure if the managers do not replace the last task of a slot, and say why.
-fn given_up(task: &Task) -> Option<Verdict> {
-    let is_final = ended(task) && !task.desired_reason.is_empty();
-    is_final.then(|| {
+fn given_up(slot: &SlotView<'_>) -> Option<Verdict> {
+    let task = slot.task;
+    (slot.condition == Condition::GivenUp).then(|| {
         let Task { desired_reason, status, .. } = task;
         let (name, why) = (task.short_name(), reason(task));
         let verb = match status.state {
@@ -210,39 +204,17 @@ fn failed_until_later(view: &ServiceView, newest: &Task, tasks: &[&Task]) -> Opt
     Some(Verdict::Struggles { since: last.status.at, why })
 }
 
-/// Returns a problem if the slot's tasks repeatedly end soon after their start, or before it.
-fn ends_again_and_again(view: &ServiceView, slot: Slot, tasks: &[&Task], now: TimestampMs) -> Option<Verdict> {
-    let monitor = view.service.spec.update.map(|config| config.monitor).unwrap_or_default();
-    // With a longer monitor period, later failures count too.
-    let short_run = SHORT_RUN.max(monitor);
-    let is_short = |task: &Task| {
-        task.running_since == TimestampMs(0) || task.status.applied.since(task.running_since) <= short_run
-    };
-    let mut ends: Vec<&Task> = tasks
-        .iter()
-        .copied()
-        .filter(|task| task.slot == slot && task.spec_version == view.service.spec_version)
-        .filter(|task| ended(task) && task.desired_reason.is_empty())
-        // If a node lacks disk space for the image, the managers try another node, so such a task does not count.
-        .filter(|task| is_short(task) && !task.status.lacks_space)
-        .collect();
-    ends.order_by_key(|task| (task.created, task.id));
-    let mut next = now;
-    let in_a_row = ends.iter().rev().take_while(|task| {
-        let is_near = next.since(task.status.at) < RECENT;
-        next = task.meta.created_at;
-        is_near
-    });
-    ends.drain(..ends.len() - in_a_row.count());
-    let (first, last) = (ends.first()?, ends.last()?);
+/// Returns a problem if the slot keeps failing, or has a failure that no retry can mend.
+fn keeps_failing(slot: &SlotView<'_>) -> Option<Verdict> {
+    let (last, first) = (slot.failures.first()?, slot.failures.last()?);
     // Retries cannot bring a missing program into the image.
     let is_sure = last.status.state == TaskState::Failed && Cause::NoProgram.is_in(&last.status.error);
-    if !is_sure && ends.len() < ENDS_IN_A_ROW {
+    if !is_sure && slot.condition != Condition::Failing {
         return None;
     }
-    let (name, count, why) = (last.short_name(), ends.len(), reason(last));
+    let (name, count, why) = (last.short_name(), slot.failures.len(), reason(last));
     // Nodes reject tasks that they can never run.
-    if ends.iter().all(|task| task.status.state == TaskState::Rejected) {
+    if slot.failures.iter().all(|task| task.status.state == TaskState::Rejected) {
         return Some(Verdict::Failed(format!("task {name} was rejected {count} times: {why}{}", look(last))));
     }
     let times = if count > 1 { format!("ended {count} times, the last time") } else { "ended".into() };

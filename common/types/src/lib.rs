@@ -28,6 +28,7 @@ pub mod registry_login;
 pub mod service;
 pub mod service_data;
 pub mod site;
+pub mod slot_condition;
 pub mod source;
 pub mod stack;
 pub mod tag;
@@ -74,3 +75,7 @@ pub use refusal::Refusal;
 pub use table::Table;
 pub use tunnel::TunnelKey;
 pub use units::{Bytes, NanoCpus, Ratio, TimestampMs};
+
+// The tests of other crates share a file with this crate's tests, so that file names this crate as they do.
+#[cfg(test)]
+extern crate self as rswarm_types;

@@ -33,3 +33,7 @@ pub mod example;
 
 pub use feed::Context;
 pub use server::Dashboard;
+
+#[cfg(test)]
+#[path = "../../../common/types/tests/shared/histories.rs"]
+mod histories;

@@ -3,6 +3,7 @@
 //! Problems in the cluster's state come from the mirror, so they appear and end at once. `doctor` adds the rest.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rswarm_api::pb;
 use rswarm_api::pb::domain_view::State;
@@ -13,8 +14,9 @@ use rswarm_types::examination::DiskProbe;
 use rswarm_types::message::{Summary, bare_error, health_words};
 use rswarm_types::node::NodeState;
 use rswarm_types::pressure::Resource;
+use rswarm_types::slot_condition::{Condition, Now, slot_condition};
 use rswarm_types::sort::SortExt as _;
-use rswarm_types::task::{FAILURES_MIN, Task};
+use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use serde::Serialize;
 
@@ -25,7 +27,7 @@ use crate::scene::Scene;
 use crate::view::{Icon, Text, Tone, count, href, href_with, text};
 
 /// How long a single failure stays in the list, so that a task that crashes again and again does not flicker.
-const FAILED_MS: u64 = 60_000;
+const FAILED_FOR: Duration = Duration::from_secs(60);
 /// How long a service may lack tasks without an error. Most tasks start within this time.
 const START_MS: u64 = 30_000;
 /// Services whose waiting tasks the managers explain. Each explanation runs the scheduler.
@@ -188,29 +190,25 @@ fn of_services(scene: &Scene<'_>, mut explanations: usize, problems: &mut Vec<Pr
     problems.extend(troubles.into_values().flatten().map(|finding| of_finding(mirror, finding)));
 }
 
-/// Reports tasks that keep failing. Those of earlier versions do not count, so an update that helps ends the problem.
+/// Reports the slots that keep failing as a fault. Fewer failures are a warning while they are new, or not overcome.
 fn failing(scene: &Scene<'_>, view: &ServiceView) -> Option<Problem> {
-    let (service, name) = (&view.service, view.service.spec.name.as_str());
-    let is_failed = |task: &Task| task.spec_version == service.spec_version && task.has_failed(&service.spec);
-    let age = |task: &Task| scene.now.0.saturating_sub(task.status.at.0);
-    let (mut last, mut recent, mut is_open) = (None::<&Task>, 0, false);
-    for slot in scene.mirror.tasks_of(service.id).chunk_by(|a, b| a.task.slot == b.task.slot) {
-        for (index, row) in slot.iter().enumerate().filter(|(_, row)| is_failed(&row.task)) {
-            let (task, next) = (&row.task, &slot[0].task);
-            let is_retried = index == 1 && next.is_live() && next.status.state != TaskState::Running;
-            is_open |= is_retried;
-            recent += usize::from(task.is_recent(scene.now));
-            if (is_retried || task.is_recent(scene.now)) && last.is_none_or(|last| last.status.at < task.status.at) {
-                last = Some(task);
-            }
-        }
-    }
-    let is_fault = is_open || recent >= FAILURES_MIN;
-    let last = last.filter(|last| is_fault || age(last) < FAILED_MS)?;
+    let (service, name, now) = (&view.service, view.service.spec.name.as_str(), Now::Wall(scene.now));
+    let slots = scene.mirror.tasks_of(service.id).chunk_by(|a, b| a.task.slot == b.task.slot);
+    let slots = slots.filter(|rows| rows.iter().any(|row| row.task.has_failed(&service.spec)));
+    let mut slots: Vec<_> =
+        slots.filter_map(|rows| slot_condition(service, rows.iter().map(|row| &row.task), now)).collect();
+    let is_fault = slots.iter().any(|slot| slot.condition == Condition::Failing);
+    slots.retain(|slot| match slot.condition {
+        _ if is_fault => slot.condition == Condition::Failing,
+        Condition::Starting | Condition::Waiting => true,
+        _ => slot.failures.first().is_some_and(|last| now.since_status(last) < FAILED_FOR),
+    });
+    let failed = || slots.iter().flat_map(|slot| &slot.failures);
+    let last = failed().max_by_key(|task| task.status.at)?;
     let node = last.node.map(|id| format!(" on {}", scene.mirror.node_name(id))).unwrap_or_default();
-    let title = match recent {
-        0 | 1 => format!("{} failed{node}", map::task_name(last)),
-        _ => format!("{name}: {} failed within 5 minutes", count(recent as u64, "task")),
+    let title = match failed().count() {
+        1 => format!("{} failed{node}", map::task_name(last)),
+        number => format!("{name}: {} failed{}", count(number as u64, "task"), if is_fault { " in a row" } else { "" }),
     };
     let problem = Problem::new(is_fault, title, failure(last));
     // A container that never started has no logs.
@@ -368,6 +366,7 @@ mod tests {
 
     use super::*;
     use crate::example::{self, Example, NOW};
+    use crate::histories;
 
     fn titles(example: &Example) -> Vec<String> {
         example.at("/", |scene| {
@@ -408,7 +407,7 @@ mod tests {
         let problems = Example::default().at("/", |scene| all(scene, true));
         let seen: Vec<[&str; 2]> = problems.iter().map(|one| [one.title.as_str(), one.href.as_str()]).collect();
         let expected = [
-            ["mail_relay: 4 tasks failed within 5 minutes", "/logs?service=mail_relay"],
+            ["mail_relay: 4 tasks failed in a row", "/logs?service=mail_relay"],
             ["The disk of /var/lib/rswarm on w3 has 410 MiB left", "/nodes/w3"],
             ["shop_web.4 waits for a node", "/services/shop_web"],
         ];
@@ -429,7 +428,7 @@ mod tests {
 
     #[test]
     fn one_failure_is_a_problem_until_the_next_task_runs_and_a_minute_has_passed() {
-        assert_eq!(after_failure(900, TaskState::Starting).at("/", badge), (1, Tone::Fault));
+        assert_eq!(after_failure(900, TaskState::Starting).at("/", badge), (1, Tone::Warning));
         assert_eq!(after_failure(59, TaskState::Running).at("/", badge), (1, Tone::Warning));
         assert_eq!(after_failure(61, TaskState::Running).at("/", badge).0, 0);
     }
@@ -438,7 +437,31 @@ mod tests {
     fn an_update_ends_the_failures_of_the_earlier_version() {
         let mut example = after_failure(1, TaskState::Starting);
         example.mirror.services.values_mut().for_each(|view| Arc::make_mut(view).service.spec_version += 1);
+        let live = example.mirror.tasks.values_mut().filter(|row| row.task.is_live());
+        live.for_each(|row| Arc::make_mut(row).task.spec_version += 1);
+        example.mirror.index_tasks();
         assert_eq!(example.at("/", badge).0, 0);
+    }
+
+    #[test]
+    fn only_a_slot_that_keeps_failing_is_a_fault() {
+        for (history, condition) in histories::HISTORIES {
+            let mut mirror = example::large();
+            let service = mirror.service("team0_app0").unwrap().service.clone();
+            let row = Arc::clone(&mirror.tasks_of(service.id)[0]);
+            mirror.tasks.retain(|_, row| {
+                (row.task.service, row.task.slot) != (service.id, rswarm_types::task::Slot::Number(1))
+            });
+            for task in histories::tasks(&service, history, NOW) {
+                mirror.tasks.insert(task.id, Arc::new(crate::mirror::TaskRow { task, ..(*row).clone() }));
+            }
+            mirror.index_tasks();
+            assert_eq!(
+                Example::of(mirror).at("/", badge).1 == Tone::Fault,
+                condition == Condition::Failing,
+                "{history}"
+            );
+        }
     }
 
     #[test]

@@ -1,0 +1,157 @@
+//! The one verdict on a slot. A waiting command, `status`, automatic rollbacks and the dashboard all use it, each with
+//! its own words and time limits.
+
+use std::time::Duration;
+
+use crate::message::StopReason;
+use crate::service::Service;
+use crate::sort::SortExt as _;
+use crate::spec::ServiceSpec;
+use crate::task::Task;
+use crate::task_state::{DesiredState, TaskState};
+use crate::units::TimestampMs;
+
+/// Number of failures in a row from which a slot keeps failing.
+pub const FAILURES_MIN: usize = 3;
+/// A slot has recovered from a failure after this time.
+const RECOVERY: Duration = Duration::from_secs(5 * 60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// A node prepares or starts the task.
+    Starting,
+    /// The task waits for a node, a backup or another service, or it has ended and waits for its replacement.
+    Waiting,
+    Running,
+    Stopping,
+    /// The cluster or a user has stopped the task, and no other task has taken its place.
+    Stopped,
+    /// The task's node is unavailable, so its last report is out of date.
+    Unknown,
+    /// At least [`FAILURES_MIN`] tasks have failed in a row. The newest one may run at the moment.
+    Failing,
+    /// The task has ended, and the restart policy allows no other one.
+    GivenUp,
+    /// The task has completed as intended. A periodic service stays done until its next run starts.
+    Done,
+}
+
+/// The condition of a slot, with its cause.
+#[derive(Clone, Debug)]
+pub struct SlotCondition<'a> {
+    pub condition: Condition,
+    /// The task that the condition is about.
+    pub task: &'a Task,
+    /// The tasks that have failed in a row, the newest first.
+    pub failures: Vec<&'a Task>,
+}
+
+/// The present time. Clients know only the wall time.
+#[derive(Clone, Copy, Debug)]
+pub enum Now {
+    Wall(TimestampMs),
+    Cluster(TimestampMs),
+}
+
+/// Judges the tasks of one slot. Returns `None` if it has no task of the service's version, and no live one.
+///
+/// Only one version counts, so an update that helps ends a problem at once. The managers add remarks to the tasks that
+/// they send, and only these show a lost node, or that the attempts of a restart policy are used up.
+pub fn slot_condition<'a>(
+    service: &Service,
+    tasks: impl IntoIterator<Item = &'a Task>,
+    now: Now,
+) -> Option<SlotCondition<'a>> {
+    let history = newest_first(service, tasks.into_iter().collect());
+    let newest = *history.first()?;
+    let is_before_next_run =
+        service.spec.is_periodic() && newest.is_live() && newest.status.state < TaskState::Starting;
+    let task = history.get(1).copied().filter(|last| is_before_next_run && is_done(last)).unwrap_or(newest);
+    let failures = failures_in_a_row(&service.spec, &history, now);
+    let condition = match condition_of_task(service, task) {
+        Condition::Starting | Condition::Waiting | Condition::Running if failures.len() >= FAILURES_MIN => {
+            Condition::Failing
+        }
+        condition => condition,
+    };
+    Some(SlotCondition { condition, task, failures })
+}
+
+impl SlotCondition<'_> {
+    /// Returns whether the slot has a running task that should run, whatever has happened before.
+    pub fn is_running(&self) -> bool {
+        matches!(self.condition, Condition::Running | Condition::Failing)
+            && self.task.status.state == TaskState::Running
+    }
+}
+
+impl Now {
+    /// Returns the time since the last change of a task's status.
+    pub fn since_status(self, task: &Task) -> Duration {
+        match self {
+            Self::Wall(now) => now.since(task.status.at),
+            Self::Cluster(now) => now.since(task.status.applied),
+        }
+    }
+}
+
+/// Returns the tasks of the service's version, or else those of the version that still occupies the slot. Tasks that
+/// should run come first.
+fn newest_first<'a>(service: &Service, mut tasks: Vec<&'a Task>) -> Vec<&'a Task> {
+    tasks.order_by_key(|task| (task.desired <= DesiredState::Running, task.created, task.meta.created_at, task.id));
+    tasks.reverse();
+    let present = tasks.iter().find(|task| task.spec_version == service.spec_version);
+    let version = present.or_else(|| tasks.iter().find(|task| task.is_live())).map(|task| task.spec_version);
+    tasks.retain(|task| Some(task.spec_version) == version);
+    tasks
+}
+
+fn condition_of_task(service: &Service, task: &Task) -> Condition {
+    let (state, reason) = (task.status.state, task.stop_reason());
+    let is_held = matches!(reason, StopReason::Held | StopReason::WaitsForBackup | StopReason::WaitsForServices);
+    let is_own_end = matches!(state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
+    match task.is_live() {
+        true if reason.is_node_unavailable() => Condition::Unknown,
+        true if state == TaskState::Running => Condition::Running,
+        true if is_held || task.is_unplaced() => Condition::Waiting,
+        true => Condition::Starting,
+        false if !state.is_terminal() => Condition::Stopping,
+        false if is_done(task) => Condition::Done,
+        false if !is_own_end || service.is_stopped() || task.desired == DesiredState::Remove => Condition::Stopped,
+        false if task.desired_reason.is_empty() => Condition::Waiting,
+        false => Condition::GivenUp,
+    }
+}
+
+fn is_done(task: &Task) -> bool {
+    let is_end_of_run = task.spec.is_periodic() && task.desired_reason.is_empty();
+    task.status.state == TaskState::Complete && (is_end_of_run || !task.spec.is_restarted_after(TaskState::Complete))
+}
+
+/// Returns the failures since the slot's last success. A long run is a success too, unless the task had to complete.
+fn failures_in_a_row<'a>(spec: &ServiceSpec, history: &[&'a Task], now: Now) -> Vec<&'a Task> {
+    let is_old = |task: &Task| now.since_status(task) >= RECOVERY;
+    // Old failures count only while the slot still tries to start, because the restart delay may be long.
+    let is_retrying = history.first().is_some_and(|newest| match newest.is_live() {
+        true => newest.status.state != TaskState::Running && !spec.is_periodic(),
+        false => !is_old(newest),
+    });
+    let long_run = RECOVERY.max(spec.update.unwrap_or_default().monitor);
+    let mut failures = Vec::new();
+    for &task in history.iter().filter(|task| task.status.state.is_terminal()) {
+        // The managers try another node if one lacks disk space, so that is no failure of the task.
+        let has_failed = task.ended_by_itself() && task.has_failed(spec) && !task.status.lacks_space;
+        if is_done(task) || !is_retrying && is_old(task) {
+            break;
+        }
+        failures.extend(has_failed.then_some(task));
+        let was_long = task.has_run() && task.status.applied.since(task.running_since) >= long_run;
+        if was_long && !(has_failed && spec.runs_to_an_end()) {
+            break;
+        }
+    }
+    failures
+}
+
+#[cfg(test)]
+mod tests;
