@@ -1,7 +1,14 @@
 //! Asks for confirmation before actions that are hard to undo.
 
+use std::io::IsTerminal as _;
+
 use crate::errors::{Error, Result};
 use crate::output::note;
+
+/// Returns whether the user is at a terminal.
+pub fn can_ask() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
 
 /// Asks a question on stderr and reads the answer from stdin. Returns whether the answer is yes.
 ///

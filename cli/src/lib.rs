@@ -38,6 +38,7 @@ mod output;
 mod patience;
 mod platform;
 mod progress;
+mod questions;
 mod render;
 mod sealed;
 mod secret;

@@ -12711,6 +12711,16 @@ pub struct PlannedService {
     pub effects: ::core::option::Option<TaskEffects>,
     #[prost(message, repeated, tag = "7000")]
     pub left_databases: ::prost::alloc::vec::Vec<LeftData>,
+    #[prost(message, repeated, tag = "8000")]
+    pub questions: ::prost::alloc::vec::Vec<Question>,
+}
+/// Since 0.8.0: a problem about which a client at a terminal asks. Unlike with `LeftData`, the answer needs no record.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Question {
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub remedy: ::prost::alloc::string::String,
 }
 /// Since 0.7.0: a path in a container whose data a change leaves behind, with a sentence for the user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -14928,6 +14938,7 @@ pub mod control_api_client {
             call(&self.0, request.into_request())
         }
         /// Returns what UpdateService would change, or why it would fail.
+        /// Since 0.8.0, a request without a name plans the creation of its spec.
         pub fn plan_service(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
@@ -15432,6 +15443,7 @@ pub mod control_api_server {
             request: tonic::Request<super::IncidentsRequest>,
         ) -> Reply<'_, super::IncidentList>;
         /// Returns what UpdateService would change, or why it would fail.
+        /// Since 0.8.0, a request without a name plans the creation of its spec.
         fn plan_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,

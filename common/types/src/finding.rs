@@ -127,7 +127,7 @@ codes! {
     DomainPortClosed = "domain-port-closed", DomainUnreachable = "domain-unreachable":
         "port 80 is closed at an address of a name that is a node's; that is not a node's";
     TasksFailing = "tasks-failing", TaskUnplaced = "task-unplaced":
-        "tasks of a service failed three times within five minutes (exit code 0 counts if they should keep \
+        "three tasks of one slot have failed in a row (exit code 0 counts if they should keep \
          running); no node is suitable for a task";
     ImageOnOneNode = "image-on-one-node", ImageLost = "image-lost":
         "an image that a service needs and no registry has is on only one node; is only on nodes that are down";

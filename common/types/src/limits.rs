@@ -135,8 +135,7 @@ pub const DEPLOYS_KEPT: usize = 10;
 pub const DEPLOY_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a stack's history, in bytes. Every snapshot and backup contains it.
 pub const STACK_HISTORY_BYTES_MAX: usize = 3 * DEPLOY_BYTES_MAX;
-/// Number of restarts in one slot after which a service of a watched deploy counts as failing.
-pub const DEPLOY_RESTARTS_MAX: u64 = 3;
+
 /// Time without progress after which a watched deploy has failed, in milliseconds. It allows for large images.
 pub const DEPLOY_DEADLINE_MS: u64 = 600_000;
 /// Number of finished tasks kept per slot (Swarm's default).

@@ -14,11 +14,6 @@ use crate::task_state::{DesiredState, TaskState};
 use crate::template::{self, Subject};
 use crate::units::TimestampMs;
 
-/// Number of recent failures from which a service's tasks keep failing, even if the next task runs.
-pub const FAILURES_MIN: usize = 3;
-/// How long a failure is recent, in milliseconds.
-const FAILING_MS: u64 = 5 * 60_000;
-
 /// Position of a task within its service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Slot {
@@ -253,11 +248,6 @@ impl Task {
             TaskState::Complete => self.ended_by_itself() && !spec.runs_to_an_end(),
             _ => false,
         }
-    }
-
-    /// Returns whether a failure of the task still counts towards [`FAILURES_MIN`] at this wall time.
-    pub fn is_recent(&self, wall: TimestampMs) -> bool {
-        wall.0.saturating_sub(self.status.at.0) < FAILING_MS
     }
 
     /// Returns whether managers found no node or no address for the task. Its error contains the reason.

@@ -6,6 +6,7 @@
 pub mod orchestrate;
 
 pub mod autoscale;
+pub mod condition;
 pub mod deploy_watch;
 pub mod explain;
 pub mod follow;

@@ -2,8 +2,9 @@
 //!
 //! The crate is pure: it has no clock, no randomness and no I/O.
 
-pub mod admit;
-pub mod review;
+mod admit;
+mod change;
+pub mod problems;
 
 pub mod diagnose;
 pub mod lookup;
@@ -14,4 +15,5 @@ pub mod troubles;
 #[path = "../../reconcile/tests/harness/mod.rs"]
 mod harness;
 
-pub use admit::admit;
+pub use admit::{Asker, admit};
+pub use change::Change;

@@ -28,6 +28,7 @@ mod watch_cluster;
 use std::sync::Arc;
 
 use rswarm_api::{Reason, status};
+use rswarm_review::{Asker, Change, admit};
 use rswarm_store::State;
 use rswarm_types::command::{Answer, Body};
 use rswarm_types::{NodeId, Refusal, RequestId};
@@ -99,9 +100,13 @@ impl ControlService {
         if local.index() >= index { local } else { self.read().await.map_or(local, |latest| latest.state) }
     }
 
-    /// See [`rswarm_review::admit()`]. Changes and their plans both pass here.
-    fn admit_change(&self, state: &State, body: Body) -> Result<Body, Status> {
-        rswarm_review::admit(state, body, self.core.consensus.now()).map_err(refuse)
+    /// Tries a command, and refuses it for its problems. Changes and their plans both pass here.
+    fn admit_change(&self, state: &State, body: Body, asker: Asker) -> Result<Change, Status> {
+        admit(self.try_change(state, body), asker).map_err(refuse)
+    }
+
+    fn try_change(&self, state: &State, body: Body) -> Change {
+        Change::try_out(state, body, self.core.consensus.now(), self.core.consensus.wall())
     }
 
     /// Makes the change that a client requested. `decide` computes the command from the latest state. If the client
@@ -120,49 +125,101 @@ impl ControlService {
         ask: Ask,
         decide: impl FnOnce(&State) -> Result<Body, Status> + Clone,
     ) -> Result<(u64, Answer), Status> {
-        self.change_services(ask, decide).await.map(|(index, answer, _)| (index, answer))
+        let body = match self.prepare_change(&ask, decide).await? {
+            Prepared::Answered(answer) => return Ok((0, answer)),
+            Prepared::New { body, .. } => body,
+        };
+        self.propose_change(ask, body).await
     }
 
-    /// Like [`Self::change_at`], but also returns the warnings from the nodes of the changed services.
+    /// Like [`Self::change_at`], with the warnings about the change. `request` is the command as the client has sent it,
+    /// if `decide` adds settings to it.
     async fn change_services(
         &self,
         ask: Ask,
+        request: Option<Body>,
         decide: impl FnOnce(&State) -> Result<Body, Status> + Clone,
-    ) -> Result<(u64, Answer, Vec<String>), Status> {
-        let Permit { request, mut caller, ref author, .. } = ask.permit;
-        let led = self.core.consensus.led();
+    ) -> Result<Reviewed, Status> {
+        let (before, body, mut warnings) = match self.prepare_change(&ask, decide).await? {
+            Prepared::Answered(answer) => return Ok(Reviewed { index: 0, answer, warnings: Vec::new() }),
+            Prepared::New { before, body, warnings } => (before.without_logs(), body, warnings),
+        };
+        let (request, token) = (request.unwrap_or_else(|| body.clone()), ask.permit.author.token);
+        let (index, answer) = self.propose_change(ask, body).await?;
+        let change = Change::applied(before, self.state_at(index).await, request, answer.clone());
+        warnings.extend(Change { token, ..change }.warnings());
+        Ok(Reviewed { index, answer, warnings })
+    }
+
+    /// Computes and checks a command, and prepares the nodes for it.
+    async fn prepare_change(
+        &self,
+        ask: &Ask,
+        decide: impl FnOnce(&State) -> Result<Body, Status> + Clone,
+    ) -> Result<Prepared, Status> {
+        let (permit, led) = (&ask.permit, self.core.consensus.led());
         let is_led = led.is_some();
-        let state = match led {
+        let mut before = match led {
             Some(state) => state,
             None => self.read().await?.state,
         };
         // Compare the client's requests, not the commands: a command may contain random ids, which differ for each
         // attempt.
-        let asked = (request != RequestId::default()).then_some(ask.hash);
-        if let Some(hash) = asked {
-            // Leave out the caller's node, because the client may repeat the request through another node.
-            caller.node = NodeId::default();
-            if let Some(answer) = state.answered(caller.node, request, hash, author.token) {
-                return answer
-                    .map(|answer| (0, answer, Vec::new()))
-                    .map_err(|refusal| access::notes::already_noted(refuse(refusal)));
-            }
+        if permit.request != RequestId::default()
+            && let Some(answer) = before.answered(NodeId::default(), permit.request, ask.hash, permit.author.token)
+        {
+            return answer.map(Prepared::Answered).map_err(|refusal| access::notes::already_noted(refuse(refusal)));
         }
-        let decide = |state: &State| self.admit_change(state, decide(state)?);
-        let body = match decide.clone()(&state) {
+        let (body, change) = match decide.clone()(&before).and_then(|body| self.check_command(permit, &before, body)) {
             // A former leader that has not noticed the new election may lack recent changes. Read the latest state
             // before returning an error.
-            Err(_) if is_led => decide(&self.read().await?.state)?,
-            decided => decided?,
+            Err(_) if is_led => {
+                before = self.read().await?.state;
+                self.check_command(permit, &before, decide(&before)?)?
+            }
+            checked => checked?,
         };
-        let warnings = match preflight::is_needed(&state, &body) {
-            true => self.preflight(&ask.permit, &state, &body).await?,
-            false => Vec::new(),
+        let warnings = match change.filter(|_| preflight::is_needed(&before, &body)) {
+            Some(change) => self.preflight(permit, &change).await?,
+            None => Vec::new(),
         };
-        drop(state);
-        let proposed = self.core.consensus.propose_asked(body, request, caller, asked, Some(ask.permit.author)).await;
-        proposed.map(|(index, answer)| (index, answer, warnings)).map_err(not_proposed)
+        Ok(Prepared::New { before, body, warnings })
     }
+
+    /// Returns the command to propose, with its trial if any check needs one.
+    fn check_command(&self, permit: &Permit, state: &State, body: Body) -> Result<(Body, Option<Box<Change>>), Status> {
+        if !Change::needs_trial(state, &body) && !preflight::is_needed(state, &body) {
+            return Ok((body, None));
+        }
+        let change = self.admit_change(state, body, Asker::of_token(state, permit.author.token))?;
+        Ok((change.body.clone(), Some(Box::new(change))))
+    }
+
+    async fn propose_change(&self, ask: Ask, body: Body) -> Result<(u64, Answer), Status> {
+        let Permit { request, mut caller, author, .. } = ask.permit;
+        let asked = (request != RequestId::default()).then_some(ask.hash);
+        if asked.is_some() {
+            // Leave out the caller's node, because the client may repeat the request through another node.
+            caller.node = NodeId::default();
+        }
+        self.core.consensus.propose_asked(body, request, caller, asked, Some(author)).await.map_err(not_proposed)
+    }
+}
+
+/// A request just before its command is proposed.
+enum Prepared {
+    /// An earlier attempt of the client has made the change.
+    Answered(Answer),
+    /// `warnings` come from the nodes of the changed services.
+    New { before: State, body: Body, warnings: Vec<String> },
+}
+
+/// A change to services that the log has applied.
+struct Reviewed {
+    /// The log index of the change, or 0 if an earlier attempt already made it.
+    index: u64,
+    answer: Answer,
+    warnings: Vec<String>,
 }
 
 /// Returns the error for a command that has no result.

@@ -8,6 +8,7 @@ use rswarm_client::deploy::BUILT_LABEL;
 use rswarm_image::{ImageError, RegistryAuth, RegistryError};
 use rswarm_manager::cluster::consensus::Consensus;
 use rswarm_reconcile::follow::{backed_up_volumes, changed_with, is_busy, next, unfit_node};
+use rswarm_review::{Asker, Change, admit};
 use rswarm_types::access::audit::{Author, AuthorKind, printable};
 use rswarm_types::command::Body;
 use rswarm_types::follow::ImageReport;
@@ -109,8 +110,10 @@ impl Checker<'_> {
                 ..Author::default()
             })
         });
-        let body = Body::ReportImage(Box::new(report));
-        let result = match rswarm_review::admit(&self.consensus.local().state, body, self.consensus.now()) {
+        let (body, now, wall) = (Body::ReportImage(Box::new(report)), self.consensus.now(), self.consensus.wall());
+        let admitted = admit(Change::try_out(&self.consensus.local().state, body, now, wall), Asker::Person)
+            .map(|change| change.body);
+        let result = match admitted {
             Ok(body) => self
                 .consensus
                 .propose_asked(body, Default::default(), Default::default(), None, author)

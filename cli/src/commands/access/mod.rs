@@ -86,7 +86,7 @@ async fn change(client: &Client, change: Change) -> Result<()> {
 /// Prints the warnings of a change. At a terminal, a question takes the place of each one about a locked stack.
 async fn show_answer(client: &Client, answer: pb::AccessAnswer) -> Result<()> {
     for warning in &answer.warnings {
-        match answer.locks.iter().find(|lock| lock.warning == *warning && super::volume::data_checks::can_ask()) {
+        match answer.locks.iter().find(|lock| lock.warning == *warning && crate::confirm::can_ask()) {
             Some(lock) => approve(client, lock).await?,
             None => note(&format!("warning: {warning}\n")),
         }

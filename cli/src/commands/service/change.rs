@@ -18,11 +18,11 @@ use crate::args::service_update::Update;
 use crate::client::{Client, reference, retry_stale};
 use crate::commands::image::{credentials, resolve};
 use crate::commands::network::edge;
-use crate::commands::volume::data_checks::{confirm_writers, warn_of_lost_data};
 use crate::commands::{check_support, networks, service_named};
 use crate::errors::{Error, Result};
 use crate::files;
 use crate::output::{line, note};
+use crate::questions::ask_about_service;
 use crate::specs::{self, Surroundings};
 use crate::view::ServiceView;
 use crate::wait::Awaited;
@@ -48,6 +48,28 @@ async fn wait(client: &Client, services: &[Awaited], specs: &[ServiceSpec], flag
     converged.map(drop)
 }
 
+/// Names the data that these services lack, or will lose with their tasks. Only nodes know, so
+/// call this after the tasks have started.
+pub async fn warn_of_lost_data(client: &Client, specs: &[ServiceSpec]) {
+    let services: Vec<String> =
+        specs.iter().filter(|spec| spec.writes_data() || spec.is_compose()).map(|spec| spec.name.clone()).collect();
+    if services.is_empty() {
+        return;
+    }
+    let request = pb::TroublesRequest { services };
+    match client.read(request, async |mut c, r| c.list_troubles(r).await).await {
+        Ok(list) => {
+            let lasting = list.troubles.iter().filter(|finding| {
+                ["volume-unnamed", "volume-unmanageable", "data-left-behind"].contains(&&*finding.code)
+            });
+            for finding in lasting {
+                note(&format!("warning: {}\n         {}\n", finding.problem, finding.advice));
+            }
+        }
+        Err(error) => note(&format!("warning: cannot check the volumes: {error}\n")),
+    }
+}
+
 pub async fn create(client: &Client, mut args: Create) -> Result<()> {
     if args.name.is_empty() {
         args.name = new_service_name().map_err(|e| Error::Failed(format!("no random bits: {e}")))?;
@@ -57,13 +79,16 @@ pub async fn create(client: &Client, mut args: Create) -> Result<()> {
         Err(error) => return Err(with_unknown_networks(client, error, &args.network).await),
     };
     check_support(client, std::slice::from_ref(&spec)).await?;
-    confirm_writers(client, std::slice::from_ref(&spec)).await?;
     let image = spec.task.container.image.clone();
     if !args.flags.no_resolve_image {
         resolve::pin(client, &mut spec, None).await?;
     }
     let registry_auth = if args.flags.with_registry_auth { credentials(&image)? } else { String::new() };
     let is_chosen = spec.endpoint.ports.iter().any(|port| port.published == 0 && port.mode == PublishMode::Ingress);
+    if !spec.task.container.mounts.is_empty() {
+        let (spec, registry_auth) = (Some(spec.to_pb()), Some(registry_auth.clone()));
+        ask_about_service(client, &pb::UpdateServiceRequest { spec, registry_auth, ..Default::default() }).await?;
+    }
     let request = pb::CreateServiceRequest { spec: Some(spec.to_pb()), registry_auth };
     let answer = client.change(request, async |mut c, r| c.create_service(r).await).await;
     let answer = match answer {
@@ -159,7 +184,6 @@ async fn send(
     accept_data: &[String],
 ) -> Result<u64> {
     check_support(client, std::slice::from_ref(spec)).await?;
-    confirm_writers(client, std::slice::from_ref(spec)).await?;
     let mut spec = spec.to_pb();
     // Without this field, managers keep the present lists of ports.
     spec.endpoint.get_or_insert_default().access.get_or_insert_default();
@@ -175,12 +199,12 @@ async fn send(
     send_update(client, view, request).await
 }
 
-/// Sends an update, after the question about a database's data. Returns the new version.
+/// Sends an update, after the questions about its data. Returns the new version.
 async fn send_update(client: &Client, view: &ServiceView, mut request: pb::UpdateServiceRequest) -> Result<u64> {
     let new = Option::<ServiceSpec>::from_pb(request.spec.clone())?;
-    if request.rollback || new.is_some_and(|new| new.task.container.mounts != view.service.spec.task.container.mounts) {
-        let plan = async { Ok(vec![client.read(request.clone(), async |mut c, r| c.plan_service(r).await).await?]) };
-        let answers = crate::commands::volume::data_checks::confirm_left_data(plan, &request.accept_data).await?;
+    let has_mounts = new.iter().chain([&*view.service.spec]).any(|spec| !spec.task.container.mounts.is_empty());
+    if request.rollback || has_mounts {
+        let answers = ask_about_service(client, &request).await?;
         request.accept_data.extend(answers);
     }
     let answer = client.change(request, async |mut c, r| c.update_service(r).await).await?;
@@ -244,7 +268,6 @@ pub async fn act(client: &Client, service: &str, action: Action, accept_data: &[
         let view = service_named(client, service).await?;
         let request = action.request(&view.service).map_err(Error::Usage)?;
         let request = pb::UpdateServiceRequest { accept_data: accept_data.to_vec(), ..request };
-        confirm_writers(client, Option::<ServiceSpec>::from_pb(request.spec.clone())?.as_slice()).await?;
         Ok((view.service.id, send_update(client, &view, request).await?))
     })
     .await

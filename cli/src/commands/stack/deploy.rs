@@ -22,9 +22,11 @@ use crate::builder::Style;
 use crate::client::Client;
 use crate::commands::compose;
 use crate::commands::network::edge;
-use crate::commands::volume::data_checks::{ask, can_ask, confirm_left_data, warn_of_lost_data};
+use crate::commands::service::change::warn_of_lost_data;
+use crate::confirm::can_ask;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
+use crate::questions::{ask_about_edit, ask_about_plan};
 use crate::wait::{Awaited, Deployed};
 
 /// The images that a deploy builds.
@@ -164,7 +166,7 @@ pub struct DataSteps {
 /// Asks the questions of a deploy, takes the steps with its data, sends it, and waits for its services.
 pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: &WaitFlags) -> Result<()> {
     let mut change = prepared.change;
-    ask(&prepared.questions)?;
+    ask_about_edit(prepared.undone_edit.as_ref())?;
     let specs = specs_of(&change)?;
     let mut plan = None;
     if can_ask() || summary::is_wanted(wait) || networks::has_changed_network(client, &change).await? {
@@ -174,7 +176,7 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
     let summary =
         plan.as_ref().filter(|_| summary::is_wanted(wait)).map(|plan| Summary::of(plan, &specs)).transpose()?;
     let pb::StackPlan { services, on_replaced_networks, .. } = plan.unwrap_or_default();
-    let answers = confirm_left_data(async { Ok(services) }, &change.accept_data).await?;
+    let answers = ask_about_plan(services, &change.accept_data)?;
     change.accept_data.extend(answers);
     let watch = match change.rolls_back_on_failure {
         true => Some(Watch::prepare(client, &change.name).await?),

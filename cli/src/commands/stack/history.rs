@@ -16,10 +16,11 @@ use crate::args::stack::{History, Rollback};
 use crate::client::{Client, reference};
 use crate::commands::network::edge;
 use crate::commands::services_of_stack;
-use crate::commands::volume::data_checks::{can_ask, confirm_left_data};
+use crate::confirm::can_ask;
 use crate::errors::{Error, Result};
 use crate::human::now;
 use crate::output::{line, note, out};
+use crate::questions::ask_about_plan;
 use crate::render;
 use crate::visible::one_line;
 use crate::wait::{Awaited, Deployed, converge, converge_tasks};
@@ -76,7 +77,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
                 summary = Some(Summary::of_rollback(&plan, &specs)?);
             }
             // The managers record the consent of a rollback themselves.
-            confirm_left_data(async { Ok(plan.services) }, &request.accept_data).await?;
+            ask_about_plan(plan.services, &request.accept_data)?;
         }
     }
     let answer = client.change(request.to_pb(), async |mut c, r| c.roll_back_stack(r).await).await?;

@@ -23,7 +23,7 @@ use crate::args::stack_data::Restore;
 use crate::client::Client;
 use crate::commands::volume::cluster_volume;
 use crate::commands::volume::cluster_volume::NS_PER_MS;
-use crate::commands::volume::data_checks::can_ask;
+use crate::confirm::can_ask;
 use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::human::size;

@@ -13,7 +13,7 @@ use rswarm_types::source::StackSource;
 use super::{diff, prepare};
 use crate::args::stack::{Edit, Source};
 use crate::client::Client;
-use crate::commands::volume::data_checks::can_ask;
+use crate::confirm::can_ask;
 use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
 use crate::files;

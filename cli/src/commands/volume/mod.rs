@@ -2,7 +2,6 @@
 
 pub(super) mod backup_target;
 pub(super) mod cluster_volume;
-pub(super) mod data_checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,6 +6,7 @@ use rswarm_api::pb::change_volume_request as volume;
 use rswarm_api::pb::control_api_server::ControlApi;
 use rswarm_api::{Wire, pb};
 use rswarm_client::service::Action;
+use rswarm_review::{Asker, Change, admit};
 use rswarm_types::access::fields::joined;
 use rswarm_types::command::Body;
 use rswarm_types::follow::ImageReport;
@@ -133,7 +134,8 @@ impl Simulated {
             updates: true,
             ..ImageReport::default()
         };
-        let admitted = rswarm_review::admit(&state, Body::ReportImage(Box::new(report)), consensus.now());
+        let change = Change::try_out(&state, Body::ReportImage(Box::new(report)), consensus.now(), consensus.wall());
+        let admitted = admit(change, Asker::Person).map(|change| change.body);
         let body = admitted.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         if self.cluster.order(body).await { Ok(Vec::new()) } else { Err(Status::aborted("the update has failed")) }
     }

@@ -1,49 +1,20 @@
-//! The refusals, warnings and questions that a client finds before it sends a deploy.
+//! The refusals and warnings that a client finds before it sends a deploy.
 
 use rswarm_api::Wire as _;
 use rswarm_api::{pb, status};
 use rswarm_stack::{Stack, StackNetwork};
+use rswarm_types::Refusal;
 use rswarm_types::level::{self, FLOOR, SAFE_DEFAULTS_LEVEL};
 use rswarm_types::network::{DEFAULT_BRIDGE, HOME_BRIDGE_PREFIX};
 use rswarm_types::spec::NetworkDriver;
 use rswarm_types::spec::ServiceSpec;
-use rswarm_types::volume::VolumePolicy;
-use rswarm_types::{Refusal, ServiceId};
 use tonic::{Code, Status};
 
-use super::{Question, members};
+use super::members;
 use crate::daemon::{Daemon, reference};
 use crate::view::ServiceView;
 
 impl Daemon {
-    /// Returns a question for each volume that would get a second writing replica. `policies` arrive with the specs.
-    ///
-    /// # Errors
-    /// If the managers do not answer.
-    pub async fn writer_questions(
-        &self,
-        specs: &[ServiceSpec],
-        policies: &[VolumePolicy],
-    ) -> Result<Vec<Question>, Status> {
-        let mut questions = Vec::new();
-        for spec in specs {
-            for volume in spec.databases_of_replicas(ServiceId::default()) {
-                let is_old = match self.service(&spec.name).await {
-                    Err(error) if error.code() == Code::NotFound => false,
-                    found => found?.service.spec.written_by_replicas(ServiceId::default()).contains(&volume),
-                };
-                if is_old || policies.iter().any(|policy| policy.name == volume && policy.settings.writers.is_some()) {
-                    continue;
-                }
-                let view = self.read(reference(&volume), |mut c, r| c.get_cluster_volume(r)).await;
-                if !view.is_ok_and(|view| view.own_settings.is_some_and(|own| own.writers.is_some())) {
-                    questions.push(Question::SecondWriter { service: spec.name.clone(), volume });
-                }
-            }
-        }
-        Ok(questions)
-    }
-
     /// Returns an error for each external network that does not exist.
     pub(super) async fn missing_networks(&self, stack: &Stack) -> Result<Vec<Status>, Status> {
         let mut problems = Vec::new();

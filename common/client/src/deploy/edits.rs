@@ -10,7 +10,7 @@ use rswarm_types::history::{Deploy, Origin};
 use rswarm_types::source::StackSource;
 use tonic::Status;
 
-use super::{Meaning, Project, Question};
+use super::{Meaning, Project, UndoneEdit};
 use crate::daemon::{Daemon, reference, unreadable};
 use crate::diff::NetworkNames;
 use crate::plan::{self, Entry};
@@ -25,7 +25,7 @@ pub(super) async fn track(
     kept: &Opened,
     source: Option<&mut StackSource>,
     notes: &mut Vec<String>,
-) -> Result<Option<Question>, Status> {
+) -> Result<Option<UndoneEdit>, Status> {
     let edited = edited(&kept.source);
     let (is_edit, can_undo) = match project {
         Project::Stored { .. } => (true, false),
@@ -58,7 +58,7 @@ pub(super) async fn track(
         source.edited = all.into_iter().map(str::to_owned).collect();
     }
     let settings: Vec<String> = edited.intersection(&changed).cloned().collect();
-    Ok((can_undo && !settings.is_empty()).then(|| Question::UndoesEdit { stack: change.name.clone(), settings }))
+    Ok((can_undo && !settings.is_empty()).then(|| UndoneEdit { stack: change.name.clone(), settings }))
 }
 
 /// Returns the planned services whose containers are as a rollback has left them. They differ from their files, because

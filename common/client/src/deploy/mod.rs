@@ -47,8 +47,8 @@ pub use selection::{Selection, listed, with_dependencies};
 pub struct Prepared {
     pub change: pb::StackChange,
     pub notes: Vec<String>,
-    /// The user must agree to each of these before the deploy.
-    pub questions: Vec<Question>,
+    /// The user must agree to this before the deploy.
+    pub undone_edit: Option<UndoneEdit>,
     /// The settings whose values a plan must not show.
     pub hidden: Hidden,
     pub has_builds: bool,
@@ -56,25 +56,20 @@ pub struct Prepared {
     pub late_tags: Vec<pb::PullImageRequest>,
 }
 
-/// A consequence of a deploy that the user may not expect.
+/// The settings that a user has changed with `stack edit` or the dashboard, and that the files would undo.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
-    SecondWriter { service: String, volume: String },
-    UndoesEdit { stack: String, settings: Vec<String> },
+pub struct UndoneEdit {
+    pub stack: String,
+    pub settings: Vec<String>,
 }
 
-impl fmt::Display for Question {
+impl fmt::Display for UndoneEdit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::SecondWriter { service, volume } => {
-                write!(f, "several replicas of {service} will write volume {volume}. This destroys most databases.")
-            }
-            Self::UndoesEdit { stack, settings } => write!(
-                f,
-                "these files undo changes from stack edit or the dashboard: {}; look at: rswarm stack history --details {stack}",
-                settings.join(", ")
-            ),
-        }
+        let (stack, settings) = (&self.stack, self.settings.join(", "));
+        write!(
+            f,
+            "these files undo changes from stack edit or the dashboard: {settings}; look at: rswarm stack history --details {stack}"
+        )
     }
 }
 
@@ -317,22 +312,18 @@ impl<C: Caller> Preparation<'_, C> {
         if let Project::Stored { basis, .. } = self.project {
             change.basis.clone_from(basis);
         }
-        let mut questions = Vec::new();
+        let mut undone_edit = None;
         // An edit has already warned that the next commit replaces it.
         if options.is_run {
             source = kept.filter(|kept| !kept.is_from_specs).map(|kept| kept.source).or(source);
         } else if let Some(kept) = kept.as_ref().filter(|_| !self.is_checkout()) {
             let undone = edits::track(daemon, self.project, meaning, &change, kept, source.as_mut(), &mut self.notes);
-            questions.extend(undone.await?);
+            undone_edit = undone.await?;
         }
         change.source = source.to_pb();
-        if options.can_ask {
-            questions.extend(daemon.writer_questions(&stack.services, &stack.volumes).await?);
-        } else {
-            self.notes.extend(questions.drain(..).map(|question| format!("warning: {question}")));
-        }
+        self.notes.extend(undone_edit.take_if(|_| !options.can_ask).map(|edit| format!("warning: {edit}")));
         let notes = std::mem::take(&mut self.notes);
-        Ok(Prepared { change, notes, questions, hidden, has_builds: !stack.builds.is_empty(), late_tags })
+        Ok(Prepared { change, notes, undone_edit, hidden, has_builds: !stack.builds.is_empty(), late_tags })
     }
 
     /// Converts the files with the meaning that the stack has.

@@ -14,18 +14,19 @@ use rswarm_types::access::hide;
 use rswarm_types::command::Body;
 use rswarm_types::follow::DEPLOY_TIME_MAX;
 use rswarm_types::history::{Deploy, DeployState};
-use rswarm_types::limits::{DEPLOY_DEADLINE_MS, DEPLOY_RESTARTS_MAX, UPDATE_STALL_MS};
+use rswarm_types::limits::{DEPLOY_DEADLINE_MS, UPDATE_STALL_MS};
 use rswarm_types::message::StopReason;
 use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::slot_condition::{Condition, FAILURES_MIN};
 use rswarm_types::spec::{DependencyCondition, FailureAction, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::Phase;
 
-use crate::explain;
 use crate::jobs::runs;
+use crate::orchestrate::depend;
 use crate::orchestrate::update::image_remark;
-use crate::orchestrate::{depend, restart};
+use crate::{condition, explain};
 
 /// Time in which a failing service can recover after the others are up, because it may have needed them.
 const PATIENCE: Duration = Duration::from_millis(UPDATE_STALL_MS);
@@ -208,8 +209,9 @@ impl Look<'_> {
             self.advance(at);
             return;
         }
+        let condition = condition::of_slot(state, service, slot, self.now).map(|verdict| verdict.condition);
         if let Some(task) = last_end.filter(|_| running.is_none()) {
-            let is_final = spec.is_periodic() || restart::remark(state, task).is_some();
+            let is_final = spec.is_periodic() || condition == Some(Condition::GivenUp);
             let is_success = task.status.state == TaskState::Complete && spec.runs_to_an_end();
             // A task that had ended for good before the deploy says nothing about it.
             if is_success || is_final && task.status.applied < self.deploy.started {
@@ -231,9 +233,13 @@ impl Look<'_> {
             }
         }
         let history = state.restarts(service.id, slot).filter(|history| history.spec_version == service.spec_version);
+        // A deploy waits for the restart after the last of these failures.
+        let has_restarted = history.is_some_and(|history| history.attempts >= FAILURES_MIN as u64);
+        // With a short task history, only the number of restarts shows the failures.
+        let is_forgotten = tasks().filter(|task| task.ended_by_itself()).count() < FAILURES_MIN;
         // A job's attempt that has been running for a while may well be the one that succeeds.
         let is_lasting = running.is_some_and(|task| self.now.since(task.running_since) >= PATIENCE);
-        if history.is_some_and(|history| history.attempts >= DEPLOY_RESTARTS_MAX) && !is_lasting {
+        if has_restarted && (condition == Some(Condition::Failing) || is_forgotten) && !is_lasting {
             let why = last_end.map_or_else(|| format!("the tasks of slot {slot} keep failing"), |task| ending(task));
             self.note(Kind::Struggles, service, &why);
             return;

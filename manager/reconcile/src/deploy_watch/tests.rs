@@ -243,3 +243,20 @@ fn a_task_that_waits_for_a_busy_volume_has_the_long_time_limit() {
     assert!(deploy.reason.contains("waits for its volume pgdata"), "{deploy:#?}");
     assert_eq!(seconds / 10, DEPLOY_DEADLINE_MS / 10_000);
 }
+
+#[test]
+fn only_a_slot_that_keeps_failing_counts_against_a_deploy() {
+    for (history, condition) in crate::harness::histories::HISTORIES {
+        let mut lab = empty();
+        deploy(&mut lab, vec![service("web", "1")], true);
+        let web = Arc::clone(lab.state.service_named("shop_web").unwrap());
+        lab.now += 3_600_000;
+        lab.replay(web.id, history);
+        let (state, now) = (&lab.state, TimestampMs(lab.now));
+        let (deploy, deadline) = (state.deploys_of("shop")[0], Duration::ZERO);
+        let mut look = Look { state, deploy, now, progress: now, deadline, findings: Vec::new(), migration: None };
+        look.slot(&web, Slot::Number(1), false);
+        let struggles = look.findings.iter().any(|(kind, _)| *kind == Kind::Struggles);
+        assert_eq!(struggles, condition == Condition::Failing, "{history}");
+    }
+}

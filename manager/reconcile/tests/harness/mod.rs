@@ -3,6 +3,8 @@
 
 #![allow(dead_code, reason = "the tests of each crate use a part")]
 
+#[path = "../../../../common/types/tests/shared/histories.rs"]
+pub mod histories;
 pub mod moves;
 pub mod shop;
 pub mod watched;
@@ -14,7 +16,7 @@ use std::time::Duration;
 
 use rswarm_store::{Changed, State};
 use rswarm_types::cluster::{Cluster, GossipKeys, JoinTokens, RootCa};
-use rswarm_types::command::{Answer, Body, Caller, Command, NetworkSpecWithId};
+use rswarm_types::command::{Answer, Body, Caller, Command, NetworkSpecWithId, Record, RestartHistory};
 use rswarm_types::image_fetch::{FetchState, ImageFetch, NextImage};
 use rswarm_types::limits::BATCH_CHANGES_MAX;
 use rswarm_types::node::{HeldImage, Membership, Naming, Node, NodeDescription, NodeState};
@@ -411,6 +413,28 @@ impl Lab {
         assert_eq!(before, self.state.digest());
         let problems = self.state.audit();
         assert!(problems.is_empty(), "{problems:#?}");
+    }
+
+    /// Replaces the tasks of a service by one of [`histories::HISTORIES`], which ends now. Each end counts as a restart.
+    pub fn replay(&mut self, id: ServiceId, history: &str) {
+        let service = self.service(id);
+        let tasks = histories::tasks(service, history, TimestampMs(self.now));
+        let attempts = tasks.iter().filter(|task| task.ended_by_itself()).count() as u64;
+        let (slot, spec_version) = (Slot::Number(1), service.spec_version);
+        let restarts = RestartHistory { service: id, slot, spec_version, attempts, ..RestartHistory::default() };
+        self.edit_records(|records| {
+            records.retain(|record| !matches!(record, Record::Task(_) | Record::Restarts(_)));
+            records.extend(tasks.into_iter().map(|task| Record::Task(task.into())));
+            records.push(Record::Restarts(restarts.into()));
+        });
+    }
+
+    /// Changes the state without a command.
+    pub fn edit_records(&mut self, edit: impl FnOnce(&mut Vec<Record>)) {
+        let mut records: Vec<Record> = self.state.records().collect();
+        let cursor = records.pop();
+        edit(&mut records);
+        self.state = State::from_records(records.into_iter().chain(cursor)).expect("valid records");
     }
 
     pub fn new_leader(&mut self) {

@@ -265,16 +265,12 @@ fn ports(observed: &Observed, diagnosis: &mut Diagnosis) {
 fn services(observed: &Observed, diagnosis: &mut Diagnosis) {
     diagnosis.summaries.insert(Check::Services, count(observed.services.len(), "service"));
     diagnosis.findings.extend(observed.troubles.iter().cloned());
-    let mut tasks: BTreeMap<ServiceId, Vec<&Arc<Task>>> = BTreeMap::new();
-    observed.tasks.iter().for_each(|task| tasks.entry(task.service).or_default().push(task));
     let mut waiting: BTreeMap<ServiceId, &Arc<Task>> = BTreeMap::new();
     for task in observed.tasks.iter().filter(|task| task.is_live() && task.is_unplaced()) {
         waiting.entry(task.service).or_insert(task);
     }
     for service in &observed.services {
         let name = service.spec.name.as_str();
-        let own = tasks.remove(&service.id).unwrap_or_default();
-        diagnosis.findings.extend(crate::troubles::failing(service, &own, observed.now, &|node| observed.name(node)));
         if let Some(task) = waiting.get(&service.id) {
             diagnosis.findings.push(Finding {
                 code: Code::TaskUnplaced,

@@ -402,22 +402,9 @@ fn lost_nodes_and_managers_are_reported() {
 }
 
 #[test]
-fn failing_or_unschedulable_services_and_taken_ports_are_reported() {
-    let exited = |o: &mut Observed| o.tasks = tasks(3, TaskState::Complete, "");
-    check(exited, "tasks-failing", true, &["n2"], &["3 tasks failed", "exited with code 0"]);
-    let failed = |o: &mut Observed| o.tasks = tasks(3, TaskState::Failed, "exit code 1");
-    check(failed, "tasks-failing", true, &["n2"], &["service web: 3 tasks failed", "exit code 1", "service logs web"]);
-    let mut observed = healthy();
-    observed.tasks = tasks(3, TaskState::Failed, "container lost: the host restarted");
-    assert_eq!(diagnose(&observed).findings, []);
+fn unschedulable_services_and_taken_ports_are_reported() {
     let unplaced = |o: &mut Observed| o.tasks = tasks(1, TaskState::Pending, "no suitable node");
     check(unplaced, "task-unplaced", true, &[], &["no suitable node"]);
-    let mut observed = healthy();
-    observed.tasks = tasks(2, TaskState::Failed, "exit code 1");
-    assert_eq!(diagnose(&observed).findings, [], "two failures are a restart");
-    observed.tasks = tasks(9, TaskState::Failed, "exit code 1");
-    observed.now = TimestampMs(NOW.0 + 600_000);
-    assert_eq!(diagnose(&observed).findings, [], "ten minutes ago");
     let taken = PortProblem { port: 8080, protocol: Protocol::Tcp, reason: "address in use".into() };
     let take = |o: &mut Observed| node(o, 3).description.port_problems.push(taken);
     check(take, "port-taken", true, &["n3"], &["published port 8080/tcp: address in use", "ss -lnp 'sport = :8080'"]);

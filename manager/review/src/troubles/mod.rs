@@ -1,11 +1,9 @@
 //! Problems of services that their numbers of tasks do not show. `status`, `doctor` and `--explain` all report them from
 //! here. Pure.
 
-pub mod data;
 pub mod follow;
-pub mod left;
+mod holds;
 pub mod pressure;
-mod record;
 pub mod sites;
 mod visitors;
 pub mod volumes;
@@ -14,29 +12,30 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rswarm_reconcile::condition;
 use rswarm_store::{State, makes_same_tasks};
-use rswarm_types::constraint::Constraint;
 use rswarm_types::edge::domain;
 use rswarm_types::finding::Code;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{Service, UpdateState};
+use rswarm_types::slot_condition::{Condition, SlotCondition};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{FileRef, OnUpdate, RestartCondition, STACK_LABEL, ServiceSpec};
-use rswarm_types::task::{FAILURES_MIN, Slot, Task};
+use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::TaskState;
-use rswarm_types::volume::KeptCopy;
-use rswarm_types::{NodeId, ServiceId, TimestampMs, shell};
+use rswarm_types::{ServiceId, TimestampMs};
 
 use crate::diagnose::{Check, Finding, shorten};
+use crate::problems;
 use rswarm_reconcile::explain::{cause, name_of, stall};
 use rswarm_reconcile::jobs::runs;
-use rswarm_reconcile::orchestrate::home::{self, LeftBehind};
 use rswarm_reconcile::orchestrate::restart;
 
 /// Returns the problems of all services. `now` is the cluster time.
 pub fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
     let of_follows = state.follows().filter_map(|follow| crate::troubles::follow::of_stack(state, follow));
-    of_services(state, now, state.services().collect()).into_iter().chain(of_follows).collect()
+    let failures = state.services().filter_map(|service| failing(state, service, now));
+    of_services(state, now, state.services().collect()).into_iter().chain(of_follows).chain(failures).collect()
 }
 
 /// Returns the problems of the selected services, and of their stacks.
@@ -47,12 +46,10 @@ pub fn of_services(state: &State, now: TimestampMs, mut services: Vec<&Arc<Servi
     services.order_by(|one, other| one.spec.name.cmp(&other.spec.name));
     services.dedup_by_key(|service| service.id);
     let of_service = |service: &Arc<Service>| {
-        let ended = failed_run(state, service).or_else(|| given_up(state, service));
+        let ended = failed_run(state, service).or_else(|| given_up(state, service, now));
         let ended = ended.or_else(|| not_replaced(state, service)).filter(|_| !service.is_stopped());
-        let left = left_data(state, service);
         let update = update(state, service, now).filter(|_| !service.is_stopped());
         [
-            left,
             update,
             old_secret(state, service),
             ended,
@@ -64,9 +61,8 @@ pub fn of_services(state: &State, now: TimestampMs, mut services: Vec<&Arc<Servi
         services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL)).collect_tree();
     let mut found: Vec<Finding> = stacks.into_iter().filter_map(|stack| undone_deploy(state, stack)).collect();
     found.extend(services.iter().copied().flat_map(of_service).flatten());
-    found.extend(data::findings(state, &services));
-    found.extend(services.iter().flat_map(|service| record::findings(state, service)));
-
+    found.extend(problems::findings(state, &Vec::from_iter(services.iter().map(|service| service.as_ref()))));
+    found.extend(services.iter().flat_map(|service| holds::findings(state, service)));
     found.extend(visitors::findings(state, selects));
     found.extend(pressure::kills(state, selects));
     found
@@ -132,28 +128,27 @@ pub fn unplaced_job(state: &State, service: &Service) -> Option<Finding> {
     Some(finding(Code::TaskUnplaced, true, service, &problem, advice))
 }
 
-/// Reports tasks that keep failing. A version without live tasks does not count, so an update that helps ends the problem.
-pub fn failing(
-    service: &Service,
-    tasks: &[&Arc<Task>],
-    wall: TimestampMs,
-    name_of: &dyn Fn(NodeId) -> String,
-) -> Option<Finding> {
-    let live = LazyCell::new(|| -> BTreeSet<u64> {
-        tasks.iter().filter(|task| task.is_live()).map(|task| task.spec_version).collect_tree()
-    });
-    let counts = |task: &&&Arc<Task>| {
-        task.has_failed(&service.spec)
-            && task.is_recent(wall)
-            && (task.spec_version == service.spec_version || live.contains(&task.spec_version))
-    };
-    let failed: Vec<_> = tasks.iter().filter(counts).collect();
-    let last = failed.iter().max_by_key(|task| task.status.at).filter(|_| failed.len() >= FAILURES_MIN)?;
-    let nodes: BTreeSet<String> = failed.iter().filter_map(|task| task.node).map(name_of).collect_tree();
+/// Reports the slots of a service that keep failing. `now` is the cluster time.
+pub fn failing(state: &State, service: &Service, now: TimestampMs) -> Option<Finding> {
+    let slots = slots_with_failures(state, service, now).into_iter();
+    let failed: Vec<&Task> =
+        slots.filter(|slot| slot.condition == Condition::Failing).flat_map(|slot| slot.failures).collect();
+    let last = failed.iter().max_by_key(|task| task.status.applied)?;
+    let nodes: BTreeSet<String> = failed.iter().filter_map(|task| Some(state.node_name(task.node?))).collect_tree();
     let why = if last.status.error.is_empty() { cause(last) } else { last.status.error.clone() };
-    let problem = format!("{} tasks failed within 5 minutes, the last one: {why}", failed.len());
+    let problem = format!("{} tasks failed in a row, the last one: {why}", failed.len());
     let advice = format!("rswarm service ps --no-trunc {0}; rswarm service logs {0}", service.spec.name);
     Some(Finding { nodes: nodes.into_iter().collect(), ..finding(Code::TasksFailing, true, service, &problem, advice) })
+}
+
+/// Judges the open slots in which a task has failed. Most services have none.
+fn slots_with_failures<'a>(state: &'a State, service: &Service, now: TimestampMs) -> Vec<SlotCondition<'a>> {
+    let has_failed = |task: &&Arc<Task>| task.has_failed(&service.spec) || task.status.state == TaskState::Failed;
+    let slots: BTreeSet<Slot> =
+        state.tasks_of_service(service.id).filter(has_failed).map(|task| task.slot).collect_tree();
+    let open = LazyCell::new(|| runs::slots(state, service));
+    let slots = slots.into_iter().filter(|slot| open.contains(slot));
+    slots.filter_map(|slot| condition::of_slot(state, service, slot, now)).collect()
 }
 
 /// Reports a service that has fewer tasks than it should. `status` shows the same from the numbers of tasks.
@@ -245,16 +240,13 @@ fn failed_run(state: &State, service: &Service) -> Option<Finding> {
 }
 
 /// Reports a slot that stays empty, because the restart policy does not replace its failed task.
-fn given_up(state: &State, service: &Service) -> Option<Finding> {
+fn given_up(state: &State, service: &Service, now: TimestampMs) -> Option<Finding> {
     let name = &service.spec.name;
-    // Most services have no failed task.
-    let open = LazyCell::new(|| runs::slots(state, service));
-    let is_failed = |task: &&Arc<Task>| {
-        let is_empty = || !state.tasks_of_slot(service.id, task.slot).any(|other| other.is_live());
-        task.ended_by_itself() && task.status.state != TaskState::Complete && open.contains(&task.slot) && is_empty()
+    let is_given_up = |slot: &SlotCondition<'_>| {
+        slot.condition == Condition::GivenUp && slot.task.status.state != TaskState::Complete
     };
-    let mut failed = state.tasks_of_service(service.id).filter(is_failed);
-    let (task, why) = failed.find_map(|task| Some((task, restart::remark(state, task)?)))?;
+    let task = slots_with_failures(state, service, now).into_iter().find(is_given_up)?.task;
+    let why = restart::remark(state, task)?;
     let node = name_of(state, task.node);
     let problem = format!("{} failed on {node}: {}; {why}", task.short_name(), cause(task));
     let advice = format!("rswarm service logs {name}; to start it again: rswarm service update --force {name}");
@@ -278,68 +270,6 @@ fn not_replaced(state: &State, service: &Service) -> Option<Finding> {
     let problem = format!("{} {why}", task.short_name());
     let advice = format!("to start it again: rswarm service update --force {}", service.spec.name);
     Some(finding(Code::TaskNotReplaced, false, service, &problem, advice))
-}
-
-fn left_data(state: &State, service: &Service) -> Option<Finding> {
-    service.spec.data().next()?;
-    let name = &service.spec.name;
-    let left = |slot: Slot| Some((slot, home::left_behind(state, service, slot)?));
-    let mut slots: Vec<Slot> = runs::slots(state, service).into_iter().collect();
-    slots.extend(slots.is_empty().then_some(Slot::Number(1)));
-    let all: Vec<(Slot, LeftBehind)> = slots.into_iter().filter_map(left).collect();
-    let home = state.node(all.first()?.1.home);
-    let told: Vec<String> = all.iter().map(|(slot, left)| format!("{name}.{slot} {}", words(state, left))).collect();
-    let back = home.filter(|_| all.len() == 1).map(|home| {
-        let (host, id, left) = (home.display_name(), home.id, &all[0].1);
-        // A managed volume takes the place of the old data, which then becomes a kept copy.
-        let restore = |first: &str, volume: &str| {
-            let restore = format!("rswarm volume restore --kept ID {volume} (rswarm volume ls --cluster shows the ID)");
-            format!("to return to the data on {host}: {first}{restore}; ")
-        };
-        let mut managed = left.names.iter().filter_map(|name| Some((name, state.group_of_volume(name)?)));
-        if left.runs_on == id {
-            let is_kept = |kept: &KeptCopy| kept.node == id && !kept.is_removing;
-            let kept = managed.find(|(_, group)| group.kept.iter().any(is_kept));
-            return kept.map(|(volume, _)| restore("", volume)).unwrap_or_default();
-        }
-        if let Some((volume, _)) = managed.next() {
-            return restore(&format!("rswarm volume move {volume} {host}, then "), volume);
-        }
-        // With a constraint that excludes this node, the new one would leave no node at all.
-        let constraints = service.spec.task.placement.constraints.iter();
-        let in_the_way = constraints.filter(|text| Constraint::parse(text).is_ok_and(|rule| !rule.matches(home)));
-        let removals: Vec<String> =
-            in_the_way.map(|text| format!("--constraint-rm {} ", shell::quoted(text))).collect();
-        let removals = removals.concat();
-        format!(
-            "to return to the data on {host}: rswarm service update {removals}--constraint-add node.id=={id} {name}; "
-        )
-    });
-    let advice =
-        format!("{}to accept the present data: rswarm service update --force {name}", back.unwrap_or_default());
-    let mut nodes: Vec<String> =
-        all.iter().flat_map(|(_, left)| [left.runs_on, left.home]).map(|id| name_of(state, Some(id))).collect();
-    nodes.order();
-    nodes.dedup();
-    Some(Finding { nodes, ..finding(Code::DataLeftBehind, false, service, &shorten(&told), advice) })
-}
-
-/// Describes with which data a slot runs, and where its previous data is.
-pub fn words(state: &State, left: &LeftBehind) -> String {
-    if left.home == left.runs_on {
-        let (names, home) = (left.names.join(", "), name_of(state, Some(left.home)));
-        return format!("has not got its earlier data ({names}) back: the volume that moved to {home} has replaced it");
-    }
-    let found = if left.has_older_data { "other data" } else { "an empty volume" };
-    let home = match state.node(left.home) {
-        Some(home) => format!("stayed on {}", home.display_name()),
-        None => format!("was on the removed node {}", left.home.short()),
-    };
-    format!(
-        "started on {} with {found}: its data ({}) {home}",
-        name_of(state, Some(left.runs_on)),
-        left.names.join(", ")
-    )
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Reports services whose tasks run, but do not serve their visitors, and changes that visitors would notice.
+//! Reports services whose tasks run, but do not serve their visitors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,17 +40,4 @@ pub(super) fn findings(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec
         found.push(finding(Code::PortClosed, false, service, &format!("nothing listens on its port {ports}"), advice));
     }
     found
-}
-
-/// Returns what a command must say if it has opened a protected domain, or has ended a trial by scaling to 0.
-pub(super) fn warnings(before: &State, after: &State, new: &Service) -> Vec<String> {
-    let name = &new.spec.name;
-    let opened = after.opened_since(before, new.id).into_iter().filter(|one| one.is_public);
-    let opened = opened.map(|one| format!("{} has no allow list or login any more", one.place));
-    let was_on_trial = before.service(new.id).is_some_and(|old| old.canary().is_some());
-    let is_emptied = was_on_trial && new.canary().is_none() && new.spec.tasks_at_most() == 0;
-    let emptied = format!(
-        "service {name}: scaling to 0 has rolled its canaries back; until it runs again, updates get no canaries"
-    );
-    opened.chain(is_emptied.then_some(emptied)).collect()
 }

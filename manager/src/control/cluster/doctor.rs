@@ -147,8 +147,7 @@ impl ControlService {
             state.services().filter(|service| permit.sees_service(service) && !service.removing).collect();
         let mut troubles = troubles::of_services(state, now, seen.clone());
         for service in seen {
-            let tasks: Vec<_> = state.tasks_of_service(service.id).collect();
-            troubles.extend(troubles::failing(service, &tasks, wall, &|node| state.node_name(node)));
+            troubles.extend(troubles::failing(state, service, now));
             troubles.extend(troubles::unplaced_job(state, service));
         }
         troubles.extend(

@@ -167,11 +167,7 @@ impl ControlService {
         let (this, message) = (ask.permit.node, request.into_inner());
         self.await_demotion(&message.name, this).await;
         let decide = |state: &State| {
-            let node = node_named(state, &message.name, this)?.id;
-            if !message.force {
-                rswarm_review::admit::kept_data::check_node_removal(state, node).map_err(refuse)?;
-            }
-            Ok(Body::RemoveNode { node, force: message.force })
+            Ok(Body::RemoveNode { node: node_named(state, &message.name, this)?.id, force: message.force })
         };
         self.change(ask, decide).await?;
         Ok(pb::Empty {})

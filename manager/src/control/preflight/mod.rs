@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use rswarm_api::pb;
 use rswarm_api::pb::upkeep_order::Verb;
+use rswarm_review::{Asker, Change};
 use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::follow::ImageReport;
@@ -29,7 +30,7 @@ use paths::Start;
 /// Maximum wait for a node. A typed command then goes on, and its task says what it lacks.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Spares most commands another trial.
+/// Returns whether a command may need anything from the nodes.
 pub(super) fn is_needed(state: &State, body: &Body) -> bool {
     let matters =
         |spec: &ServiceSpec| spec.is_compose() && !spec.task.container.mounts.is_empty() || state.may_move_volume(spec);
@@ -46,7 +47,7 @@ pub(super) fn is_needed(state: &State, body: &Body) -> bool {
     }
 }
 
-/// A command that was applied to a copy of the state.
+/// The two states of a [`Change`], and the rights and consents with which its nodes are prepared.
 struct Trial<'a> {
     before: &'a State,
     after: &'a State,
@@ -69,23 +70,19 @@ impl ControlService {
     pub(super) fn preflight<'a>(
         &'a self,
         permit: &'a Permit,
-        before: &'a State,
-        body: &'a Body,
+        change: &'a Change,
     ) -> BoxFuture<'a, Result<Vec<String>, Status>> {
         Box::pin(async move {
-            let (mut after, wall) = (before.clone(), self.core.consensus.wall());
-            let applied = after.try_out(body.clone(), wall);
+            let Change { before, after, body, .. } = change;
             // The log refuses such a command, and records that.
-            if applied.result.is_err() || permit.check_plan(before, &after, wall, body).is_err() {
+            if change.result.is_err() || permit.check_plan(before, after, change.wall, body).is_err() {
                 return Ok(Vec::new());
             }
-            let (names, accepted) = named_in(&after, body);
+            let (names, accepted) = named_in(after, body);
             let named = names.into_iter().filter_map(|name| Some(after.service_named(name)?.id));
-            let services = present(&after, named.chain(applied.changed.services.iter().copied()).collect());
-            let is_unattended = before
-                .follows()
-                .any(|own| own.is_deployed_with(permit.author.token) && !before.has_commit_consent(own));
-            let trial = Trial { before, after: &after, accepted, is_admin: permit.rights.is_admin(), is_unattended };
+            let services = present(after, named.chain(change.changed.iter().copied()).collect());
+            let is_unattended = Asker::of_token(before, permit.author.token) == Asker::Commit;
+            let trial = Trial { before, after, accepted, is_admin: permit.rights.is_admin(), is_unattended };
 
             let images = join_all(services.iter().map(|service| self.check_volumes_of_image(&trial, service))).await;
             let mut warnings = BTreeSet::new();
@@ -106,10 +103,9 @@ impl ControlService {
     /// Returns the reason why the old version must keep running.
     pub fn check_automatic_update(&self, report: ImageReport) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            let before = self.core.consensus.local().state;
-            let mut after = before.clone();
-            let applied = after.try_out(Body::ReportImage(Box::new(report)), self.core.consensus.wall());
-            let services = present(&after, applied.changed.services.iter().copied().collect());
+            let Change { before, after, changed, .. } =
+                self.try_change(&self.core.consensus.local().state, Body::ReportImage(Box::new(report)));
+            let services = present(&after, changed);
             let trial = Trial { before: &before, after: &after, accepted: &[], is_admin: false, is_unattended: true };
             self.prepare_paths(&trial, &services).await.map(drop).map_err(|status| status.message().to_owned())
         })

@@ -10,7 +10,7 @@ use rswarm_types::task::Slot;
 use rswarm_types::{NodeId, Refusal, shell};
 
 use super::{Trial, nodes_of};
-use rswarm_review::troubles::left::left_data;
+use rswarm_review::problems::left_data::left_paths;
 
 /// A path of a host that a command concerns.
 pub(super) struct Start<'a> {
@@ -42,11 +42,11 @@ pub(super) fn starts<'a>(trial: &Trial<'a>, services: &[&'a Service]) -> BTreeMa
             continue;
         }
         // In `after`, the command's own consents hide some of these paths.
-        let (changed, nodes) = (left_data(before, before, service), nodes_of(after, service));
+        let (changed, nodes) = (left_paths(before, service), nodes_of(after, service));
         for mount in &spec.task.container.mounts {
             let Some(order) = question(service, mount) else { continue };
             let is_accepted = accepted.iter().any(|path| mount.is_at(path));
-            let is_changed = changed.iter().any(|left| mount.is_at(&left.path));
+            let is_changed = changed.iter().any(|path| mount.is_at(path));
             let former = before.stack_of(spec).and_then(|stack| {
                 stack
                     .folders

@@ -25,6 +25,7 @@ use crate::control::ControlService;
 use crate::control::access::authorize::Permit;
 use rswarm_reconcile::orchestrate::home::{self, Bond};
 use rswarm_reconcile::orchestrate::{depend, drain, restart, volumes};
+use rswarm_review::problems::started_without_data;
 use rswarm_review::troubles;
 
 /// Maximum number of tasks with shortages in one answer, and of nodes for each. Thousands of tasks may wait.
@@ -304,7 +305,7 @@ impl About<'_> {
                 return plain(format!("is unavailable: {remark}"));
             }
             if let Some(left) = home::left_behind(self.state, service, task.slot).filter(|_| task.has_run()) {
-                return plain(troubles::words(self.state, &left));
+                return plain(started_without_data::describe_slot(self.state, &left));
             }
             if task.has_run() {
                 return plain(format!("is on {node}; there is older {remark}"));

@@ -31,10 +31,9 @@ use super::access::authorize::Permit;
 use super::edge::domain_violations;
 use super::named::with_nearest;
 use super::page::page;
-use super::{ControlService, refuse, unexpected};
+use super::{ControlService, Reviewed, refuse, unexpected};
 use rswarm_reconcile::inherit::ports;
 use rswarm_reconcile::jobs::schedule;
-use rswarm_review::review::{Review, Subject};
 
 /// Checks a service's spec, and replaces the names of networks with their ids.
 ///
@@ -122,6 +121,17 @@ fn missing(state: &State, refusal: Refusal, create: &str) -> String {
 pub(super) fn spec_from(pb: Option<Box<pb::ServiceSpec>>) -> Result<ServiceSpec, Status> {
     let pb = pb.ok_or_else(|| Status::invalid_argument("no spec"))?;
     Wire::from_pb(pb).map_err(status::from_wire)
+}
+
+fn service_answer(Reviewed { answer, warnings, .. }: Reviewed) -> Result<pb::ServiceAnswer, Status> {
+    let Answer::Service { id, version } = answer else { return Err(unexpected(&answer)) };
+    Ok(pb::ServiceAnswer { id: id.to_pb(), version, warnings })
+}
+
+fn create_body(state: &State, id: ServiceId, spec: ServiceSpec, auth: RegistryAuth) -> Result<Body, Status> {
+    let spec = Arc::new(prepare(state, spec, &|_| None, &[])?);
+    port_capacity::check(state, [&*spec], &|_| false).map_err(refuse)?;
+    Ok(Body::CreateService { id, spec, auth })
 }
 
 /// Returns the command for an update or a rollback.
@@ -231,14 +241,8 @@ impl ControlService {
         if spec.stack().is_some() && !spec.endpoint.ports.is_empty() {
             ports::inherit_alone(&self.read().await?.state, &mut spec);
         }
-        let before = self.core.consensus.local().state.without_logs();
         let id = ServiceId(self.core.consensus.environment().random());
-        let answer = self.change(ask, |state| {
-            let spec = Arc::new(prepare(state, spec, &|_| None, &[])?);
-            port_capacity::check(state, [&*spec], &|_| false).map_err(refuse)?;
-            Ok(Body::CreateService { id, spec, auth })
-        });
-        self.service_answer(&before, answer.await?).await
+        service_answer(self.change_services(ask, None, |state| create_body(state, id, spec, auth)).await?)
     }
 
     pub(super) async fn change_service(
@@ -248,11 +252,7 @@ impl ControlService {
         let ask = self.ask("UpdateService", &request)?;
         let (permit, mut message) = (ask.permit.clone(), request.into_inner());
         self.confine_update(&permit, &mut message).await?;
-        let before = self.core.consensus.local().state.without_logs();
-        let (_, answer, of_nodes) = self.change_services(ask, |state| update_body(&permit, state, message)).await?;
-        let mut answer = self.service_answer(&before, answer).await?;
-        answer.warnings.extend(of_nodes);
-        Ok(answer)
+        service_answer(self.change_services(ask, None, |state| update_body(&permit, state, message)).await?)
     }
 
     pub(super) async fn promote_canaries(
@@ -261,21 +261,14 @@ impl ControlService {
     ) -> Result<pb::ServiceAnswer, Status> {
         let ask = self.ask("PromoteService", &request)?;
         let (permit, pb::PromoteServiceRequest { name, revision }) = (ask.permit.clone(), request.into_inner());
-        let before = self.core.consensus.local().state;
-        let answer = self.change(ask, |state| {
+        let answer = self.change_services(ask, None, |state| {
             let service = permit.service(state, &name)?;
             permit.require("service.promote", AccessRole::Deployer, rules::stack_of_service(service))?;
             // No canaries have the version 0, so the state refuses another revision.
             let spec_version = if [0, service.revision].contains(&revision) { service.spec_version } else { 0 };
             Ok(Body::PromoteService { id: service.id, spec_version })
         });
-        self.service_answer(&before, answer.await?).await
-    }
-
-    async fn service_answer(&self, before: &State, answer: Answer) -> Result<pb::ServiceAnswer, Status> {
-        let Answer::Service { id, version } = answer else { return Err(unexpected(&answer)) };
-        let warnings = Review::of(before, &self.state_at(version).await, Subject::Service(id)).warnings();
-        Ok(pb::ServiceAnswer { id: id.to_pb(), version, warnings })
+        service_answer(answer.await?)
     }
 
     pub(super) async fn drop_service(&self, request: Request<pb::Ref>) -> Result<pb::Empty, Status> {

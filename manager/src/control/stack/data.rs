@@ -9,7 +9,7 @@ use rswarm_types::{Refusal, validate};
 use tonic::{Request, Status};
 
 use super::edited_files;
-use crate::control::{ControlService, refuse};
+use crate::control::{ControlService, Reviewed, refuse};
 use rswarm_reconcile::volumes::{removed, stack_list};
 
 impl ControlService {
@@ -52,7 +52,8 @@ impl ControlService {
         if !violations.is_empty() {
             return Err(refuse(Refusal::Invalid(violations)));
         }
-        let (version, _, mut warnings) = self.change_services(ask, |_| Ok(Body::EditStack(edit))).await?;
+        let Reviewed { index: version, mut warnings, .. } =
+            self.change_services(ask, None, |_| Ok(Body::EditStack(edit))).await?;
         warnings.extend(unsent);
         Ok(pb::StackAnswer { warnings, version, ..Default::default() })
     }

@@ -17,8 +17,7 @@ use super::stack_answer;
 use crate::control::access::authorize::Permit;
 use crate::control::access::visible::has_prefix;
 use crate::control::services::port_capacity;
-use crate::control::{ControlService, refuse};
-use rswarm_review::review::{Review, Subject};
+use crate::control::{ControlService, Reviewed, refuse};
 
 impl ControlService {
     pub(in crate::control) async fn stack_history(
@@ -42,7 +41,7 @@ impl ControlService {
         let before = self.read().await?.state;
         let restores = check_rollback(&permit, &before, &rollback)?;
         let body = Body::RollBackStack(rollback.clone());
-        let plan = self.plan_of(&permit, &before, &rollback.name, body, Subject::Rollback(&rollback)).await?;
+        let plan = self.plan_of(&permit, &before, &rollback.name, body, None).await?;
         Ok(pb::StackPlan { restores, ..plan })
     }
 
@@ -53,17 +52,15 @@ impl ControlService {
         let ask = self.ask("RollBackStack", &request)?;
         let rollback = StackRollback::from_pb(request.into_inner()).map_err(status::from_wire)?;
         let (permit, asked) = (ask.permit.clone(), rollback.clone());
-        let before = self.core.consensus.local().state;
-        let answer = self.change_services(ask, move |state| {
+        let answer = self.change_services(ask, None, move |state| {
             check_rollback(&permit, state, &rollback)?;
             Ok(Body::RollBackStack(rollback))
         });
-        let (version, answer, mut warnings) = answer.await?;
+        let Reviewed { index: version, answer, warnings } = answer.await?;
         let after = self.state_at(version).await;
         // The rollback's own entry is the last one with its index.
         let restores = after.deploys_of(&asked.name).into_iter().rfind(|deploy| deploy.index == version);
         let restores = restores.map_or(asked.to, |deploy| deploy.restores);
-        warnings.extend(Review::of(&before, &after, Subject::Rollback(&asked)).warnings());
         Ok(pb::StackAnswer { warnings, version, restores, ..stack_answer(answer)? })
     }
 }
@@ -152,7 +149,6 @@ mod tests {
     use super::*;
     use crate::control::access::visible::tests::web_of;
     use crate::harness::Lab;
-    use rswarm_review::review::skipped_deploy;
 
     /// Returns a cluster with two deploys of `shop`, which change a password. The service `agent` has the stack's label.
     fn deployed_twice() -> Lab {
@@ -180,14 +176,6 @@ mod tests {
         assert!(viewer.contains("Variable PASSWORD") && viewer.contains("nginx:1.27"), "{viewer}");
         assert!(!viewer.contains("agent") && admin.contains("agent"));
         assert!(!viewer.contains("planted") && !admin.contains("planted"));
-    }
-
-    #[test]
-    fn a_rollback_names_the_deploy_that_it_skips() {
-        let mut lab = deployed_twice();
-        assert_eq!(skipped_deploy(&lab.state, "shop"), None);
-        lab.update(ServiceId(50), |spec| spec.task.container.image = "nginx:1.28".into());
-        assert!(skipped_deploy(&lab.state, "shop").is_some_and(|text| text.contains("stack rollback --to")));
     }
 
     #[test]

@@ -29,35 +29,30 @@ use tonic::{Request, Status};
 
 use super::access::authorize::Permit;
 use super::plan_secrets::PlanSecrets;
+use super::services::plan::with_questions;
 use super::services::prepare;
-use super::{ControlService, refuse, unexpected};
+use super::{ControlService, Reviewed, refuse, unexpected};
 use crate::cluster::environment::Environment;
 use rswarm_reconcile::inherit::{guards, ports};
-use rswarm_review::review::{Review, Subject, check_commit};
+use rswarm_review::{Asker, Change};
 
 impl ControlService {
     pub(super) async fn deploy(&self, request: Request<pb::StackChange>) -> Result<pb::StackAnswer, Status> {
         let ask = self.ask("DeployStack", &request)?;
         let mut change = self.receive(&ask.permit, request.into_inner()).await?;
-        let before = self.core.consensus.local().state;
         let (token, is_admin) = (ask.permit.author.token, ask.permit.rights.is_admin());
-        let unprotected = volumes::unprotected(&before, &change);
+        let unprotected = volumes::unprotected(&self.core.consensus.local().state, &change);
         let environment = self.core.consensus.environment();
-        let asked = change.clone();
-        let answer = self.change_services(ask, move |state| {
-            let follow = state.follow(&change.name).filter(|own| own.is_deployed_with(token));
-            let is_unattended = follow.is_some_and(|own| !own.is_asked());
+        let request = Some(Body::DeployStack(Box::new(change.clone())));
+        let reviewed = self.change_services(ask, request, move |state| {
+            let is_unattended =
+                state.follow(&change.name).is_some_and(|follow| follow.is_deployed_with(token) && !follow.is_asked());
             change.replaced_networks = networks::replaced(state, &change, is_admin).map_err(refuse)?;
             resolve(state, &mut change, environment, is_admin, is_unattended)?;
-            if follow.is_some_and(|own| !state.has_commit_consent(own)) {
-                check_commit(state, &change).map_err(refuse)?;
-            }
             Ok(Body::DeployStack(Box::new(change)))
         });
-        let (version, answer, of_nodes) = answer.await?;
-        let review = Review::of(&before, &self.state_at(version).await, Subject::Deploy(&asked, token));
-        let warnings = [of_nodes, review.warnings()].concat();
-        Ok(pb::StackAnswer { warnings, version, unprotected, ..stack_answer(answer)? })
+        let Reviewed { index, answer, warnings } = reviewed.await?;
+        Ok(pb::StackAnswer { warnings, version: index, unprotected, ..stack_answer(answer)? })
     }
 
     /// Reads a deploy, limits it to the caller's rights, and waits for the objects that it needs.
@@ -79,59 +74,53 @@ impl ControlService {
         let permit = self.permit(&request, "PlanStack")?;
         let mut change = self.receive(&permit, request.into_inner()).await?;
         let before = self.read().await?.state;
-        let asked = change.clone();
+        let (name, request) = (change.name.clone(), Some(Body::DeployStack(Box::new(change.clone()))));
         // The client stops the services on these networks before it deploys.
         let is_admin = permit.rights.is_admin();
         let replaceable = networks::replaceable(&before, &change, is_admin).map_err(refuse)?;
         change.replaced_networks = replaceable.iter().map(|own| own.name.clone()).collect();
         let running: BTreeSet<String> = replaceable.into_iter().flat_map(|own| own.running).collect();
         resolve(&before, &mut change, self.core.consensus.environment(), is_admin, false)?;
-        let subject = Subject::Deploy(&asked, permit.author.token);
-        let plan = self.plan_of(&permit, &before, &asked.name, Body::DeployStack(Box::new(change)), subject).await?;
+        let plan = self.plan_of(&permit, &before, &name, Body::DeployStack(Box::new(change)), request).await?;
         Ok(pb::StackPlan { on_replaced_networks: running.into_iter().collect(), ..plan })
     }
 
-    /// Applies a command for the stack `name` to a copy of the state, and returns the differences.
+    /// Applies a command for the stack `name` to a copy of the state, and returns the differences. `request` has
+    /// the meaning that it has for [`Self::change_services`].
     pub(super) async fn plan_of(
         &self,
         permit: &Permit,
         before: &State,
         name: &str,
         body: Body,
-        subject: Subject<'_>,
+        request: Option<Body>,
     ) -> Result<pb::StackPlan, Status> {
-        let body = self.admit_change(before, body)?;
-        let (basis, wall) = (before.stack_basis(name), self.core.consensus.wall());
-        let mut after = before.clone();
-        let mut applied = after.try_out(body.clone(), wall);
-        let Answer::Stack(outcomes) = applied.result.map_err(refuse)? else {
+        let tried = self.admit_change(before, body, Asker::Person)?;
+        let Answer::Stack(outcomes) = tried.result.clone().map_err(refuse)? else {
             return Err(Status::internal("unexpected answer to a stack change"));
         };
-        permit.check_plan(before, &after, wall, &body)?;
-        let review = Review::of(before, &after, subject);
+        permit.check_plan(before, &tried.after, tried.wall, &tried.body)?;
+        let change = Change { token: permit.author.token, body: request.unwrap_or(tried.body), ..tried };
+        let (after, basis, questions) = (&change.after, before.stack_basis(name), change.questions());
         // A new version of a secret or config also changes the services of other stacks that may use it.
         let service_of = |id: ServiceId| after.service(id).or(before.service(id));
         let stack_of = |id: ServiceId| service_of(id).and_then(|service| rules::stack_of_service(service));
-        applied.changed.services.retain(|id| permit.sees_values(stack_of(*id)));
+        let changed = Vec::from_iter(change.changed.iter().copied().filter(|id| permit.sees_values(stack_of(*id))));
         let shown = |state: &State, id| {
             let service = state.service(id).filter(|service| !service.removing)?;
             Some(pb::Service { registry_auth: String::new(), ..service.to_pb() })
         };
-        let services = applied.changed.services.iter().map(|id| pb::PlannedService {
+        let services = changed.iter().map(|id| pb::PlannedService {
             before: shown(before, *id),
-            after: shown(&after, *id),
-            effects: None,
-            left_databases: review.questions(*id),
+            after: shown(after, *id),
+            ..with_questions(&questions, *id)
         });
-        let mut services =
-            crate::control::preview::with_effects(services.collect(), before, &after, self.core.consensus.now())
-                .await?;
-        let mut volumes = volumes::planned(before, &after);
-        let changed = Vec::from_iter(applied.changed.services.iter().copied());
-        let secrets = PlanSecrets::of(permit, [before, &after], Some(name), &changed);
+        let mut services = crate::control::preview::with_effects(services.collect(), before, after, change.now).await?;
+        let mut volumes = volumes::planned(before, after);
+        let secrets = PlanSecrets::of(permit, [before, after], Some(name), &changed);
         services.iter_mut().try_for_each(|planned| secrets.hide_in_service(planned))?;
         volumes.iter_mut().try_for_each(|planned| secrets.hide_in_volume(planned))?;
-        let (stack, warnings) = (planned_record(before, &after, name, &secrets), review.warnings());
+        let (stack, warnings) = (planned_record(before, after, name, &secrets), change.warnings());
         Ok(pb::StackPlan {
             outcomes: outcomes.to_pb(),
             services,

@@ -19,7 +19,7 @@ use rswarm_reconcile::volumes::host_paths;
 use rswarm_reconcile::volumes::requests::Wish;
 use rswarm_reconcile::volumes::requests::stacks::{self, StackPlan};
 use rswarm_reconcile::volumes::views::Seen;
-use rswarm_review::review::{Review, Subject};
+use rswarm_review::Asker;
 
 /// The request for one volume, with what its nodes and its repository have answered, and the id for a new group.
 type Surveyed = (pb::ChangeVolumeRequest, Seen, GroupId);
@@ -199,7 +199,8 @@ impl ControlService {
         if let Some(asked) = rollback.take().map(|own| StackRollback { name: request.stack.clone(), ..own }) {
             restores = check_rollback(permit, state, &asked)?;
             // The number is fixed now, because the history may grow before the data is ready.
-            let admitted = self.admit_change(state, Body::RollBackStack(StackRollback { to: restores, ..asked }))?;
+            let body = Body::RollBackStack(StackRollback { to: restores, ..asked });
+            let admitted = self.admit_change(state, body, Asker::Person)?.body;
             rollback = if let Body::RollBackStack(admitted) = admitted { Some(admitted) } else { None };
         }
         Ok((stacks::restore(state, &request.stack, &wishes, (rollback, home)).map_err(refuse)?, restores))
@@ -217,10 +218,9 @@ impl ControlService {
         let Some(rollback) = &new.operation.rollback else {
             return Ok(pb::StackAnswer { notes, ..Default::default() });
         };
-        let (body, mut after) = (Body::RollBackStack(rollback.clone()), state.clone());
-        let mut warnings = self.preflight(permit, state, &body).await?;
-        let outcomes = after.try_out(body, self.core.consensus.wall()).result.map_err(refuse)?;
-        warnings.extend(Review::of(state, &after, Subject::Rollback(rollback)).warnings());
+        let change = self.try_change(state, Body::RollBackStack(rollback.clone()));
+        let warnings = [self.preflight(permit, &change).await?, change.warnings()].concat();
+        let outcomes = change.result.map_err(refuse)?;
         Ok(pb::StackAnswer { notes, warnings, restores, ..stack_answer(outcomes)? })
     }
 }

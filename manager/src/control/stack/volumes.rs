@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 
 use rswarm_api::{Wire, pb};
 use rswarm_store::State;
-use rswarm_types::command::{Body, StackChange};
+use rswarm_types::Refusal;
+use rswarm_types::command::StackChange;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Role, ServiceSpec};
 use rswarm_types::stack::NO_BACKUP;
 use rswarm_types::task::Slot;
-use rswarm_types::volume::Writers;
-use rswarm_types::{Refusal, TimestampMs};
 
-use rswarm_reconcile::volumes::{requests, usage};
+use rswarm_reconcile::volumes::requests;
 
 /// Checks that the cluster can honour the settings of the stack's volumes.
 pub(in crate::control) fn check(state: &State, change: &StackChange) -> Result<(), Refusal> {
@@ -34,24 +33,7 @@ pub(in crate::control) fn check(state: &State, change: &StackChange) -> Result<(
             "a target has this name; to use it, write backup: {target: none} in each volume",
         ));
     }
-    let copied = change.volumes.iter().filter(|policy| {
-        policy.settings.backup.is_some()
-            || policy.settings.standby.is_some()
-            || policy.settings.writers == Some(Writers::One)
-    });
-    let new: Vec<&String> =
-        copied.map(|policy| &policy.name).filter(|name| state.group_of_volume(name).is_none()).collect();
-    if new.is_empty() {
-        return Ok(());
-    }
-    let mut after = state.clone().without_logs();
-    after.try_out(Body::DeployStack(Box::new(change.clone())), TimestampMs(0)).result?;
-    new.into_iter().try_for_each(|name| match usage::unmanaged(&after, name) {
-        Ok(_) => Ok(()),
-        Err(why) => Err(Refusal::Conflict(format!(
-            "volume {name} cannot have backups or standby copies, or a single writer: {why}"
-        ))),
-    })
+    Ok(())
 }
 
 /// Returns whether the stack has a backup target after the deploy, or the user has chosen to have none.

@@ -4,15 +4,15 @@ mod volumes;
 
 use std::time::Duration;
 
-use rswarm_types::PayloadId;
 use rswarm_types::command::{Body, Change, NewPayload};
 use rswarm_types::payload::{Content, PayloadSpec};
 use rswarm_types::spec::{
     Availability, Dependency, DependencyCondition, FailureAction, RestartCondition, Schedule, ServiceMode, ServiceSpec,
 };
+use rswarm_types::{NodeId, PayloadId};
 
 use super::*;
-use crate::harness::{Fate, Lab, database, replicated};
+use crate::harness::{Fate, Lab, replicated};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -129,38 +129,6 @@ fn a_task_that_is_not_restarted_again_stays_reported() {
 }
 
 #[test]
-fn a_task_that_started_without_its_data_is_reported_until_the_service_is_updated() {
-    let mut lab = Lab::new(1);
-    let db = lab.create(50, crate::harness::cache());
-    lab.settle();
-    lab.join(3);
-    assert_eq!(told(&lab), [""; 0]);
-    lab.on_drain("pgdata", rswarm_types::volume::DrainPolicy::Leave);
-    lab.avail(NodeId(2), Availability::Drain);
-    lab.run_for(20 * SECOND);
-    let left = "data-left-behind service db: db.1 started on n3 with an empty volume: its data (pgdata) stayed on n2";
-    assert_eq!(told(&lab), [left]);
-    let first = lab.running(db)[0].id;
-    lab.fate = Box::new(move |task| if task.id == first { Fate::Ends(0, TaskState::Failed) } else { Fate::Runs });
-    lab.run_for(10 * SECOND);
-    assert_eq!(told(&lab), [left], "a restart does not bring the data back");
-    lab.update(db, |spec| spec.task.force_update += 1);
-    lab.run_for(10 * SECOND);
-    assert_eq!(told(&lab), [""; 0]);
-    let mut description = Box::new(lab.node(NodeId(2)).description.clone());
-    description.volumes = Some(vec![rswarm_types::volume::HeldVolume { name: "pgdata".into(), ..Default::default() }]);
-    lab.run(Body::DescribeNode { node: NodeId(2), description }).expect("described");
-    lab.avail(NodeId(2), Availability::Active);
-    lab.lose(NodeId(3));
-    lab.run_for(60 * SECOND);
-    assert!(
-        told(&lab)[0].ends_with("started on n2 with other data: its data (pgdata) stayed on n3"),
-        "{:?}",
-        told(&lab)
-    );
-}
-
-#[test]
 fn a_drained_task_without_a_replacement_is_reported() {
     let mut lab = Lab::new(1);
     let mut spec = replicated("web", 1);
@@ -202,19 +170,6 @@ fn the_advice_is_a_plain_rollback_also_after_scaling() {
 }
 
 #[test]
-fn the_advice_to_return_to_the_data_removes_constraints_that_exclude_its_node() {
-    let mut lab = Lab::new(1);
-    let db = lab.create(50, database(1));
-    lab.settle();
-    lab.join(3);
-    lab.on_drain("pgdata", rswarm_types::volume::DrainPolicy::Leave);
-    lab.update(db, |spec| spec.task.placement.constraints = vec!["node.hostname==n3".into()]);
-    lab.run_for(10 * SECOND);
-    let advice = all(&lab.state, TimestampMs(lab.now)).remove(0).advice;
-    assert!(advice.contains("update --constraint-rm 'node.hostname==n3' --constraint-add node.id=="), "{advice}");
-}
-
-#[test]
 fn a_rotation_that_waits_behind_canaries_is_reported_until_their_promotion() {
     let (mut lab, id) = (Lab::new(1), PayloadId(7));
     let content = |byte: u8| Content { bytes: [byte].into(), is_template: false };
@@ -234,54 +189,24 @@ fn a_rotation_that_waits_behind_canaries_is_reported_until_their_promotion() {
 }
 
 #[test]
-fn a_service_that_becomes_stateful_is_told_where_its_data_stays() {
-    let mut lab = Lab::new(1);
-    let db = lab.create(50, database(1));
-    lab.settle();
-    let before = lab.state.clone();
-    lab.update(db, |spec| spec.make_stateful("db"));
-    let warnings = data::warnings(&before, &lab.state, [db].into_iter()).concat();
-    assert!(warnings.contains("its data stays in volume pgdata on node n2"), "{warnings}");
-    lab.run_for(20 * SECOND);
-    assert!(told(&lab).concat().contains("its earlier data is in volume pgdata"), "{:?}", told(&lab));
-}
-
-fn with_mount(mount: &str) -> ServiceSpec {
-    let mut spec = database(1);
-    spec.task.container.mounts = vec![rswarm_types::parse::parse_mount(mount).unwrap()];
-    spec
-}
-
-#[test]
-fn a_service_with_another_source_is_told_where_its_data_stays_even_after_its_removal() {
-    for (source, is_removed) in [("src=old", true), ("type=bind,src=/old", true), ("type=bind,src=/old", false)] {
+fn only_a_slot_that_keeps_failing_is_reported() {
+    for (history, condition) in crate::harness::histories::HISTORIES {
         let mut lab = Lab::new(1);
-        let mut db = lab.create(50, with_mount(&format!("{source},dst=/data")));
-        lab.settle();
-        let (mut before, next) = (lab.state.clone(), with_mount("src=new,dst=/data"));
-        if is_removed {
-            lab.run(Body::RemoveService { id: db }).unwrap();
-            lab.run_for(20 * SECOND);
-            before = lab.state.clone();
-            db = lab.create(51, next);
-        } else {
-            lab.update(db, |spec| *spec = next);
-        }
-        let warnings = data::warnings(&before, &lab.state, [db].into_iter()).concat();
-        assert!(warnings.ends_with("old on node n2"), "{source}: {warnings}");
+        let web = lab.create(50, replicated("web", 1));
+        lab.now += 3_600_000;
+        lab.replay(web, history);
+        let is_reported = told(&lab).concat().starts_with("tasks-failing service web: 3 tasks failed in a row");
+        assert_eq!(is_reported, condition == Condition::Failing, "{history}");
     }
 }
 
 #[test]
-fn a_volume_whose_new_options_do_not_apply_is_reported() {
+fn a_crash_loop_is_a_fault_that_names_its_node_and_its_cause() {
     let mut lab = Lab::new(1);
-    let mut description = Box::new(lab.node(NodeId(2)).description.clone());
-    let held =
-        rswarm_types::volume::HeldVolume { name: "data".into(), storage: "tmpfs tmpfs".into(), ..Default::default() };
-    description.volumes = Some(vec![held]);
-    lab.run(Body::DescribeNode { node: NodeId(2), description }).unwrap();
-    let db = lab.create(50, with_mount("src=data,dst=/data"));
-    assert_eq!(told(&lab).concat(), "");
-    lab.update(db, |spec| *spec = with_mount(&format!("src=data,dst=/data,volume-label={STACK_LABEL}=shop")));
-    assert!(told(&lab).concat().starts_with("volume-options"), "{:?}", told(&lab));
+    lab.create(50, replicated("web", 1));
+    lab.fate = Box::new(|_| Fate::Ends(1_000, TaskState::Complete));
+    lab.run_for(60 * SECOND);
+    let found = all(&lab.state, TimestampMs(lab.now)).remove(0);
+    assert!(found.is_fault && found.nodes == ["n2"] && found.problem.ends_with("exited with code 0"), "{found:?}");
+    assert!(found.advice.ends_with("service logs web"));
 }

@@ -1,19 +1,13 @@
 //! Findings about managed volumes and their backups.
 
-use rswarm_types::ServiceId;
-use rswarm_types::command::Body;
-use rswarm_types::command::{StackChange, StackService};
-use rswarm_types::history::StackRollback;
-use rswarm_types::stack::StackVerb;
+use rswarm_types::TimestampMs;
 use rswarm_types::volume::{BackupResult, BackupTarget, BackupWork, KeptCopy};
 use rswarm_types::volume::{Step, VolumeChange};
 use rswarm_types::volume::{VolumePolicy, VolumeReport, VolumeSettings};
-use rswarm_types::{GroupId, TimestampMs};
 use std::time::Duration;
 
-use crate::harness::Lab;
 use crate::harness::shop::{
-    FILES, ROWS, add_files, back_up, deploy, down, edit, end_backup, owners_report, protected_shop, service, up,
+    FILES, ROWS, add_files, back_up, deploy, down, end_backup, owners_report, protected_shop, up,
 };
 use crate::harness::world::{A, GROUP, World};
 
@@ -96,48 +90,4 @@ fn the_kept_copy_of_a_removed_volume_is_reported() {
     world.report(A, VolumeReport { kept, ..world.plain() });
     let found = crate::troubles::volumes::all(&world.lab.state, TimestampMs(0), TimestampMs(0));
     assert!(found.iter().any(|one| one.problem.starts_with("volume shop_files: n2 has the kept copy")), "{found:?}");
-}
-
-#[test]
-fn no_client_rolls_back_with_data_that_lacks_a_removed_volume() {
-    const FILES: GroupId = GroupId(2);
-    let with_web = |image: &str| {
-        let (mut change, spec) = (up(image, "far"), service("shop_web", "web:1", "shop_files").into());
-        change.services.push(StackService { id: ServiceId(51), spec, auth: Default::default() });
-        change
-    };
-    let mut world = protected_shop();
-    deploy(&mut world.lab, with_web("db:1"));
-    edit(&mut world.lab, StackVerb::SkipSavePoint, &[]);
-    world.lab.run_for(Duration::from_secs(30));
-    let files = world.lab.state.group_of_volume("shop_files").map(|group| group.id);
-    if files.is_none() {
-        world.change(VolumeChange::Adopt { id: FILES, volumes: vec!["shop_files".into()], owner: Some(A) }).unwrap();
-    }
-    back_up(&mut world, GROUP, "0ld");
-    world.lab.run(Body::RemoveStack { name: "shop".into() }).unwrap();
-    world.lab.run_for(Duration::from_secs(30));
-    world.step(Step::Release { removes_data: true }).unwrap();
-    world.report(A, world.plain());
-    deploy(&mut world.lab, with_web("db:2"));
-    back_up(&mut world, files.unwrap_or(FILES), "f11e5");
-
-    let lab = &mut world.lab;
-    let to = lab.state.stack("shop").unwrap().save_points.last().unwrap().deploy;
-    let refusal = |lab: &Lab, with_data: bool, skipped: &[&str]| {
-        let skipped_volumes = skipped.iter().map(|name| (*name).to_owned()).collect();
-        let rollback = StackRollback { name: "shop".into(), to, with_data, skipped_volumes, ..Default::default() };
-        let admitted = crate::admit(&lab.state, Body::RollBackStack(rollback), TimestampMs(lab.now));
-        admitted.err().map(|refusal| refusal.to_string()).unwrap_or_default()
-    };
-    let restore = "rswarm volume restore --target far --snapshot 0ld shop_rows";
-    assert!(refusal(lab, true, &[]).contains(restore), "{}", refusal(lab, true, &[]));
-    assert_eq!(refusal(lab, true, &[ROWS, "shop_files"]), "", "a saved volume can stay as it is too");
-    assert!(refusal(lab, true, &["shop_typo"]).contains("does not write this volume"));
-    assert_eq!([refusal(lab, true, &[ROWS]), refusal(lab, false, &[])], ["", ""]);
-    // The dashboard knows no rollback with data, but may follow another client's restore.
-    edit(lab, StackVerb::AwaitRestores, &["shop_files"]);
-    assert!(refusal(lab, false, &[]).contains(restore));
-    deploy(lab, StackChange { without_backup: vec![ROWS.into()], ..with_web("db:2") });
-    assert_eq!(refusal(lab, true, &[]), "", "the user wants no backups of that volume");
 }

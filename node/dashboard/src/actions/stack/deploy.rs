@@ -135,9 +135,9 @@ pub async fn planned(
     dialog: &mut Dialog,
     prepared: Prepared,
 ) -> Result<(Run, Vec<Entry>, Vec<String>), Status> {
-    let Prepared { mut change, mut notes, questions, hidden, .. } = prepared;
+    let Prepared { mut change, mut notes, undone_edit, hidden, .. } = prepared;
     let (mirror, daemon, name) = (context.mirror()?, context.daemon.clone(), change.name.clone());
-    notes.extend(questions.iter().map(ToString::to_string));
+    notes.extend(undone_edit.iter().map(ToString::to_string));
     let mut plan = daemon.read(change.clone(), |mut c, r| async move { c.plan_stack(r).await }).await?;
     hidden.mask(&mut plan).map_err(status::from_wire)?;
     notes.extend(plan.warnings.clone());

@@ -1,32 +1,22 @@
-//! Tells users when a port opens.
+//! A port opens further, opens to the internet, or has a list of clients without effect.
 
+use rswarm_types::edge::{domain, guards};
+use rswarm_types::node::NodeState;
 use std::sync::Arc;
 
 use rswarm_store::State;
-use rswarm_types::edge::{domain, guards};
-use rswarm_types::node::NodeState;
 use rswarm_types::service::Service;
 
-/// Warns if a change leaves public names on a public address outside the sites of their service.
-fn names_beyond_sites(before: &State, after: &State, service: &Service) -> Option<String> {
-    let known = before.service(service.id).map(|old| guards::names_beyond_sites(&old.spec)).unwrap_or_default();
-    let mut new = guards::names_beyond_sites(&service.spec);
-    new.retain(|one| !known.contains(one));
-    if new.is_empty() {
-        return None;
-    }
-    let (edge, access) = (&after.cluster()?.spec.edge, &service.spec.endpoint.access);
-    let mut far = after.nodes().filter(|node| edge.selects(node) && !access.opens_at(&node.site));
-    let address = far.find_map(|node| node.public_addresses().next())?;
-    let (name, new) = (&service.spec.name, crate::diagnose::shorten(&new));
-    Some(format!(
-        "service {name}: its sites do not cover public names, so everyone reaches {new} on {address}\n         \
-         to limit that, give the domain the option allow="
-    ))
+use super::Problem;
+use crate::Change;
+use crate::diagnose::shorten;
+
+pub(super) fn in_change(change: &Change, service: &Service) -> Vec<Problem> {
+    compare_ports(&change.before, &change.after, service).into_iter().map(Problem::new).collect()
 }
 
 /// Returns a warning for each port that a change has opened further, or has opened to the internet without a list.
-pub fn warnings(before: &State, after: &State, service: &Service) -> Vec<String> {
+fn compare_ports(before: &State, after: &State, service: &Service) -> Vec<String> {
     let (name, endpoint) = (&service.spec.name, &service.spec.endpoint);
     let old = before.service(service.id);
     let mut all = Vec::from_iter(names_beyond_sites(before, after, service));
@@ -57,7 +47,7 @@ pub fn warnings(before: &State, after: &State, service: &Service) -> Vec<String>
         let away: Vec<String> =
             after.nodes().filter(|node| node.status.state == NodeState::Down).map(|node| node.display_name()).collect();
         all.extend((!away.is_empty()).then(|| {
-            let away = crate::diagnose::shorten(&away);
+            let away = shorten(&away);
             format!("service {name}: nodes that are down admit the former clients until they reach a manager: {away}")
         }));
     }
@@ -72,4 +62,40 @@ pub fn warnings(before: &State, after: &State, service: &Service) -> Vec<String>
         all.push(format!("service {name} publishes no port, so its list of clients has no effect yet"));
     }
     all
+}
+
+/// Warns if a change leaves public names on a public address outside the sites of their service.
+fn names_beyond_sites(before: &State, after: &State, service: &Service) -> Option<String> {
+    let known = before.service(service.id).map(|old| guards::names_beyond_sites(&old.spec)).unwrap_or_default();
+    let mut new = guards::names_beyond_sites(&service.spec);
+    new.retain(|one| !known.contains(one));
+    if new.is_empty() {
+        return None;
+    }
+    let (edge, access) = (&after.cluster()?.spec.edge, &service.spec.endpoint.access);
+    let mut far = after.nodes().filter(|node| edge.selects(node) && !access.opens_at(&node.site));
+    let address = far.find_map(|node| node.public_addresses().next())?;
+    let (name, new) = (&service.spec.name, shorten(&new));
+    Some(format!(
+        "service {name}: its sites do not cover public names, so everyone reaches {new} on {address}\n         \
+         to limit that, give the domain the option allow="
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+
+    use crate::harness::{Lab, replicated};
+    use crate::problems::tests::*;
+
+    #[test]
+    fn a_port_that_loses_its_list_of_clients_gets_a_warning() {
+        let (mut lab, mut spec) = (Lab::new(1), replicated("web", 1));
+        spec.endpoint.ports = rswarm_types::parse::parse_publish("8080:80").unwrap();
+        spec.endpoint.access.allow = rswarm_types::spec::port_access::parse_port_allow("10.0.0.0/8").unwrap();
+        let web = lab.create(50, spec);
+        lab.settle();
+        let said = warnings(&lab, update(&lab, web, |spec| spec.endpoint.access.allow.clear()));
+        assert!(said.contains("before, it was") && said.contains("10.0.0.0/8"), "{said}");
+    }
 }
