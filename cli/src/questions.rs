@@ -18,9 +18,19 @@ pub async fn ask_about_service(client: &Client, request: &pb::UpdateServiceReque
     if !can_ask() {
         return Ok(Vec::new());
     }
-    // If the plan fails, the change itself fails too, and is recorded.
-    let planned = client.read(request.clone(), async |mut c, r| c.plan_service(r).await).await;
-    ask_about_plan(Vec::from_iter(planned.ok()), &request.accept_data)
+    let planned = unless_refused(client.read(request.clone(), async |mut c, r| c.plan_service(r).await).await)?;
+    ask_about_plan(Vec::from_iter(planned), &request.accept_data)
+}
+
+/// Returns no plan if the managers refuse it. They then refuse the change too, and record that.
+///
+/// # Errors
+/// If no manager answers, because one might take the change a moment later, without its questions.
+pub fn unless_refused<T>(plan: Result<T>) -> Result<Option<T>> {
+    match plan {
+        Err(error @ Error::NoManager(_)) => Err(error),
+        plan => Ok(plan.ok()),
+    }
 }
 
 /// At a terminal, fails unless the user agrees to all questions. Returns the answers as values of `--accept-data`.

@@ -48,8 +48,6 @@ impl TaskContainer<'_> {
         view.image_id.clear();
         if let Some(task) = &self.task {
             view.service.clone_from(&task.spec.name);
-            view.compose_name =
-                if task.spec.is_compose() { task.spec.container_name(task.slot) } else { String::new() };
         }
         if let Some(identity) = &self.identity {
             (view.id, view.run) = (identity.id.parse().unwrap_or(self.id), identity.run);
@@ -72,7 +70,9 @@ impl TaskContainer<'_> {
                 (Phase::Exited, Some(RunEnd { code: LOST_CODE, error: why.clone(), at, ..RunEnd::default() }))
             }
         };
+        let of_project = self.task.as_ref().filter(|task| task.spec.is_compose());
         let mut standing = Standing {
+            compose_name: of_project.map(|task| task.spec.container_name(task.slot)).unwrap_or_default(),
             record: Standalone {
                 id: self.id,
                 spec: Arc::new(ServiceSpec { name: self.id.to_string(), ..ServiceSpec::default() }),

@@ -39,6 +39,7 @@ impl Standing {
             id: record.id,
             task: record.id,
             name: record.name().to_owned(),
+            compose_name: self.compose_name.clone(),
             image: record.image.clone(),
             image_id: spec.container.image.clone(),
             command: if self.container.is_some() { format_command(argv) } else { format_spec_command(&spec.container) },

@@ -189,7 +189,9 @@ impl Tracker {
         }
         let before = std::mem::replace(&mut self.present, progress).tasks;
         let is_kept = |task: &Task| self.present.tasks.iter().any(|other| other.id == task.id);
-        self.ended.extend(before.into_iter().filter(|task| trouble::ended(task) && !is_kept(task)));
+        let forgotten = before.into_iter().filter(|task| trouble::ended(task) && !is_kept(task));
+        // The last message may have shown a task just before the managers replaced it.
+        self.ended.extend(forgotten.map(|task| Task { desired: DesiredState::Shutdown, ..task }));
     }
 
     /// Returns whether a later change replaced the tasks that the command asked for.
@@ -449,7 +451,7 @@ fn slots<'a>(
         let (is_running, is_done) = (verdict.is_running(), verdict.condition == Condition::Done);
         let failed = history.into_iter().filter(|task| !task.status.error.is_empty() && !is_running && !is_done);
         let error = failed.max_by_key(|task| (task.created, task.id)).map_or("", |task| &task.status.error);
-        let SlotCondition { condition, task, failures } = verdict;
+        let SlotCondition { condition, task, failures, .. } = verdict;
         let is_good = is_done || is_running && !task.spec.mode.is_job();
         Some((slot, SlotView { task, condition, failures, is_good, error }))
     };

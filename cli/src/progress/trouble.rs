@@ -204,7 +204,7 @@ fn failed_until_later(view: &ServiceView, newest: &Task, tasks: &[&Task]) -> Opt
     Some(Verdict::Struggles { since: last.status.at, why })
 }
 
-/// Returns a problem if the slot keeps failing, or has a failure that no retry can mend.
+/// Returns a problem if the slot keeps failing, or has a failure that a retry cannot fix.
 fn keeps_failing(slot: &SlotView<'_>) -> Option<Verdict> {
     let (last, first) = (slot.failures.first()?, slot.failures.last()?);
     // Retries cannot bring a missing program into the image.

@@ -13535,6 +13535,9 @@ pub struct ContainerDetails {
     /// Since 0.7.0. The task of the latest run, if the container has the id of an earlier task.
     #[prost(string, tag = "7000")]
     pub task: ::prost::alloc::string::String,
+    /// Since 0.8.0. Compose's name for a project's container.
+    #[prost(string, tag = "8000")]
+    pub compose_name: ::prost::alloc::string::String,
 }
 /// began, ended: milliseconds since 1970.
 /// code: the exit code. Absent if the check could not be started or was killed; `output` then contains the reason.

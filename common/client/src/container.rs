@@ -4,7 +4,6 @@ use rswarm_api::container::ContainerView;
 use rswarm_api::pb::enter_message::Message;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::{Reason, Wire, pb};
-use rswarm_types::spec::COMPOSE_LABEL;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -24,23 +23,6 @@ impl Daemon {
     /// If the daemon does not answer.
     pub async fn list_containers(&self, request: pb::ContainersRequest) -> Result<Vec<ContainerView>, Status> {
         Wire::from_pb(self.local().containers(request).await?.into_inner().containers).map_err(unreadable)
-    }
-
-    /// Returns the name that lists show for an inspected container. The details of a project's container have only the
-    /// name of its task.
-    ///
-    /// # Errors
-    /// If the daemon does not answer.
-    pub async fn find_display_name(&self, details: &pb::ContainerDetails) -> Result<String, Status> {
-        let Some(spec) = details.record.as_ref().and_then(|record| record.spec.as_ref()) else {
-            return Ok(String::new());
-        };
-        if !spec.labels.contains_key(COMPOSE_LABEL) {
-            return Ok(spec.name.clone());
-        }
-        let listed = self.list_containers(pb::ContainersRequest { all: true, size: false }).await?;
-        let found = listed.iter().find(|container| container.name == spec.name);
-        Ok(found.map_or(spec.name.as_str(), ContainerView::display_name).to_owned())
     }
 }
 

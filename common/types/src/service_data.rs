@@ -61,7 +61,7 @@ pub struct Consent {
     pub subject: String,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Risk {
     /// The path gets other data. The subject is its [`Mount::data_name`], or empty for none.
     #[default]

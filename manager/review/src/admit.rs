@@ -6,7 +6,7 @@ use rswarm_store::State;
 use rswarm_types::command::Body;
 use rswarm_types::history::StackRollback;
 use rswarm_types::service::Service;
-use rswarm_types::service_data::Risk;
+use rswarm_types::service_data::{Consent, Risk};
 use rswarm_types::{Refusal, TokenId, shell};
 
 use crate::Change;
@@ -38,9 +38,6 @@ pub fn admit(change: Change, asker: Asker) -> Result<Change, Refusal> {
     if let Err(refusal) = &change.result {
         return renamed_project::explain_refusal(&change, refusal).map_or(Ok(change), Err);
     }
-    if asker == Asker::Commit {
-        check_commit(&change)?;
-    }
     // Servers come first, so that a refusal names the database, and not a tool with the same image.
     let changed = change.changed.iter().filter_map(|id| change.after.service(*id)).map(AsRef::as_ref);
     let (mut services, others): (Vec<&Service>, Vec<_>) =
@@ -48,6 +45,9 @@ pub fn admit(change: Change, asker: Asker) -> Result<Change, Refusal> {
     services.extend(others);
     incomplete_save_point::check_skipped_volumes(&change)?;
     check_problems(&change, problems::of_change(&change, &services, |kind| kind.person == Reaction::Refuse))?;
+    if asker == Asker::Commit {
+        check_commit(&change)?;
+    }
     let consents = left_data::implied_consents(&change, &services);
     Ok(with_consents(change, consents))
 }
@@ -66,7 +66,10 @@ fn check_problems(change: &Change, mut all: Vec<Problem>) -> Result<(), Refusal>
 /// Says how the user agrees to all of these problems, if that is possible.
 fn way_to_go_on(change: &Change, problems: &[Problem]) -> Option<String> {
     let consents: Vec<_> = problems.iter().map(|problem| problem.consent.as_ref()).collect::<Option<_>>()?;
-    let flags = Vec::from_iter(consents.iter().map(|consent| accept_flag(&consent.path))).join(" ");
+    let is_first =
+        |(index, consent): &(usize, &&Consent)| consents[..*index].iter().all(|old| old.path != consent.path);
+    let flags = consents.iter().enumerate().filter(is_first).map(|(_, consent)| accept_flag(&consent.path));
+    let flags = Vec::from_iter(flags).join(" ");
     Some(match change.body {
         Body::CreateService { .. } if consents.iter().all(|consent| consent.risk == Risk::SecondWriter) => {
             "to run both: rswarm volume update --writers many VOLUME".to_owned()

@@ -140,11 +140,18 @@ impl ControlService {
         request: Option<Body>,
         decide: impl FnOnce(&State) -> Result<Body, Status> + Clone,
     ) -> Result<Reviewed, Status> {
+        let token = ask.permit.author.token;
         let (before, body, mut warnings) = match self.prepare_change(&ask, decide).await? {
-            Prepared::Answered(answer) => return Ok(Reviewed { index: 0, answer, warnings: Vec::new() }),
+            // The state before the first attempt is gone, but some warnings need only the request.
+            Prepared::Answered(answer) => {
+                let state = self.core.consensus.local().state;
+                let change = request.map(|request| Change::applied(state.clone(), state, request, answer.clone()));
+                let warnings = change.map(|change| Change { token, ..change }.warnings()).unwrap_or_default();
+                return Ok(Reviewed { index: 0, answer, warnings });
+            }
             Prepared::New { before, body, warnings } => (before.without_logs(), body, warnings),
         };
-        let (request, token) = (request.unwrap_or_else(|| body.clone()), ask.permit.author.token);
+        let request = request.unwrap_or_else(|| body.clone());
         let (index, answer) = self.propose_change(ask, body).await?;
         let change = Change::applied(before, self.state_at(index).await, request, answer.clone());
         warnings.extend(Change { token, ..change }.warnings());

@@ -286,6 +286,7 @@ impl Agent {
             let run = self.standalones.runs.get(&record.id).map_or(0, |runs| runs.run);
             let task = self.assigned.get(&record.id);
             let standing = Standing {
+                compose_name: String::new(),
                 phase: phase(record, &local, run),
                 record: record.clone(),
                 run,

@@ -31,6 +31,8 @@ pub enum Phase {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
     pub record: Standalone,
+    /// Compose's name for a project's container, otherwise empty.
+    pub compose_name: String,
     pub phase: Phase,
     /// Number of the run that `phase` describes. While a start is pending, the record has a higher one.
     pub run: u64,
@@ -148,6 +150,7 @@ mod tests {
     fn a_container_that_has_just_exited_has_its_exit_code() {
         let earlier = RunEnd { code: 0, at: TimestampMs(5), ..RunEnd::default() };
         let standing = |phase| Standing {
+            compose_name: String::new(),
             record: Standalone { last: Some(earlier.clone()), ..Standalone::default() },
             phase,
             run: 2,

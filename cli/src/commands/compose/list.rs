@@ -149,7 +149,7 @@ fn record(container: &ContainerView, key: &str, no_trunc: bool) -> Object {
         .with("Image", format_image(container, no_trunc))
         .with("Labels", labels_text(&container.labels))
         .with("LocalVolumes", count_volumes(container).to_string())
-        .with("Mounts", format_mounts(container, no_trunc))
+        .with("Mounts", format_mounts(container, true))
         .with("Name", container.display_name())
         .with("Names", container.display_name())
         .with("Networks", container.networks.join(","))

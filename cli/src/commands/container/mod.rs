@@ -496,7 +496,7 @@ pub async fn details(client: &Client, name: &str) -> Result<(Json, Option<String
     let image = client.node(image, async |mut c, r| c.inspect_image(r).await).await;
     let image = image.map(|image| image.config).unwrap_or_default();
     let task = rswarm_client::slot::task_of(&details).map(|id| id.to_string());
-    let display_name = client.daemon().find_display_name(&details).await.map_err(|status| client.explain(status))?;
+    let display_name = details.display_name().to_owned();
     Ok((docker_json::standalone(details, &image)?.changing(&["Name"], |_| format!("/{display_name}")), task))
 }
 

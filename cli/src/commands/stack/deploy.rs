@@ -26,7 +26,7 @@ use crate::commands::service::change::warn_of_lost_data;
 use crate::confirm::can_ask;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
-use crate::questions::{ask_about_edit, ask_about_plan};
+use crate::questions::{ask_about_edit, ask_about_plan, unless_refused};
 use crate::wait::{Awaited, Deployed};
 
 /// The images that a deploy builds.
@@ -170,8 +170,7 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
     let specs = specs_of(&change)?;
     let mut plan = None;
     if can_ask() || summary::is_wanted(wait) || networks::has_changed_network(client, &change).await? {
-        // If the plan fails, the deploy itself fails too, and is recorded.
-        plan = client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await.ok();
+        plan = unless_refused(client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await)?;
     }
     let summary =
         plan.as_ref().filter(|_| summary::is_wanted(wait)).map(|plan| Summary::of(plan, &specs)).transpose()?;

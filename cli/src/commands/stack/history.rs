@@ -20,7 +20,7 @@ use crate::confirm::can_ask;
 use crate::errors::{Error, Result};
 use crate::human::now;
 use crate::output::{line, note, out};
-use crate::questions::ask_about_plan;
+use crate::questions::{ask_about_plan, unless_refused};
 use crate::render;
 use crate::visible::one_line;
 use crate::wait::{Awaited, Deployed, converge, converge_tasks};
@@ -69,8 +69,8 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     }
     let mut summary = None;
     if can_ask() || summary::is_wanted(&args.wait) {
-        // If the plan fails, the rollback itself fails too.
-        if let Ok(plan) = client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await {
+        let plan = client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await;
+        if let Some(plan) = unless_refused(plan)? {
             if summary::is_wanted(&args.wait) {
                 let mut specs = present(client, &args.stack).await?.1;
                 specs.retain(|spec| !spec.is_one_off());

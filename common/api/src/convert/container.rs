@@ -103,6 +103,7 @@ impl ContainerView {
         pb::ContainerDetails {
             record: Some(record.to_pb()),
             task: if record.id == self.task { String::new() } else { self.task.to_string() },
+            compose_name: self.compose_name.clone(),
             state: self.state.to_pb(),
             health: self.health.to_pb(),
             failed_checks: self.failed_checks,
@@ -116,6 +117,12 @@ impl ContainerView {
 }
 
 impl pb::ContainerDetails {
+    /// Returns the name that lists show.
+    pub fn display_name(&self) -> &str {
+        let spec = self.record.as_ref().and_then(|record| record.spec.as_ref());
+        spec.filter(|_| self.compose_name.is_empty()).map_or(&self.compose_name, |spec| &spec.name)
+    }
+
     /// Returns the container's state. An unknown state counts as dead, because this version cannot act on it.
     pub fn state(&self) -> ContainerState {
         Wire::from_pb(self.state.clone()).unwrap_or(ContainerState::Dead)

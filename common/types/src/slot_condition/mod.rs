@@ -44,6 +44,8 @@ pub struct SlotCondition<'a> {
     pub task: &'a Task,
     /// The tasks that have failed in a row, the newest first.
     pub failures: Vec<&'a Task>,
+    /// No task shows where the series of failures began, so the task history may have lost a part of it.
+    pub is_series_open: bool,
 }
 
 /// The present time. Clients know only the wall time.
@@ -67,14 +69,14 @@ pub fn slot_condition<'a>(
     let is_before_next_run =
         service.spec.is_periodic() && newest.is_live() && newest.status.state < TaskState::Starting;
     let task = history.get(1).copied().filter(|last| is_before_next_run && is_done(last)).unwrap_or(newest);
-    let failures = failures_in_a_row(&service.spec, &history, now);
+    let (failures, is_series_open) = failures_in_a_row(&service.spec, &history, now);
     let condition = match condition_of_task(service, task) {
         Condition::Starting | Condition::Waiting | Condition::Running if failures.len() >= FAILURES_MIN => {
             Condition::Failing
         }
         condition => condition,
     };
-    Some(SlotCondition { condition, task, failures })
+    Some(SlotCondition { condition, task, failures, is_series_open })
 }
 
 impl SlotCondition<'_> {
@@ -128,8 +130,9 @@ fn is_done(task: &Task) -> bool {
     task.status.state == TaskState::Complete && (is_end_of_run || !task.spec.is_restarted_after(TaskState::Complete))
 }
 
-/// Returns the failures since the slot's last success. A long run is a success too, unless the task had to complete.
-fn failures_in_a_row<'a>(spec: &ServiceSpec, history: &[&'a Task], now: Now) -> Vec<&'a Task> {
+/// Returns the failures since the slot's last success, and whether the history lacks a success. A long run is a success
+/// too, unless it is a job's.
+fn failures_in_a_row<'a>(spec: &ServiceSpec, history: &[&'a Task], now: Now) -> (Vec<&'a Task>, bool) {
     let is_old = |task: &Task| now.since_status(task) >= RECOVERY;
     // Old failures count only while the slot still tries to start, because the restart delay may be long.
     let is_retrying = history.first().is_some_and(|newest| match newest.is_live() {
@@ -138,19 +141,21 @@ fn failures_in_a_row<'a>(spec: &ServiceSpec, history: &[&'a Task], now: Now) -> 
     });
     let long_run = RECOVERY.max(spec.update.unwrap_or_default().monitor);
     let mut failures = Vec::new();
-    for &task in history.iter().filter(|task| task.status.state.is_terminal()) {
+    for &task in history.iter().skip_while(|task| task.is_live()) {
+        let has_ended = task.status.state.is_terminal();
         // The managers try another node if one lacks disk space, so that is no failure of the task.
-        let has_failed = task.ended_by_itself() && task.has_failed(spec) && !task.status.lacks_space;
-        if is_done(task) || !is_retrying && is_old(task) {
-            break;
+        let has_failed = has_ended && task.ended_by_itself() && task.has_failed(spec) && !task.status.lacks_space;
+        if is_done(task) || has_ended && !is_retrying && is_old(task) {
+            return (failures, false);
         }
         failures.extend(has_failed.then_some(task));
-        let was_long = task.has_run() && task.status.applied.since(task.running_since) >= long_run;
-        if was_long && !(has_failed && spec.runs_to_an_end()) {
-            break;
+        // A task that still runs was replaced without a failure, for example because its node is drained or lost.
+        let was_long = !has_ended || task.status.applied.since(task.running_since) >= long_run;
+        if task.has_run() && was_long && !(has_failed && spec.mode.is_job()) {
+            return (failures, false);
         }
     }
-    failures
+    (failures, true)
 }
 
 #[cfg(test)]

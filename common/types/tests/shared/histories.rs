@@ -10,7 +10,7 @@ use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{TaskId, TimestampMs};
 
 /// Each word is a task, the oldest first. A number after it gives the seconds until its end, or until now.
-pub const HISTORIES: [(&str, Condition); 14] = [
+pub const HISTORIES: [(&str, Condition); 15] = [
     ("starts", Condition::Starting),
     ("runs", Condition::Running),
     ("failed starts", Condition::Starting),
@@ -26,6 +26,7 @@ pub const HISTORIES: [(&str, Condition); 14] = [
     // A long run ends a series, whatever has ended that run.
     ("failed failed failed:400 starts", Condition::Starting),
     ("failed failed failed stopped:400 starts", Condition::Starting),
+    ("failed failed failed stops:400 starts", Condition::Starting),
     ("rebooted rebooted rebooted starts", Condition::Starting),
 ];
 
@@ -46,7 +47,7 @@ pub fn tasks(service: &Service, history: &str, now: TimestampMs) -> Vec<Task> {
         };
         let (state, error) = match word {
             "starts" => (TaskState::Preparing, ""),
-            "runs" => (TaskState::Running, ""),
+            "runs" | "stops" => (TaskState::Running, ""),
             "failed" => (TaskState::Failed, "task: non-zero exit (1)"),
             "rebooted" => (TaskState::Failed, "container lost: the host restarted"),
             "exited" => (TaskState::Complete, ""),
@@ -57,7 +58,8 @@ pub fn tasks(service: &Service, history: &str, now: TimestampMs) -> Vec<Task> {
         let changed = if state.is_terminal() { end } else { start };
         (task.status.state, task.status.error) = (state, error.to_owned());
         (task.meta.created_at, task.status.at, task.status.applied) = (start, changed, changed);
-        task.desired = if state.is_terminal() { DesiredState::Shutdown } else { DesiredState::Running };
+        let is_replaced = state.is_terminal() || word == "stops";
+        task.desired = if is_replaced { DesiredState::Shutdown } else { DesiredState::Running };
         if !matches!(state, TaskState::Preparing | TaskState::Rejected) {
             task.running_since = start;
         }

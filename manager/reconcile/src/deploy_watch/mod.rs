@@ -17,7 +17,7 @@ use rswarm_types::history::{Deploy, DeployState};
 use rswarm_types::limits::{DEPLOY_DEADLINE_MS, UPDATE_STALL_MS};
 use rswarm_types::message::StopReason;
 use rswarm_types::service::{Service, UpdateState};
-use rswarm_types::slot_condition::{Condition, FAILURES_MIN};
+use rswarm_types::slot_condition::Condition;
 use rswarm_types::spec::{DependencyCondition, FailureAction, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -232,14 +232,16 @@ impl Look<'_> {
                 return;
             }
         }
-        let history = state.restarts(service.id, slot).filter(|history| history.spec_version == service.spec_version);
         // A deploy waits for the restart after the last of these failures.
-        let has_restarted = history.is_some_and(|history| history.attempts >= FAILURES_MIN as u64);
-        // With a short task history, only the number of restarts shows the failures.
-        let is_forgotten = tasks().filter(|task| task.ended_by_itself()).count() < FAILURES_MIN;
+        let has_restarted = condition::has_many_restarts(state, service, slot);
+        // No run of a task that must complete is a success, however long it was. Without a task history, only the
+        // number of restarts shows the failures.
+        let is_failing = condition == Some(Condition::Failing)
+            || must_complete
+            || condition::has_short_history(state, service, slot);
         // A job's attempt that has been running for a while may well be the one that succeeds.
         let is_lasting = running.is_some_and(|task| self.now.since(task.running_since) >= PATIENCE);
-        if has_restarted && (condition == Some(Condition::Failing) || is_forgotten) && !is_lasting {
+        if has_restarted && is_failing && !is_lasting {
             let why = last_end.map_or_else(|| format!("the tasks of slot {slot} keep failing"), |task| ending(task));
             self.note(Kind::Struggles, service, &why);
             return;

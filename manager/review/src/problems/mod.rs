@@ -159,13 +159,13 @@ pub(crate) fn of_commit(change: &Change, selects: fn(&Kind) -> bool) -> Vec<Prob
     of_change(change, &present(change.named_services()), selects)
 }
 
-/// Leaves out the problems that say again what an earlier one has said. One kind speaks for each path of a service.
+/// Leaves out the problems that repeat an earlier one. Only the first kind reports each risk at a path of a service.
 pub(crate) fn without_repeats(mut problems: Vec<Problem>) -> Vec<Problem> {
-    let (mut speakers, mut said) = (BTreeMap::new(), BTreeSet::new());
+    let (mut first_kinds, mut said) = (BTreeMap::new(), BTreeSet::new());
     problems.retain(|problem| {
-        let place = problem.path().map(|path| (problem.service, path.to_owned()));
-        let speaker = place.map_or(problem.kind, |place| *speakers.entry(place).or_insert(problem.kind));
-        speaker == problem.kind && said.insert((problem.kind, problem.text.clone()))
+        let place = problem.consent.as_ref().map(|consent| (problem.service, consent.path.clone(), consent.risk));
+        let first_kind = place.map_or(problem.kind, |place| *first_kinds.entry(place).or_insert(problem.kind));
+        first_kind == problem.kind && said.insert((problem.kind, problem.text.clone()))
     });
     problems
 }

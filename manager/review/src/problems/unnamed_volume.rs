@@ -49,7 +49,7 @@ pub(super) fn ending_paths(state: &State, spec: &ServiceSpec) -> Vec<String> {
 
 pub(super) fn describe_end(service: &Service, path: &str) -> Problem {
     Problem::of_service(service, &format!("the volume at {path} has no name, so its data ends with the old task"))
-        .with_consent(Consent::new(path, Risk::Temporary, ""))
+        .with_consent(Consent::new(path, Risk::OtherData, ""))
 }
 
 fn is_lost(state: &State, spec: &ServiceSpec, path: &str) -> bool {

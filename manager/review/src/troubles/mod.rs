@@ -18,7 +18,7 @@ use rswarm_types::edge::domain;
 use rswarm_types::finding::Code;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{Service, UpdateState};
-use rswarm_types::slot_condition::{Condition, SlotCondition};
+use rswarm_types::slot_condition::{Condition, FAILURES_MIN, SlotCondition};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{FileRef, OnUpdate, RestartCondition, STACK_LABEL, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
@@ -136,7 +136,8 @@ pub fn failing(state: &State, service: &Service, now: TimestampMs) -> Option<Fin
     let last = failed.iter().max_by_key(|task| task.status.applied)?;
     let nodes: BTreeSet<String> = failed.iter().filter_map(|task| Some(state.node_name(task.node?))).collect_tree();
     let why = if last.status.error.is_empty() { cause(last) } else { last.status.error.clone() };
-    let problem = format!("{} tasks failed in a row, the last one: {why}", failed.len());
+    // A short task history has lost some of the failures.
+    let problem = format!("{} tasks failed in a row, the last one: {why}", failed.len().max(FAILURES_MIN));
     let advice = format!("rswarm service ps --no-trunc {0}; rswarm service logs {0}", service.spec.name);
     Some(Finding { nodes: nodes.into_iter().collect(), ..finding(Code::TasksFailing, true, service, &problem, advice) })
 }
@@ -243,7 +244,8 @@ fn failed_run(state: &State, service: &Service) -> Option<Finding> {
 fn given_up(state: &State, service: &Service, now: TimestampMs) -> Option<Finding> {
     let name = &service.spec.name;
     let is_given_up = |slot: &SlotCondition<'_>| {
-        slot.condition == Condition::GivenUp && slot.task.status.state != TaskState::Complete
+        let is_empty = || !state.tasks_of_slot(service.id, slot.task.slot).any(|other| other.is_live());
+        slot.condition == Condition::GivenUp && slot.task.status.state != TaskState::Complete && is_empty()
     };
     let task = slots_with_failures(state, service, now).into_iter().find(is_given_up)?.task;
     let why = restart::remark(state, task)?;

@@ -1,6 +1,7 @@
 //! The API call that shows what the creation, an update or a rollback of a service would do.
 
 use rswarm_api::{Wire, pb};
+use rswarm_reconcile::inherit::ports;
 use rswarm_review::problems::Problem;
 use rswarm_review::{Asker, Change};
 use rswarm_store::State;
@@ -50,6 +51,7 @@ impl ControlService {
             let (mut spec, auth) = (spec_from(message.spec)?, RegistryAuth(message.registry_auth.unwrap_or_default()));
             self.confine_new(permit, &mut spec, &auth).await?;
             let (before, id) = (self.read().await?.state, ServiceId(self.core.consensus.environment().random()));
+            ports::inherit_alone(&before, &mut spec);
             return Ok((id, self.admit_change(&before, create_body(&before, id, spec, auth)?, Asker::Person)?));
         }
         self.confine_update(permit, &mut message).await?;

@@ -85,8 +85,8 @@ impl ControlService {
         Ok(pb::StackPlan { on_replaced_networks: running.into_iter().collect(), ..plan })
     }
 
-    /// Applies a command for the stack `name` to a copy of the state, and returns the differences. `request` has
-    /// the meaning that it has for [`Self::change_services`].
+    /// Applies a command for the stack `name` to a copy of the state, and returns the differences. `request` is
+    /// the command as the client has sent it, if the manager has added settings to it.
     pub(super) async fn plan_of(
         &self,
         permit: &Permit,

@@ -190,7 +190,7 @@ fn of_services(scene: &Scene<'_>, mut explanations: usize, problems: &mut Vec<Pr
     problems.extend(troubles.into_values().flatten().map(|finding| of_finding(mirror, finding)));
 }
 
-/// Reports the slots that keep failing as a fault. Fewer failures are a warning while they are new, or not overcome.
+/// Reports the slots that keep failing as a fault. Fewer failures are a warning if they are recent, or no task runs.
 fn failing(scene: &Scene<'_>, view: &ServiceView) -> Option<Problem> {
     let (service, name, now) = (&view.service, view.service.spec.name.as_str(), Now::Wall(scene.now));
     let slots = scene.mirror.tasks_of(service.id).chunk_by(|a, b| a.task.slot == b.task.slot);

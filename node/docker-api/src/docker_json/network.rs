@@ -1,6 +1,6 @@
 //! Docker's `Network` object.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use rswarm_api::container::{ContainerView, JoinedNetwork};
@@ -57,16 +57,14 @@ impl Attached {
 /// Adds the standalone containers that managers know about to this node's containers.
 pub fn with_remote_containers(mut containers: Vec<ContainerView>, tasks: &[Task]) -> Vec<ContainerView> {
     containers.retain(|container| container.attachments.iter().any(|joined| !joined.addresses.is_empty()));
-    for task in tasks {
-        if containers.iter().all(|container| container.id != task.id) {
-            let attachments = task.attachments.iter().map(|attached| JoinedNetwork {
-                id: attached.network,
-                addresses: attached.addresses,
-                ..JoinedNetwork::default()
-            });
-            containers
-                .push(ContainerView { attachments: attachments.collect(), ..ContainerView::from_task(task, now()) });
-        }
+    let local: BTreeSet<_> = containers.iter().map(|container| container.id).collect();
+    for task in tasks.iter().filter(|task| !local.contains(&task.id)) {
+        let attachments = task.attachments.iter().map(|attached| JoinedNetwork {
+            id: attached.network,
+            addresses: attached.addresses,
+            ..JoinedNetwork::default()
+        });
+        containers.push(ContainerView { attachments: attachments.collect(), ..ContainerView::from_task(task, now()) });
     }
     containers
 }

@@ -175,7 +175,7 @@ pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Res
     // The image may have been removed.
     let image = engine.daemon.node(image, |mut c, r| async move { c.inspect_image(r).await }).await;
     let image = image.map(|image| image.config).unwrap_or_default();
-    let display_name = engine.daemon.find_display_name(&details).await?;
+    let display_name = details.display_name().to_owned();
     let shown = docker_json::standalone(details, &image)?.changing(&["Id"], container_id);
     let shown = shown.changing(&["Name"], |_| format!("/{display_name}"));
     let modes = ["NetworkMode", "PidMode", "IpcMode"];

@@ -59,7 +59,7 @@ fn columns(table: &str) -> (Vec<String>, Vec<Vec<String>>) {
 pub async fn stats(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
     let details = details(engine, name).await?;
     let (id, _) = facts(&details);
-    let name = engine.daemon.find_display_name(&details).await?;
+    let name = details.display_name().to_owned();
     let is_stream = asked.option("stream").is_empty() || asked.is("stream");
     if details.pid == 0 {
         // The container is not running. Docker's clients then show dashes.
