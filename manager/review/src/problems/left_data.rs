@@ -1,6 +1,7 @@
 //! A path gets other data, so new tasks do not find what the old ones have written there.
 
-use super::unnamed_volume;
+use std::path::Path;
+
 use rswarm_types::service_data::DataPath;
 
 use rswarm_reconcile::orchestrate::gate::stops;
@@ -9,7 +10,7 @@ use rswarm_types::service::Service;
 use rswarm_types::service_data::{Consent, DataKind};
 use rswarm_types::spec::{Mount, MountKind, ServiceSpec};
 
-use super::{Problem, accept_command, new_problems};
+use super::{Problem, accept_command, new_problems, unnamed_volume};
 use crate::Change;
 
 pub(super) fn of_database(change: &Change, service: &Service) -> Vec<Problem> {
@@ -40,6 +41,8 @@ pub(super) fn in_state(state: &State, service: &Service) -> Vec<Problem> {
     data.left
         .iter()
         .filter(|old| old.mount.is_at_database_folder() && state.exists(data, old))
+        // If the new image has its `VOLUME` at the old path too, its program has started empty.
+        .filter(|old| !is_mounted_around(spec, old) || data.at(&old.mount.target).is_some())
         .filter_map(describe)
         .collect()
 }
@@ -79,6 +82,19 @@ fn new_paths(before: &State, after: &State, service: &Service) -> Vec<String> {
     problems.iter().filter_map(Problem::path).map(str::to_owned).collect()
 }
 
+/// Returns whether a new image gets a path's data at a folder above it, as PostgreSQL 18 asks for.
+pub(super) fn moves_with_image(state: &State, spec: &ServiceSpec, path: &str) -> bool {
+    let data = state.data_of(spec).filter(|data| data.image != spec.task.container.image);
+    data.and_then(|data| data.at(path)).is_some_and(|old| is_mounted_around(spec, old))
+}
+
+fn is_mounted_around(spec: &ServiceSpec, old: &DataPath) -> bool {
+    let (path, mut mounts) = (&old.mount.target, spec.task.container.mounts.iter());
+    let is_around =
+        |mount: &Mount| Path::new(path).starts_with(&mount.target) && mount.data_name() == old.mount.data_name();
+    spec.mount_at(path).is_none() && !old.mount.source.is_empty() && mounts.any(is_around)
+}
+
 fn is_database(spec: &ServiceSpec, problem: &Problem) -> bool {
     problem.path().is_some_and(|path| spec.has_database_in(&Mount { target: path.to_owned(), ..Mount::default() }))
 }
@@ -92,6 +108,9 @@ fn find_left_data(state: &State, service: &Service) -> Vec<Problem> {
     let mut all = Vec::new();
     for replacement in state.replacements(spec) {
         let Replacement { old, new } = replacement;
+        if moves_with_image(state, spec, &old.mount.target) {
+            continue;
+        }
         let (path, place) = (&old.mount.target, state.describe(&spec.name, old));
         if old.kind == DataKind::Temporary {
             let is_ending = unnamed_volume::ending_paths(state, spec).contains(path);
@@ -158,6 +177,38 @@ mod tests {
         lab.update(DB, |spec| spec.task.force_update += 1);
         lab.run_for(Duration::from_secs(30));
         assert_eq!(lab.running(DB)[0].spec.task.container.mounts[0].source, "old");
+    }
+
+    #[test]
+    fn the_finding_ends_when_the_database_has_its_earlier_data_again() {
+        let mut lab = running(service("db", "rows", PATH));
+        force(&mut lab, deploy(&[service("db", "/srv/rows", PATH)], &[]));
+        lab.run_for(Duration::from_secs(30));
+        assert!(findings(&lab).contains("has other data than before"), "{}", findings(&lab));
+        force(&mut lab, deploy(&[service("db", "rows", PATH)], &[]));
+        lab.run_for(Duration::from_secs(30));
+        assert!(!findings(&lab).contains("has other data than before"), "{}", findings(&lab));
+    }
+
+    #[test]
+    fn a_new_image_may_mount_its_volume_one_folder_higher() {
+        let mut lab = running(service("db", "rows", PATH));
+        // The old image has its `VOLUME` at the path.
+        lab.edit_records(|records| {
+            for record in records {
+                if let rswarm_types::command::Record::ServiceData(data) = record {
+                    data.paths[0].is_declared = true;
+                }
+            }
+        });
+        let mut higher = service("db", "rows", "/var/lib/postgresql");
+        assert!(warnings(&lab, deploy(&[higher.clone()], &[])).contains("starts empty"));
+        higher.task.container.image = "postgres:18".into();
+        let upgrade = deploy(&[higher], &[]);
+        assert_eq!((warnings(&lab, upgrade.clone()), objection(&lab, upgrade.clone())), (String::new(), String::new()));
+        force(&mut lab, upgrade);
+        lab.run_for(Duration::from_secs(30));
+        assert_eq!(findings(&lab), "");
     }
 
     #[test]

@@ -1,13 +1,16 @@
 //! The store finds an obstacle that is the user's own choice, as in Docker. Not all of these have a warning.
 
 use rswarm_reconcile::orchestrate::gate::stops;
-use rswarm_store::State;
+use rswarm_store::{ObstacleKind, State};
 use rswarm_types::service::Service;
 
 use super::Problem;
+use super::left_data::moves_with_image;
 
 pub(super) fn in_state(state: &State, service: &Service) -> Vec<Problem> {
-    let obstacles = if service.spec.is_one_off() { Vec::new() } else { state.obstacles(service) };
+    let mut obstacles = if service.spec.is_one_off() { Vec::new() } else { state.obstacles(service) };
+    obstacles
+        .retain(|it| it.kind != ObstacleKind::Replaced || !moves_with_image(state, &service.spec, &it.consent.path));
     let passable = obstacles.into_iter().filter(|obstacle| !state.is_guarded(&service.spec) || !stops(obstacle));
     passable.map(|obstacle| Problem::of_obstacle(service, obstacle).on_one_line()).collect()
 }

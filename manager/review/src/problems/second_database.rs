@@ -15,6 +15,12 @@ pub(super) fn in_change(change: &Change, service: &Service) -> Vec<Problem> {
     })
 }
 
+/// Reports the other databases that a new or changed service meets, if no guard refuses that.
+pub(super) fn without_guard(change: &Change, service: &Service) -> Vec<Problem> {
+    let is_changed = change.old_version(service).is_none_or(|old| old.spec != service.spec);
+    if is_changed { new_problems(&change.before, &change.after, service, &in_state) } else { Vec::new() }
+}
+
 /// Reports the other databases on a service's data. `shared_volume` reports the service's own replicas.
 pub(super) fn in_state(state: &State, service: &Service) -> Vec<Problem> {
     let twins = if state.stack_of(&service.spec).is_some() { state.twins(service) } else { Vec::new() };
@@ -64,6 +70,20 @@ mod tests {
             force(&mut lab, both);
             assert_eq!(lab.running(DB).len() + lab.running(ServiceId(51)).len(), tasks);
         }
+    }
+
+    #[test]
+    fn a_second_database_in_a_swarm_stack_gets_a_question() {
+        let of_swarm = |name| {
+            let mut spec = service(name, "rows", PATH);
+            spec.labels = [(STACK_LABEL.into(), "shop".into())].into();
+            spec
+        };
+        let (lab, both) = (running(of_swarm("db")), [of_swarm("db"), of_swarm("second")]);
+        assert!(warnings(&lab, deploy(&both, &[])).contains("two writers"));
+        assert!(objection(&lab, deploy(&both, &[])).contains("two writers"));
+        assert_eq!(try_out(&lab, deploy(&both, &[])).questions().len(), 1);
+        assert!(!warnings(&lab, deploy(&both, &[PATH])).contains("two writers"));
     }
 
     #[test]

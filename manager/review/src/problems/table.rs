@@ -48,6 +48,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind(Changed(ended_canaries::in_change),            Warn,   Refuse, Silent),
     kind(Lasting(started_without_data::in_state),       Ignore, Ignore, Warning(Code::DataLeftBehind)),
     kind(Lasting(shared_folder::in_state),              Warn,   Refuse, Silent),
+    kind(Changed(second_database::without_guard),       Ask,    Refuse, Silent),
     kind(Repeated(shared_volume::of_database),          Ask,    Refuse, Warning(Code::VolumeWriters)),
     kind(Repeated(shared_volume::of_other_program),     Warn,   Refuse, Silent),
     kind(Repeated(divided_volume::in_state),            Warn,   Refuse, Warning(Code::DataLeftBehind)),

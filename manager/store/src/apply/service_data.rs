@@ -244,8 +244,13 @@ impl Draft {
             spec.mount_at(&old.mount.target).is_some_and(|now| now.data_name() == old.mount.data_name())
         };
         let is_found = |old: &DataPath| old.mount.is_at(UNKNOWN_PATH) && mounts_anywhere(spec, &old.mount.source);
-        data.left.retain(|old| !is_mounted(old) && !is_found(old));
+        let returned: Vec<DataPath> = data.left.extract_if(.., |old| is_mounted(old) || is_found(old)).collect();
         for obstacle in self.state.other_data(spec) {
+            // The user has gone back to the earlier data, as `status` advises, and so gives up what came between.
+            let is_return = returned.iter().any(|old| old.mount.is_at(&obstacle.consent.path));
+            if is_return && self.state.level() >= SAFE_DEFAULTS_LEVEL {
+                continue;
+            }
             for old in data.paths.iter().filter(|old| old.mount.is_at(&obstacle.consent.path) && !is_found(old)) {
                 if old.kind != DataKind::Temporary && !data.stack.is_empty() && !data.left.contains(old) {
                     data.left.push(old.clone());
