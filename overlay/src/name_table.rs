@@ -165,6 +165,7 @@ pub fn service(
             hostname: endpoint.hostname.clone(),
             addresses,
             ready: endpoint.state == EndpointState::Ready && is_up,
+            is_starting: endpoint.state == EndpointState::Starting && is_up,
             of_slot,
         });
     }

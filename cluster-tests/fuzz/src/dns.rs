@@ -6,7 +6,9 @@ use std::sync::{Arc, LazyLock};
 use arc_swap::ArcSwap;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};
-use rswarm_netd::fuzzed::{Decision, Names, NetworkIndex, Transport, cut_short, decide, is_answer_to, server_failure};
+use rswarm_netd::fuzzed::{
+    Decision, Entry, Names, NetworkIndex, Transport, cut_short, decide, is_answer_to, server_failure,
+};
 use rswarm_netd::limits::{QUERY_BYTES_MAX, UDP_ANSWER_BYTES_MAX, UDP_ANSWER_BYTES_MIN};
 use rswarm_netd::{NetworkNames, SandboxDns};
 
@@ -28,8 +30,8 @@ static NAMES: LazyLock<Names> = LazyLock::new(|| {
     let mut index = NetworkIndex::new(&NetworkNames { name: "net".into(), subnets, ..NetworkNames::default() });
     let both = |n: u8| [IpAddr::from([10, 0, 1, n]), IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, u16::from(n)])];
     let addresses: Vec<IpAddr> = (1..=20).flat_map(both).collect();
-    index.set_forward("web".into(), Some(Arc::from(&addresses[..2])));
-    index.set_forward("many".into(), Some(Arc::from(&addresses[..])));
+    index.set_forward("web".into(), Some(Entry { ready: addresses[..2].to_vec(), ..Entry::default() }));
+    index.set_forward("many".into(), Some(Entry { ready: addresses.clone(), ..Entry::default() }));
     for (at, address) in addresses.iter().enumerate() {
         index.set_reverse(*address, Some(Arc::from([format!("many.{}.net", at / 2)])));
     }

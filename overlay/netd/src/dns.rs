@@ -355,6 +355,7 @@ mod tests {
             hostname: String::new(),
             addresses: vec![[10, 0, 1, n].into(), [0xfd00, 0, 0, 0, 0, 0, 0, n.into()].into()],
             ready: true,
+            is_starting: false,
             of_slot: vec![],
         });
         let network = NetworkNames {

@@ -8,20 +8,28 @@ use std::sync::Arc;
 use rswarm_types::ServiceId;
 use rswarm_types::table::Row;
 
-use super::names::{CurrentIndex, NetworkIndex, in_stack};
+use super::names::{CurrentIndex, Entry, NetworkIndex, in_stack};
 use super::protocol::{NetworkNames, ServiceNames};
 
 /// Addresses by name, or names by address. Each service has its own entries, so that one service can change alone.
 type Said<K, V> = BTreeMap<(K, ServiceId), Vec<V>>;
+
+/// The part of an [`Entry`] to which an address belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Role {
+    Ready,
+    Fallback,
+    Peer,
+}
 
 /// Builds the DNS index of one network. Remembers which service each entry comes from, to update only the entries of
 /// changed services.
 #[derive(Debug, Default)]
 pub struct Indexer {
     source: NetworkNames,
-    forward: Said<String, IpAddr>,
+    forward: Said<String, (Role, IpAddr)>,
     /// Hostnames. They are used only if no service or task has the name.
-    hostnames: Said<String, IpAddr>,
+    hostnames: Said<String, (Role, IpAddr)>,
     reverse: Said<IpAddr, String>,
     index: CurrentIndex,
 }
@@ -59,7 +67,7 @@ impl Indexer {
         let mut index = if is_renamed { NetworkIndex::new(source) } else { NetworkIndex::clone(&self.index.load()) };
         for name in names {
             let found = all(&self.forward, &name).or_else(|| all(&self.hostnames, &name));
-            index.set_forward(name, found);
+            index.set_forward(name, found.as_deref().map(entry));
         }
         for address in addresses {
             let found = all(&self.reverse, &address);
@@ -69,13 +77,22 @@ impl Indexer {
     }
 }
 
-type Addresses = BTreeMap<String, Vec<IpAddr>>;
+fn entry(addresses: &[(Role, IpAddr)]) -> Entry {
+    let with = |wanted| addresses.iter().filter(|(role, _)| *role == wanted).map(|(_, address)| *address).collect();
+    Entry { ready: with(Role::Ready), fallback: with(Role::Fallback), peers: with(Role::Peer) }
+}
+
+fn in_role(role: Role, addresses: &[IpAddr]) -> Vec<(Role, IpAddr)> {
+    addresses.iter().map(|address| (role, *address)).collect()
+}
+
+type Addresses = BTreeMap<String, Vec<(Role, IpAddr)>>;
 
 /// Returns three maps for a service: addresses by name, addresses by hostname, and names by address.
 fn said(service: &ServiceNames, network: &str) -> (Addresses, Addresses, BTreeMap<IpAddr, Vec<String>>) {
     let (mut forward, mut hostnames) = (Addresses::new(), Addresses::new());
     let mut reverse: BTreeMap<IpAddr, Vec<String>> = BTreeMap::new();
-    let mut name = |name: &str, addresses: &[IpAddr]| {
+    let mut name = |name: &str, addresses: &[(Role, IpAddr)]| {
         forward.entry(name.to_ascii_lowercase()).or_default().extend_from_slice(addresses);
     };
     let mut point = |addresses: &[IpAddr], name: &str| {
@@ -84,25 +101,27 @@ fn said(service: &ServiceNames, network: &str) -> (Addresses, Addresses, BTreeMa
         }
     };
     let ready = service.tasks.iter().filter(|task| task.ready);
-    let ready: Vec<IpAddr> = ready.flat_map(|task| task.addresses.iter().copied()).collect();
-    let named = if ready.is_empty() || service.vips.is_empty() { &ready } else { &service.vips };
+    let mut of_tasks: Vec<_> = ready.flat_map(|task| in_role(Role::Ready, &task.addresses)).collect();
+    // A virtual address without a healthy task refuses connections. Programs such as nginx exit if a name is missing.
+    let vips = in_role(if of_tasks.is_empty() { Role::Fallback } else { Role::Ready }, &service.vips);
+    if service.tasks.iter().any(|task| task.is_starting) {
+        let peers = service.tasks.iter().filter(|task| task.ready || task.is_starting);
+        of_tasks.extend(peers.flat_map(|task| in_role(Role::Peer, &task.addresses)));
+    }
     for one in std::iter::once(&service.name).chain(&service.aliases) {
-        name(one, named);
-        name(&format!("tasks.{one}"), &ready);
+        name(one, if vips.is_empty() { &of_tasks } else { &vips });
+        name(&format!("tasks.{one}"), &of_tasks);
     }
     point(&service.vips, &service.name);
     for task in &service.tasks {
-        let addresses = if task.ready { &task.addresses[..] } else { &[] };
-        for one in std::iter::once(&task.name).chain(&task.others) {
-            name(one, addresses);
-        }
-        let has_better = || service.tasks.iter().any(|other| other.ready && other.of_slot == task.of_slot);
-        for one in &task.of_slot {
-            name(one, if task.ready || !has_better() { &task.addresses } else { &[] });
+        let addresses = in_role(if task.ready { Role::Ready } else { Role::Fallback }, &task.addresses);
+        for one in std::iter::once(&task.name).chain(&task.others).chain(&task.of_slot) {
+            name(one, &addresses);
         }
         point(&task.addresses, &task.name);
         if !task.hostname.is_empty() {
-            hostnames.entry(task.hostname.to_ascii_lowercase()).or_default().extend_from_slice(addresses);
+            let known = hostnames.entry(task.hostname.to_ascii_lowercase()).or_default();
+            known.extend(addresses.into_iter().filter(|_| task.ready || task.is_starting));
         }
     }
     if !service.stack.is_empty() {
@@ -175,6 +194,7 @@ mod tests {
             hostname: if ready { "c".into() } else { String::new() },
             addresses: vec![[10, 0, 1, last].into()],
             ready,
+            is_starting: false,
             of_slot: vec![],
         });
         let service = ("[abc]", prop::option::of("[AB]"), prop::option::of(1..4u8), prop::collection::vec(task, 0..3));
@@ -206,6 +226,7 @@ mod tests {
                 hostname: hostname.into(),
                 addresses: vec![[10, 0, 1, 1].into()],
                 ready: true,
+                is_starting: false,
                 of_slot: vec![],
             }],
         };

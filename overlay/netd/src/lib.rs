@@ -66,5 +66,5 @@ pub use sys::watch_readable;
 #[doc(hidden)]
 pub mod fuzzed {
     pub use crate::dns::{Decision, Transport, cut_short, decide, is_answer_to, server_failure};
-    pub use crate::names::{Names, NetworkIndex};
+    pub use crate::names::{Entry, Names, NetworkIndex};
 }

@@ -17,9 +17,27 @@ pub struct NetworkIndex {
     suffix: String,
     /// Reverse lookups in these subnets are never forwarded.
     subnets: Vec<IpNet>,
-    /// Addresses by name, in lower case. A known name may have no addresses.
-    forward: HashMap<String, Arc<[IpAddr]>>,
+    /// The entries by name, in lower case.
+    forward: HashMap<String, Arc<Entry>>,
     reverse: HashMap<IpAddr, Arc<[String]>>,
+}
+
+/// The addresses of a name. A known name may have none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// These addresses lead to healthy tasks.
+    pub ready: Vec<IpAddr>,
+    /// The answer if the name leads to no healthy task, on any network of the caller.
+    pub fallback: Vec<IpAddr>,
+    /// All tasks of a service while some of them start. Only these tasks get this answer.
+    pub peers: Vec<IpAddr>,
+}
+
+/// The answer of an entry for one sandbox.
+#[derive(Clone, Copy)]
+struct Found<'a> {
+    addresses: &'a [IpAddr],
+    is_ready: bool,
 }
 
 /// Current index of a network. All sandboxes on the network share it, so that a change is made only once.
@@ -95,9 +113,9 @@ impl NetworkIndex {
     }
 
     /// Sets the addresses of a name; `None` removes the name.
-    pub fn set_forward(&mut self, name: String, addresses: Option<Arc<[IpAddr]>>) {
-        match addresses {
-            Some(addresses) => drop(self.forward.insert(name, addresses)),
+    pub fn set_forward(&mut self, name: String, entry: Option<Entry>) {
+        match entry {
+            Some(entry) => drop(self.forward.insert(name, Arc::new(entry))),
             None => drop(self.forward.remove(&name)),
         }
     }
@@ -164,41 +182,43 @@ impl Known<'_> {
         if self.names.internal_only { Answer::Missing } else { Answer::Forward }
     }
 
-    /// Returns the addresses of a name. Links of the sandbox take precedence, unless their target has no addresses.
+    /// Returns the addresses of a name. Links of the sandbox take precedence, unless their target is not ready.
     fn addresses(&self, name: &str, wanted: Wanted) -> Option<&[IpAddr]> {
         let linked = self.names.links.get(name).and_then(|known| self.known_to_all(known, wanted));
-        linked.filter(|found| !found.is_empty()).or_else(|| self.nearest(name, wanted)).or(linked)
+        let nearest = std::iter::once_with(|| self.nearest(name, wanted)).flatten();
+        best(linked.into_iter().chain(nearest), Wanted::Any).map(|found| found.addresses)
     }
 
     /// Prefers a name of the sandbox's stack, even one without addresses. Otherwise, a task would send its password to
     /// another stack's database whenever its own is down.
-    fn nearest(&self, name: &str, wanted: Wanted) -> Option<&[IpAddr]> {
+    fn nearest(&self, name: &str, wanted: Wanted) -> Option<Found<'_>> {
         let stack = Some(&self.names.stack).filter(|stack| !stack.is_empty());
         match stack.and_then(|stack| self.known_to_all(&in_stack(stack, name), wanted)) {
-            Some([]) if self.names.own_names.contains(name) => Some(&self.names.own_addresses),
+            Some(found) if !found.is_ready => self.own(name).or(Some(found)),
             found => found.or_else(|| self.known_to_all(name, wanted)),
         }
     }
 
-    /// Returns the first match that has addresses (IPv6 addresses if the question asks for them).
-    ///
-    /// The search order is: the networks in the sandbox's order, names with the suffix of a network, the names of the
+    /// Searches in this order: the networks in the sandbox's order, names with the suffix of a network, the names of the
     /// container itself.
-    fn known_to_all(&self, name: &str, wanted: Wanted) -> Option<&[IpAddr]> {
-        let plain = self.networks.iter().filter_map(|network| network.forward.get(name)).map(AsRef::as_ref);
-        let qualified = self.networks.iter().filter_map(|network| {
-            let name = name.strip_suffix(network.suffix.as_str())?;
-            network.forward.get(name).map(AsRef::as_ref)
-        });
-        let own = self.names.own_names.contains(name).then_some(&self.names.own_addresses[..]);
-        let mut known: Option<&[IpAddr]> = None;
-        for found in plain.chain(qualified).chain(own) {
-            if found.iter().any(|address| wanted != Wanted::V6 || address.is_ipv6()) {
-                return Some(found);
-            }
-            known = known.filter(|known| !known.is_empty()).or(Some(found));
+    fn known_to_all(&self, name: &str, wanted: Wanted) -> Option<Found<'_>> {
+        let plain = self.networks.iter().filter_map(|network| network.forward.get(name));
+        let qualified =
+            self.networks.iter().filter_map(|network| network.forward.get(name.strip_suffix(network.suffix.as_str())?));
+        best(plain.chain(qualified).map(|entry| self.read(entry)).chain(self.own(name)), wanted)
+    }
+
+    fn own(&self, name: &str) -> Option<Found<'_>> {
+        self.names.own_names.contains(name).then_some(Found { addresses: &self.names.own_addresses, is_ready: true })
+    }
+
+    fn read<'e>(&self, entry: &'e Entry) -> Found<'e> {
+        let is_peer = entry.peers.iter().any(|address| self.names.own_addresses.contains(address));
+        match (is_peer, entry.ready.is_empty()) {
+            (true, _) => Found { addresses: &entry.peers, is_ready: true },
+            (false, false) => Found { addresses: &entry.ready, is_ready: true },
+            (false, true) => Found { addresses: &entry.fallback, is_ready: false },
         }
-        known
     }
 
     fn answer_service(&self, port: u16, known: &[IpAddr], wanted: Wanted, turn: u64) -> Answer {
@@ -238,6 +258,22 @@ impl Known<'_> {
         let mut subnets = self.networks.iter().flat_map(|network| &network.subnets);
         subnets.any(|subnet| subnet.contains(&address))
     }
+}
+
+/// Returns the first of the best matches. A ready one is better, and then one with addresses of the wanted family.
+fn best<'a>(matches: impl Iterator<Item = Found<'a>>, wanted: Wanted) -> Option<Found<'a>> {
+    let rank = |found: &Found<'_>| {
+        let has_wanted = found.addresses.iter().any(|address| wanted != Wanted::V6 || address.is_ipv6());
+        (!found.addresses.is_empty(), found.is_ready, has_wanted)
+    };
+    let mut known: Option<Found<'a>> = None;
+    for found in matches {
+        if rank(&found) == (true, true, true) {
+            return Some(found);
+        }
+        known = known.filter(|known| rank(known) >= rank(&found)).or(Some(found));
+    }
+    known
 }
 
 /// Returns the key under which an index has a name for the tasks of one stack. Names are in lower case, so none of them
@@ -320,6 +356,7 @@ mod tests {
             hostname: String::new(),
             addresses: vec![address(last)],
             ready,
+            is_starting: !ready,
             of_slot: vec![],
         }
     }
@@ -444,21 +481,61 @@ mod tests {
         }
     }
 
+    /// Returns the last bytes of the addresses that the task with the address `caller` gets.
+    fn resolve(services: &[ServiceNames], caller: u8, name: &str) -> Vec<u8> {
+        let network = NetworkNames { services: services.iter().cloned().collect(), ..NetworkNames::default() };
+        let sandbox = SandboxDns { addresses: vec![address(caller)], ..SandboxDns::default() };
+        let answer = Names::new(&sandbox, vec![indexed(&network)]).answer(name, Wanted::V4, 1);
+        let Answer::Addresses(found) = answer else { return Vec::new() };
+        (1..=u8::MAX).filter(|last| found.contains(&address(*last))).collect()
+    }
+
+    #[test]
+    fn a_service_without_a_healthy_task_keeps_its_virtual_address_unless_another_one_has_its_name() {
+        let with_alias = |service| ServiceNames { aliases: vec!["shop".into()], ..service };
+        let blue = with_alias(service("blue", Some(2), vec![]));
+        let green = |ready| with_alias(service("green", Some(3), vec![task("green.1.a", 11, ready)]));
+        assert_eq!(resolve(&[blue.clone()], 99, "blue"), [2]);
+        assert_eq!(resolve(&[green(false)], 99, "green"), [3]);
+        assert_eq!(resolve(&[green(false)], 99, "tasks.green"), [0; 0]);
+        assert_eq!(resolve(&[blue, green(true)], 99, "shop"), [3]);
+    }
+
+    #[test]
+    fn only_its_peers_find_a_starting_task_by_the_name_of_their_service() {
+        let stopping = TaskNames { is_starting: false, ..task("search.3.c", 13, false) };
+        let tasks = vec![task("search.1.a", 11, true), task("search.2.b", 12, false), stopping];
+        let services = [service("search", None, tasks)];
+        for name in ["search", "tasks.search", "tasks.search-alias"] {
+            assert_eq!(resolve(&services, 99, name), [11], "{name}");
+            assert_eq!(resolve(&services, 11, name), [11, 12], "{name}");
+            assert_eq!(resolve(&services, 12, name), [11, 12], "{name}");
+        }
+        assert_eq!(resolve(&services, 99, "search.2.b"), [12]);
+        assert_eq!(resolve(&services, 99, "c13"), [13]);
+    }
+
+    #[test]
+    fn a_hostname_leads_to_a_starting_task_unless_a_healthy_one_has_it() {
+        let host = |name, last, ready| TaskNames { hostname: "one".into(), ..task(name, last, ready) };
+        let (new, old) = (host("db.1.new", 12, false), host("db.1.old", 11, true));
+        assert_eq!(resolve(&[service("db", Some(2), vec![new.clone()])], 99, "one"), [12]);
+        assert_eq!(resolve(&[service("db", Some(2), vec![old, new])], 99, "one"), [11]);
+    }
+
     #[test]
     fn a_known_name_without_a_healthy_task_or_of_another_type_is_empty_not_missing() {
         for internal in [false, true] {
             let names = names(internal);
             for (name, wanted) in [
-                ("down", Wanted::V4),
-                ("tasks.down", Wanted::V4),
+                ("tasks.down", Wanted::V6),
                 ("down-rr", Wanted::V4),
-                ("web.3.c", Wanted::V4),
                 ("web", Wanted::Other),
                 ("web", Wanted::V6),
                 ("web", Wanted::Service),
                 ("_80._tcp.web", Wanted::V4),
-                ("_80._tcp.down", Wanted::Service),
-                ("down", Wanted::Any),
+                ("_80._tcp.down-rr", Wanted::Service),
+                ("down-rr", Wanted::Any),
                 ("web", Wanted::Pointer),
                 ("me", Wanted::Other),
                 ("11.1.0.10.in-addr.arpa", Wanted::V4),

@@ -211,8 +211,11 @@ pub struct TaskNames {
     /// At most one address per family.
     #[serde(default)]
     pub addresses: Vec<IpAddr>,
-    /// The task is healthy and not draining. The names of other tasks exist, but resolve to no address.
+    /// The task is healthy and not draining, so the names of its service lead to it.
     pub ready: bool,
+    /// The task may become ready. The other tasks of its service find it already.
+    #[serde(default)]
+    pub is_starting: bool,
     /// Names of the task's slot. They also resolve before the task is ready, unless another task of the slot is ready.
     /// Replicas can thus find each other while they start.
     #[serde(default)]

@@ -83,7 +83,7 @@ async fn a_changed_table_changes_the_answers_and_not_the_ports() {
     client.load(&table).await.unwrap();
     let nothing = ("NOERROR".to_owned(), "0".to_owned());
     assert_eq!(space.dig_status(udp, &["tasks.web"]), nothing);
-    assert_eq!(space.dig_status(udp, &["web"]), nothing);
+    assert_eq!(space.dig(udp, &["web"]), ["10.0.1.2"]);
     let front = table.networks.get(FRONT).unwrap().clone();
     table.networks.insert(NetworkNames { services: Table::default(), ..front });
     table.version = 9;

@@ -298,6 +298,7 @@ pub fn table(sandboxes: Vec<SandboxDns>) -> NetdTable {
         hostname: String::new(),
         addresses: vec![[10, 0, 1, last].into(), ip(&format!("fd00::{last}"))],
         ready: true,
+        is_starting: false,
         of_slot: vec![],
     };
     let web = ServiceNames {

@@ -59,5 +59,6 @@ fn a_name_means_what_its_author_meant() {
         assert_eq!(addresses(short), addresses(full));
     }
     cluster.run("service scale shop_db=0");
-    cluster.until("db has no address", || addresses("db").is_empty());
+    cluster.until("db has no task", || addresses("tasks.db").is_empty());
+    assert_eq!(addresses("db"), addresses("shop_db"), "the name must not lead to another stack's database");
 }
