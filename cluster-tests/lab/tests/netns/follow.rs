@@ -28,7 +28,9 @@ impl Ops {
         ops.on(server, "sed -i s,/usr/local/bin/noisy,/bin/sh, /etc/passwd; htpasswd -Bbc users ci sesame
              cp $(sed -n 's/^HostKey //p' /etc/ssh/sshd_config) ssh.key
              openssl req -x509 -newkey ed25519 -nodes -keyout key.pem -out cert.pem -subj /CN=git -addext subjectAltName=IP:$SERVER
-             for name in shop team mail site; do git init -qb main --bare $name.git; git clone -q $name.git; done").unwrap();
+             for name in shop team mail site; do git init -qb main --bare $name.git; git clone -q $name.git; done
+             rm -rf team team.git; git init -qb main --object-format=sha256 team; git init -qb main --object-format=sha256 --bare team.git
+             git -C team remote add origin ../team.git").unwrap();
         let folder = ops.folder.to_str().unwrap();
         server.spawn("git", &["env", "-C", folder, "python3", "server.py"]).unwrap();
         server.spawn("registry", &["env", "-C", folder, "docker-registry", "serve", "registry.yml"]).unwrap();

@@ -82,11 +82,18 @@ impl Git<'_> {
         if reference.starts_with('-') || reference.contains([':', '*', '+']) {
             return Err(Failure::invalid(format!("\"{reference}\" is not a branch, tag or commit")));
         }
-        self.run(&["init", "--quiet"]).await?;
-        self.run(&["remote", "add", "--", "origin", &repository.remote]).await?;
+        let fetch_one = ["fetch", "--quiet", "--depth=1", "origin", reference];
+        self.init(&repository.remote, "sha1").await?;
+        let mut fetched = self.run(&fetch_one).await;
+        // A repository needs the hash of its server. Asking first would cost every clone a second connection.
+        if fetched.is_err() && self.has_sha256(reference).await? {
+            fs::remove_dir_all(self.folder.join(".git"))?;
+            self.init(&repository.remote, "sha256").await?;
+            fetched = self.run(&fetch_one).await;
+        }
         // Simple web servers cannot send a single commit, and no server accepts an abbreviated commit id.
         let mut wanted = "FETCH_HEAD";
-        if self.run(&["fetch", "--quiet", "--depth=1", "origin", reference]).await.is_err()
+        if fetched.is_err()
             && let Err(failure) = self.run(&["fetch", "--quiet", "origin", reference]).await
         {
             if !reference.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -101,6 +108,20 @@ impl Git<'_> {
         self.run(&["remote", "set-url", "--", "origin", &public_url(&repository.remote)]).await?;
         fs::remove_file(self.folder.join(".git/FETCH_HEAD"))?;
         self.run(&["rev-parse", "HEAD"]).await
+    }
+
+    async fn init(&self, remote: &str, hash: &str) -> Result<()> {
+        // Old versions of git ignore the variable, but would refuse `--object-format`.
+        let env = vec![("GIT_DEFAULT_HASH", hash.to_owned())];
+        Git { folder: self.folder, env }.run(&["init", "--quiet"]).await?;
+        self.run(&["remote", "add", "--", "origin", remote]).await.map(drop)
+    }
+
+    /// Returns whether the server names its commits with SHA-256.
+    async fn has_sha256(&self, reference: &str) -> Result<bool> {
+        const DIGITS: usize = 64;
+        let list = self.run(&["ls-remote", "origin", "HEAD", reference]).await?;
+        Ok(list.split_whitespace().next().unwrap_or(reference).len() == DIGITS)
     }
 }
 
