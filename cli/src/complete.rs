@@ -27,7 +27,36 @@ const PATIENCE: Duration = Duration::from_millis(1_000);
 
 /// If a shell requests completions, prints them and ends the program. Otherwise, does nothing.
 pub fn answer() {
+    if let Some(words) = words_for_plugin() {
+        // Docker's client reads one candidate from each line. The last line tells it not to offer files.
+        let lines: String = complete_words(words).into_iter().map(|word| word + "\n").collect();
+        std::process::exit(i32::from(output::out(&format!("{lines}:4\n")).is_err()));
+    }
     CompleteEnv::with_factory(tree).var(VARIABLE).bin(PROGRAM).complete();
+}
+
+/// Returns the words after `docker`, if Docker's client asks its plugin to complete the last one.
+fn words_for_plugin() -> Option<Vec<OsString>> {
+    let mut words = std::env::args_os();
+    let is_link = args::compose::is_link(&words.next()?);
+    let is_question = words.next().is_some_and(|word| word == "__complete" || word == "__completeNoDesc");
+    (is_link && is_question).then(|| words.collect())
+}
+
+fn complete_words(words: Vec<OsString>) -> Vec<String> {
+    let (last, here) = (words.len(), std::env::current_dir().ok());
+    let line = std::iter::once(PROGRAM.into()).chain(words).collect();
+    let all = clap_complete::engine::complete(&mut tree(), line, last, here.as_deref()).unwrap_or_default();
+    all.iter().map(|candidate| candidate.get_value().to_string_lossy().into_owned()).collect()
+}
+
+/// Returns the unfinished command, with the program's name.
+fn typed_words() -> Vec<OsString> {
+    match words_for_plugin() {
+        Some(words) => std::iter::once(PROGRAM.into()).chain(words).collect(),
+        // Shells pass the words after `--`.
+        None => std::env::args_os().skip_while(|word| word != "--").skip(1).collect(),
+    }
 }
 
 /// Prints the script that a shell must load once to use completion.
@@ -48,6 +77,23 @@ fn tree() -> Tree {
     let tree = with_names(args::command());
     tree.mut_subcommand("secret", |tree| of_kind(tree, Kind::Secret))
         .mut_subcommand("config", |tree| of_kind(tree, Kind::Config))
+        .mut_subcommand("compose", with_service_keys)
+}
+
+/// Compose's commands name a service by its key in the project's files.
+fn with_service_keys(tree: Tree) -> Tree {
+    let keyed = |arg: Arg| match arg.get_value_names() {
+        Some([name]) if name == "SERVICE" => arg.add(ArgValueCandidates::new(|| service_keys().unwrap_or_default())),
+        _ => arg,
+    };
+    tree.mut_args(keyed).mut_subcommands(with_service_keys)
+}
+
+fn service_keys() -> Option<Vec<CompletionCandidate>> {
+    let matches = args::command().ignore_errors(true).try_get_matches_from(typed_words()).ok()?;
+    let flags = args::up::Project::from_arg_matches(matches.subcommand_matches("compose")?).ok()?;
+    let keys = crate::commands::compose::service_keys(&flags).ok()?;
+    Some(keys.into_iter().filter(|key| is_plain(key, "")).map(CompletionCandidate::new).collect())
 }
 
 /// Completes the `NAME` argument of `secret` or `config` with existing names. Both commands have the same subcommands,
@@ -200,9 +246,7 @@ impl Kind {
         if self == Self::Context {
             return Ok(Config::load(&config::path()?)?.contexts.into_keys().collect());
         }
-        // Shells pass the words of the unfinished command after `--`.
-        let typed = std::env::args_os().skip_while(|word| word != "--").skip(1);
-        let client = Client::connect(&host_in(typed)?).await?;
+        let client = Client::connect(&host_in(typed_words())?).await?;
         Ok(match self {
             Self::Context => Vec::new(),
             Self::BackupTarget => {

@@ -153,9 +153,10 @@ fn rewrite(text: &str) -> (String, Vec<Vec<String>>) {
     (out, documents)
 }
 
-/// Returns whether an action, including its opening braces, consists only of a field.
+/// Returns whether an action, including its opening braces, consists only of a field or a dot.
 fn is_field(action: &str) -> bool {
-    field(action.trim_start_matches("{{").trim_start_matches("- ").trim_end_matches(" -").trim()).is_some()
+    let inner = action.trim_start_matches("{{").trim_start_matches("- ").trim_end_matches(" -").trim();
+    inner == "." || field(inner).is_some()
 }
 
 /// Returns the names in `.A.B`.
@@ -166,7 +167,7 @@ fn field(text: &str) -> Option<Vec<String>> {
 }
 
 fn text_of(value: &Value) -> String {
-    value.to_string()
+    Json::printable(value).to_string()
 }
 
 fn argument<'a>(args: &'a [Value], index: usize, name: &str) -> std::result::Result<&'a Value, FuncError> {
@@ -241,7 +242,7 @@ fn upper(args: &[Value]) -> Answer {
 fn show(args: &[Value]) -> Answer {
     Ok(match argument(args, 0, "show")? {
         Value::Nil => "<nil>".into(),
-        value => value.clone(),
+        value => Json::printable(value),
     })
 }
 
@@ -319,6 +320,7 @@ mod tests {
         let text = |template| Template::parse(template).unwrap().render(&record).unwrap();
         assert_eq!(text("{{.Spec.TTY}} {{.Spec.Retries}} {{.Args}} {{len .Args}}"), "false 0 [] 0");
         assert_eq!(text("{{if .Options}}x{{end}}{{json .Spec}}"), r#"{"Image":"a"}"#);
+        assert!(!text("{{.Spec}} {{with .Spec}}{{.}}{{end}} {{println .Spec}}").contains("_absent"));
         assert_eq!(text("{{json .Args}} {{json .Spec.Retries}} {{json .Options}}"), "null 0 null");
     }
 

@@ -26,7 +26,7 @@ use crate::view::{NodeNames, NodeView, ServiceView, node_names};
 
 mod access;
 mod cluster;
-mod compose;
+pub mod compose;
 mod container;
 mod context;
 mod df;

@@ -354,6 +354,19 @@ impl Json {
         }
     }
 
+    /// Returns a value of a template without its hidden keys, for printing.
+    pub fn printable(value: &Value) -> Value {
+        let fields = |all: &HashMap<String, Value>| {
+            all.iter().filter(|(key, _)| *key != ABSENT).map(|(key, own)| (key.clone(), Self::printable(own))).collect()
+        };
+        match value {
+            Value::Array(values) => Value::Array(values.iter().map(Self::printable).collect()),
+            Value::Map(all) => Value::Map(fields(all)),
+            Value::Object(all) => Value::Object(fields(all)),
+            other => other.clone(),
+        }
+    }
+
     /// Converts the argument of a template's `json` function, with sorted keys.
     pub fn from_template(value: &Value) -> Self {
         match value {

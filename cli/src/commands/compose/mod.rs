@@ -136,6 +136,11 @@ fn parallel_warning(limit: i32) -> Option<&'static str> {
     (limit > 0).then_some("warning: --parallel has no effect, because the cluster decides how much it does at once\n")
 }
 
+/// Returns the keys of the services in a project's files.
+pub fn service_keys(flags: &crate::args::up::Project) -> Result<Vec<String>> {
+    Ok(Project::open(flags, &[])?.outlined(&[])?.into_iter().map(|service| service.key.clone()).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::parallel_warning;
