@@ -22,6 +22,7 @@ use rswarm_types::load::LoadQuestion;
 use rswarm_types::message::HELD;
 use rswarm_types::node::{GenericResource, PortProblem};
 use rswarm_types::session::{LogBatch, StreamRequest};
+use rswarm_types::spec::LifecycleHook;
 use rswarm_types::spec::{PortConfig, Resources};
 use rswarm_types::units::TimestampMs;
 use rswarm_types::volume::HeldVolume;
@@ -350,6 +351,11 @@ pub trait Host: Send + Sync + 'static {
 
     /// Runs a health check once.
     fn probe<'a>(&'a self, id: TaskId, argv: &'a [String], timeout: Duration) -> BoxFuture<'a, ProbeResult>;
+
+    /// Runs a hook in the container whose first process is `pid`. A hook that ends with its container has not failed.
+    fn run_hook<'a>(&'a self, _id: TaskId, _pid: u32, _hook: &'a LifecycleHook) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async { Err("this node cannot run hooks".to_owned()) })
+    }
 
     /// Returns the requested logs in batches, merged by time.
     fn logs(&self, request: &StreamRequest) -> BoxStream<'static, LogBatch>;

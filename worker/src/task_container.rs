@@ -29,6 +29,8 @@ pub struct TaskContainer<'a> {
     pub identity: Option<Identity>,
     pub node: NodeId,
     pub networks: Table<AssignedNetwork>,
+    /// The program of a project's container has ended, and the slot's next task will start it again.
+    pub is_restarting: bool,
 }
 
 impl TaskContainer<'_> {
@@ -81,7 +83,7 @@ impl TaskContainer<'_> {
                 last,
                 ..Standalone::default()
             },
-            phase,
+            phase: if self.is_restarting && phase == Phase::Exited { Phase::Restarting } else { phase },
             run: 0,
             container: self.container.cloned(),
             wellness: local.wellness.clone(),
@@ -181,6 +183,7 @@ mod tests {
             ..Default::default()
         };
         TaskContainer {
+            is_restarting: false,
             id: TaskId(1),
             task: task.cloned().map(Arc::new),
             local,

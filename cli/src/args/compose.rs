@@ -229,6 +229,8 @@ pub struct Scale {
     /// Leave out the services on which the named ones depend
     #[arg(long)]
     pub no_deps: bool,
+    #[command(flatten)]
+    pub consent: super::stack::DataConsent,
     /// Service by its name in the files, and its number of replicas
     #[arg(value_name = "SERVICE=NUMBER", required = true, value_parser = super::up::scale)]
     pub services: Vec<(String, u64)>,

@@ -11,10 +11,10 @@ use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::port_access::parse_port_allow;
 use rswarm_types::spec::{
     Balance, BindOptions, ComposeService, ContainerSpec, Dependency, DependencyCondition, EndpointMode, EndpointSpec,
-    FailureAction, FileRef, Healthcheck, HostAddress, HostEntry, LogDriver, Mount, MountKind, NetworkAttachment,
-    OnUpdate, OneOff, Original, Overlap, Placement, Platform, PortAccess, PortConfig, Privileges, Protocol,
-    PublishMode, Resources, RestartCondition, RestartPolicy, Schedule, ServiceMode, ServiceSpec, SpreadPreference,
-    TaskSpec, TmpfsOptions, Ulimit, UpdateConfig, UpdateOrder, VolumeOptions,
+    FailureAction, FileRef, Healthcheck, HostAddress, HostEntry, LifecycleHook, LogDriver, Mount, MountKind,
+    NetworkAttachment, OnUpdate, OneOff, Original, Overlap, Placement, Platform, PortAccess, PortConfig, Privileges,
+    Protocol, PublishMode, Resources, RestartCondition, RestartPolicy, Schedule, ServiceMode, ServiceSpec,
+    SpreadPreference, TaskSpec, TmpfsOptions, Ulimit, UpdateConfig, UpdateOrder, VolumeOptions,
 };
 use rswarm_types::{Bytes, NanoCpus, NodeId, PayloadId};
 
@@ -146,6 +146,7 @@ fn of_container() -> Vec<Change> {
             hosts: vec![HostEntry { name: "host".into(), address: HostAddress::Node }],
             cap_add: list("NET_ADMIN"), cap_drop: list("CHOWN"), oom_score_adj: 7, devices: list("/dev/fuse"),
             ulimits: vec![Ulimit { name: "nofile".into(), soft: 7, hard: 7 }],
+            hooks: vec![LifecycleHook { command: list("true"), ..LifecycleHook::default() }],
             host: HostAccess { privileged: true, ..HostAccess::default() }.into();
             privileges, healthcheck, mounts, dns, files
         }

@@ -97,7 +97,8 @@ fn a_file_that_is_written_from_specs_has_every_field() {
         "ServiceSpec.one_off", "ComposeService.key", "ComposeService.container_name", "ComposeService.restarts_with",
         "ComposeService.exposed", "ComposeService.is_single", "ComposeService.runs_once",
         "TaskSpec.force_update", "Resources.limit_swap", "Resources.swappiness", "Placement.platforms",
-        "ContainerSpec.host", "Privileges.selinux_disabled", "VolumeOptions.driver", "VolumeOptions.options",
+        "ContainerSpec.hooks", "ContainerSpec.host",
+        "Privileges.selinux_disabled", "VolumeOptions.driver", "VolumeOptions.options",
         "FileRef.version", "FileRef.original",
     ];
     check(&exceptions, |change| file(&change.before) != file(&change.after));

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rswarm_types::TimestampMs;
-use rswarm_types::limits::STOP_GRACE_MS;
 use rswarm_types::message::{Cause, StopReason, bare_error, blames, lists_unmet, unmet};
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::{UpdateState, UpdateStatus};
@@ -134,10 +133,8 @@ pub(super) fn idle(
 /// node that is down never reports that it has stopped.
 fn stopping_until(tasks: &[&Task], now: TimestampMs) -> Option<TimestampMs> {
     let is_stopping = |task: &&&Task| task.desired > DesiredState::Running && !task.status.state.is_terminal();
-    let until = tasks.iter().filter(is_stopping).map(|task| {
-        let grace = task.spec.task.container.stop_grace.unwrap_or(Duration::from_millis(STOP_GRACE_MS));
-        task.meta.updated_at.after(grace)
-    });
+    let until =
+        tasks.iter().filter(is_stopping).map(|task| task.meta.updated_at.after(task.spec.task.container.stop_time()));
     until.filter(|until| *until > now).max()
 }
 

@@ -42,7 +42,7 @@ pub fn network_spec(args: &Create) -> Result<NetworkSpec> {
         name: args.name.clone(),
         labels: problems.labels("--label", &args.label),
         driver: if args.config_only { NetworkDriver::Null } else { driver },
-        driver_opts: problems.labels("--opt", &args.opt),
+        driver_opts: NetworkSpec::normal_options(problems.labels("--opt", &args.opt)),
         ipam: Ipam { subnets: subnets(args, &mut problems), options: problems.labels("--ipam-opt", &args.ipam_opt) },
         ipv6: args.ipv6,
         internal: args.internal,

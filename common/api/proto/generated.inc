@@ -2806,6 +2806,24 @@ pub struct ContainerSpec {
     pub devices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, boxed, tag = "2600")]
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
+    /// Since 0.8.0.
+    #[prost(message, repeated, tag = "8000")]
+    pub hooks: ::prost::alloc::vec::Vec<LifecycleHook>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LifecycleHook {
+    #[prost(enumeration = "HookPoint", tag = "1")]
+    pub point: i32,
+    #[prost(string, repeated, tag = "2")]
+    pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub env: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub dir: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub is_privileged: bool,
 }
 /// on_update: what happens to containers when the payload changes: restart, exchange (the file), a signal, or keep.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6240,6 +6258,7 @@ pub struct MacvlanParent {
     pub mode: i32,
 }
 /// A network that exists only on one node, and the containers on it.
+/// leases: since 0.8.0.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocalNetwork {
     #[prost(message, optional, tag = "1")]
@@ -6248,6 +6267,15 @@ pub struct LocalNetwork {
     pub users: ::prost::alloc::vec::Vec<NetworkUser>,
     #[prost(message, optional, tag = "3")]
     pub last: ::core::option::Option<Addresses>,
+    #[prost(message, repeated, tag = "8000")]
+    pub leases: ::prost::alloc::vec::Vec<AddressLease>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddressLease {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub addresses: ::core::option::Option<Addresses>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NetworkUser {
@@ -7164,6 +7192,32 @@ impl NotifyFormat {
             "NOTIFY_FORMAT_SLACK" => Some(Self::Slack),
             "NOTIFY_FORMAT_DISCORD" => Some(Self::Discord),
             "NOTIFY_FORMAT_NTFY" => Some(Self::Ntfy),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HookPoint {
+    PostStart = 0,
+    PreStop = 1,
+}
+impl HookPoint {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::PostStart => "HOOK_POINT_POST_START",
+            Self::PreStop => "HOOK_POINT_PRE_STOP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HOOK_POINT_POST_START" => Some(Self::PostStart),
+            "HOOK_POINT_PRE_STOP" => Some(Self::PreStop),
             _ => None,
         }
     }

@@ -3,13 +3,23 @@
 use rswarm_api::{Wire, pb};
 use rswarm_types::host_network::HostNetwork;
 use rswarm_types::spec::{NetworkDriver, NetworkSpec};
+use rswarm_types::validate::is_ignored_option;
 
 use crate::Daemon;
 
 impl Daemon {
+    /// Returns the warnings about a new network.
+    pub async fn network_warnings(&self, spec: &NetworkSpec) -> Vec<String> {
+        // The options of a configuration are for the drivers of other networks.
+        let ignored = spec.driver_opts.keys().filter(|key| !spec.config_only && is_ignored_option(spec.driver, key));
+        let mut all: Vec<String> = ignored.map(|key| format!("the option \"{key}\" has no effect")).collect();
+        all.extend(self.subnet_warnings(spec).await);
+        all
+    }
+
     /// Returns a warning for each subnet in the spec that overlaps with addresses that a host of the network uses.
     /// Returns none if the hosts are unknown, because the network works regardless.
-    pub async fn subnet_warnings(&self, spec: &NetworkSpec) -> Vec<String> {
+    async fn subnet_warnings(&self, spec: &NetworkSpec) -> Vec<String> {
         // A macvlan network is meant to have the subnet of the LAN, and a configuration is usually for such a network.
         let is_separate = matches!(spec.driver, NetworkDriver::Bridge | NetworkDriver::Overlay) && !spec.config_only;
         if !is_separate || spec.ipam.subnets.is_empty() {

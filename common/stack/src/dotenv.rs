@@ -23,6 +23,8 @@ pub struct Fault {
     /// Column in characters, starting with 1.
     pub column: usize,
     pub problem: String,
+    /// The variable has a value, but it may not be the intended one.
+    pub is_warning: bool,
 }
 
 /// Adds the variables in `text` to `variables`, which contains those of earlier files. If a value refers to another
@@ -61,11 +63,15 @@ struct Reading<'a> {
 
 impl Reading<'_> {
     fn fault(&mut self, at: usize, problem: impl Into<String>) {
-        if self.faults.len() < FAULTS_MAX {
+        self.note(at, problem.into(), false);
+    }
+
+    fn note(&mut self, at: usize, problem: String, is_warning: bool) {
+        if self.faults.iter().filter(|fault| fault.is_warning == is_warning).count() < FAULTS_MAX {
             let before = &self.text[..at];
             let line = before.matches('\n').count() + 1;
             let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-            self.faults.push(Fault { line, column, problem: problem.into() });
+            self.faults.push(Fault { line, column, problem, is_warning });
         }
     }
 
@@ -133,7 +139,14 @@ impl Reading<'_> {
 
     fn set(&mut self, name: String, at: usize, value: String) {
         let lookup = |name: &str| self.budget.copy(self.outer.get(name).or_else(|| self.variables.get(name)));
-        match expand(&value, Dollars::EnvFile, &lookup, &mut Vec::new()) {
+        let mut unset = Vec::new();
+        let expanded = expand(&value, Dollars::EnvFile, &lookup, &mut unset);
+        // The name of the missing variable may be a part of a password, and warnings reach logs.
+        if !unset.is_empty() && expanded.is_ok() && !self.budget.is_exceeded() {
+            let advice = "if the $ belongs to the value, put the value in single quotes";
+            self.note(at, format!("the value of {name} uses a variable that is not set; {advice}"), true);
+        }
+        match expanded {
             _ if self.budget.is_exceeded() && value.contains('$') => {
                 let limit = COPIED_BYTES_MAX >> 20;
                 self.fault(at, format!("variables add more than {limit} MiB to the values of this file"));
@@ -223,6 +236,14 @@ mod tests {
         assert_eq!(places, [(2, 3), (3, 1), (4, 6), (5, 3), (6, 3)], "{faults:#?}");
         assert_eq!(faults[0].problem, "a variable name cannot contain \" \"; expected KEY=VALUE");
         assert_eq!(faults[4].problem, "the value of D has no closing quote");
+    }
+
+    #[test]
+    fn a_dollar_sign_that_cuts_a_value_gets_a_warning_without_that_value() {
+        let (variables, faults) = parse("A='x$secret'\nB=abc$secret.def\nC=\"$secret\"\nD=${NO:-}\n", &BTreeMap::new());
+        assert_eq!(variables["B"], "abc.def");
+        assert_eq!(Vec::from_iter(faults.iter().map(|fault| (fault.line, fault.is_warning))), [(2, true), (3, true)]);
+        assert!(faults[0].problem.starts_with("the value of B uses") && !faults[0].problem.contains("secret"));
     }
 
     #[test]

@@ -44,6 +44,7 @@ impl Project {
         Context {
             build_secrets: &self.build_secrets,
             name: input.name,
+            services: self.tree.get("services").map_or(&[], Node::entries),
             compose: input.compose,
             folder: &self.folder,
             env: &self.env,
@@ -110,7 +111,8 @@ pub fn variables(input: &Input<'_>, folder: &Folder, report: &mut Report<'_>) ->
 pub fn add_variables(opened: Option<Opened>, env: &Env, variables: &mut Env, report: &mut Report<'_>) {
     let Some(Opened { index: file, text }) = opened else { return };
     for fault in dotenv::parse(&text, env, variables) {
-        report.error(Position { file, line: fault.line, column: fault.column }, fault.problem);
+        let place = Position { file, line: fault.line, column: fault.column };
+        if fault.is_warning { report.warn_at(place, &fault.problem) } else { report.error(place, fault.problem) }
     }
 }
 
@@ -132,7 +134,8 @@ fn implied(folder: &Folder, env: &Env, report: &mut Report<'_>) -> Env {
     let mut variables = Env::new();
     for fault in dotenv::parse(&opened.text, env, &mut variables) {
         let place = Position { file: opened.index, line: fault.line, column: fault.column };
-        report.warn_at(place, &format!("{}; the line is ignored", fault.problem));
+        let outcome = if fault.is_warning { "" } else { "; the line is ignored" };
+        report.warn_at(place, &format!("{}{outcome}", fault.problem));
     }
     variables
 }

@@ -128,7 +128,7 @@ codes! {
         "port 80 is closed at an address of a name that is a node's; that is not a node's";
     TasksFailing = "tasks-failing", TaskUnplaced = "task-unplaced":
         "three tasks of one slot have failed in a row (exit code 0 counts if they should keep \
-         running); no node is suitable for a task";
+         running), which needs a `--task-history-limit` above 0; no node is suitable for a task";
     ImageOnOneNode = "image-on-one-node", ImageLost = "image-lost":
         "an image that a service needs and no registry has is on only one node; is only on nodes that are down";
     SocketNotReadOnly = "socket-not-read-only":

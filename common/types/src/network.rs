@@ -159,6 +159,16 @@ pub struct LocalNetwork {
     pub users: BTreeMap<TaskId, Addresses>,
     /// Addresses that were allocated last. The search for a free address starts after them.
     pub last: Addresses,
+    /// The addresses that each container's name has had last. The latest change comes last.
+    pub leases: Vec<Lease>,
+}
+
+/// Addresses that a container with this name gets again while they are free.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lease {
+    /// The name of a standalone container, or `SERVICE.SLOT`.
+    pub name: String,
+    pub addresses: Addresses,
 }
 
 impl LocalNetwork {

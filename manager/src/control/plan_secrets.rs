@@ -116,6 +116,9 @@ fn texts(spec: &mut ServiceSpec) -> Vec<(&mut String, usize)> {
     );
     all.extend([&mut own.hostname, &mut own.dir, &mut own.user]);
     all.extend(own.healthcheck.iter_mut().flat_map(|check| &mut check.test));
+    for hook in &mut own.hooks {
+        all.extend(hook.command.iter_mut().chain(&mut hook.env).chain([&mut hook.user, &mut hook.dir]));
+    }
     all.extend(own.hosts.iter_mut().map(|host| &mut host.name));
     all.extend(own.sysctls.values_mut().chain(&mut own.devices).chain(&mut task.placement.constraints));
     let host = Arc::make_mut(&mut own.host);

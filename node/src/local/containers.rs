@@ -314,7 +314,7 @@ impl LocalApi {
     pub(super) async fn restart_one(&self, request: pb::StopContainerRequest) -> Result<pb::Empty, Status> {
         let stop = stop_order(request.stop)?;
         if let Some(service) = self.project_service(&request.name).await?
-            && !service.runs_here().await
+            && !service.restarts_here().await
         {
             return service.restart(&stop).await.map(|()| pb::Empty {});
         }

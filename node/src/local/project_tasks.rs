@@ -134,11 +134,13 @@ impl ProjectService {
         }
         self.switch(StackVerb::Stop, order).await?;
         let grace = order.grace.or(self.spec.task.container.stop_grace).unwrap_or_default();
-        // The container stops at once, as in Docker. Only the managers know of a successor.
-        if let Some((worker, id)) = &self.here {
+        let for_hooks = self.spec.task.container.pre_stop_time();
+        // Without hooks, the container stops at once, as in Docker. Only the managers know of a successor.
+        if let Some((worker, id)) = self.here.as_ref().filter(|_| for_hooks.is_zero()) {
             worker.stop_container(*id, order.clone()).await.map_err(|error| refused(&error))?;
         }
-        self.until("stopped", STOPPED_WITHIN + grace, &|_, tasks| has_stopped(tasks).then_some(Ok(()))).await
+        self.until("stopped", STOPPED_WITHIN + grace + for_hooks, &|_, tasks| has_stopped(tasks).then_some(Ok(())))
+            .await
     }
 
     /// Starts the service, and waits until its container runs.
@@ -157,6 +159,11 @@ impl ProjectService {
         }
         self.switch(StackVerb::Restart, order).await?;
         self.until("started", STARTED_WITHIN, &start_result).await
+    }
+
+    /// Returns whether the service's container can restart in place. Only a new task runs hooks.
+    pub(super) async fn restarts_here(&self) -> bool {
+        self.runs_here().await && (self.spec.task.container.hooks.is_empty() || self.alone().await.is_some())
     }
 
     /// Returns the service's only container, if it is on this node and no manager answers.

@@ -175,16 +175,22 @@ async fn send_helper(inner: &Inner, id: &str, first: &[u8]) -> io::Result<Entere
     Ok(Entered { inward: InwardHalf(sender), outward: OutwardHalf { socket, heard: Vec::new() } })
 }
 
+/// The part of a long output that [`exec`] returns.
+#[derive(Clone, Copy)]
+pub(super) enum KeptOutput {
+    Start,
+    End,
+}
+
 /// Runs a process and waits until it exits.
 pub(super) async fn exec(
     inner: &Inner,
     id: &str,
-    argv: Vec<String>,
-    env: Vec<String>,
-    user: Option<String>,
+    order: ExecOrder,
     timeout: Duration,
+    kept: KeptOutput,
 ) -> Result<ExecOutcome, ExecError> {
-    let order = EnterOrder::Run(ExecOrder { argv, env, user, ..ExecOrder::default() });
+    let order = EnterOrder::Run(order);
     let Entered { mut inward, mut outward } = enter(inner, id, &order).await?;
     let mut output = Vec::new();
     let late = tokio::time::sleep(timeout);
@@ -207,8 +213,11 @@ pub(super) async fn exec(
         match message {
             Some(Outward::Started { .. }) => {}
             Some(Outward::Output(bytes) | Outward::Errors(bytes)) => {
-                let room = OUTPUT_BYTES_MAX - output.len();
-                output.extend_from_slice(&bytes[..bytes.len().min(room)]);
+                output.extend_from_slice(&bytes);
+                match kept {
+                    KeptOutput::Start => output.truncate(OUTPUT_BYTES_MAX),
+                    KeptOutput::End => drop(output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX))),
+                }
             }
             Some(Outward::Ended(code)) => {
                 return Ok(ExecOutcome { code: (!timed_out).then_some(code), output, timed_out });

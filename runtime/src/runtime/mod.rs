@@ -504,7 +504,21 @@ impl Runtime {
         user: Option<String>,
         timeout: std::time::Duration,
     ) -> Result<ExecOutcome, ExecError> {
-        enter::exec(&self.inner, id, argv, env, user, timeout).await
+        let order = crate::ExecOrder { argv, env, user, ..Default::default() };
+        enter::exec(&self.inner, id, order, timeout, enter::KeptOutput::Start).await
+    }
+
+    /// Like [`Self::exec`], with all settings of the process. Returns the end of a long output.
+    ///
+    /// # Errors
+    /// As for [`Self::exec`].
+    pub async fn exec_order(
+        &self,
+        id: &str,
+        order: crate::ExecOrder,
+        timeout: std::time::Duration,
+    ) -> Result<ExecOutcome, ExecError> {
+        enter::exec(&self.inner, id, order, timeout, enter::KeptOutput::End).await
     }
 
     /// Changes the resource limits of a running container. Does nothing if the container is not running.

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::errors::chain;
-use rswarm_types::network::Addresses;
 use tokio::sync::watch;
 
 use super::Agent;
 use crate::host::Networks;
+use crate::local::networks::Applicant;
 use crate::network::NetworkOrder;
 
 /// A build's request for a sandbox. It is valid while the build holds the task's id on the board.
@@ -60,7 +60,7 @@ impl Agent {
         let Some(networks) = &self.standalones.networks else { return };
         let task = &mut request.task;
         let attach = |network: &rswarm_types::spec::NetworkAttachment| {
-            networks.attach(&network.target, task.id, Addresses::default(), Vec::new())
+            networks.attach(&network.target, &Applicant { task: task.id, ..Applicant::default() }, Vec::new())
         };
         match task.spec.task.networks.iter().map(attach).collect() {
             Ok(attachments) => task.attachments = attachments,

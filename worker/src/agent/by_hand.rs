@@ -1,12 +1,15 @@
 //! Handles commands of users for a service's container. When the container exits, the agent reports this as usual, and
 //! the cluster decides what happens next.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_metrics::recorded::CONTAINER_START;
 use rswarm_types::assignment::{AssignedTask, Assignments};
-use rswarm_types::{TaskId, signal};
+use rswarm_types::task::Slot;
+use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::{ServiceId, TaskId, signal};
 use tokio::time::{sleep, timeout};
 
 use super::{Agent, Call, CallError, Done};
@@ -43,7 +46,11 @@ impl Agent {
                 self.signal(id, StopSignal::Number(number));
                 Ok(())
             }
-            Call::Remove { force: false, .. } if is_running => Err(CallError::Running(task_name(task))),
+            Call::Remove { force: false, .. }
+                if is_running || self.task_container(id, &self.live_slots()).is_some_and(|own| own.is_restarting) =>
+            {
+                Err(CallError::Running(task_name(task)))
+            }
             Call::Remove { volumes, keeps_log, .. } => {
                 let earlier = if keeps_log { Vec::new() } else { self.earlier_runs(task) };
                 for run in earlier.into_iter().chain([id]) {
@@ -89,10 +96,21 @@ impl Agent {
         self.assigned.values().filter(|other| task.spec.is_compose() && is_earlier(other)).map(|it| it.id).collect()
     }
 
-    /// Returns what this node knows about the container of a service's task.
-    pub(super) fn task_container(&self, id: TaskId) -> Option<TaskContainer<'_>> {
+    /// Returns the slots with a task that runs on this node, or will.
+    pub(super) fn live_slots(&self) -> BTreeSet<(ServiceId, Slot)> {
+        let has_ended = |task: &AssignedTask| self.tasks.get(task.id).is_some_and(|own| own.status.state.is_terminal());
+        let live = self.assigned.values().filter(|task| task.desired <= DesiredState::Running && !has_ended(task));
+        live.map(|task| (task.service, task.slot)).collect()
+    }
+
+    /// Returns what this node knows about the container of a service's task. `live` comes from [`Self::live_slots`].
+    pub(super) fn task_container(&self, id: TaskId, live: &BTreeSet<(ServiceId, Slot)>) -> Option<TaskContainer<'_>> {
         let local = self.tasks.get(id)?;
+        let has_successor =
+            |task: &Arc<AssignedTask>| task.spec.is_compose() && live.contains(&(task.service, task.slot));
+        let has_ended = matches!(local.status.state, TaskState::Failed | TaskState::Complete);
         Some(TaskContainer {
+            is_restarting: has_ended && self.assigned.get(&id).is_some_and(has_successor),
             id,
             task: self.assigned.get(&id).map(|task| self.host.filled_in(task)),
             local,

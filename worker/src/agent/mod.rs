@@ -13,6 +13,7 @@ use rswarm_types::device::is_class;
 use rswarm_types::image_fetch::{ImageFetch, NextImage};
 use rswarm_types::message::TaskFailure;
 use rswarm_types::sort::SortExt;
+use rswarm_types::spec::HookPoint;
 use rswarm_types::standalone::RestartRule;
 use rswarm_types::task::TaskStatus;
 use rswarm_types::task_state::{DesiredState, TaskState};
@@ -28,7 +29,7 @@ use crate::ledger::{Ledger, Remembered};
 use crate::limits::{ANSWER_WAIT, STARTS_AT_ONCE, STOP_TIMEOUT};
 use crate::local::standing::Standing;
 use crate::network::NetworkOrder;
-use crate::plan::{Container, Local, Locals, Moment, Orders, Planner, Step, Wellness, Work};
+use crate::plan::{Container, HookState, Local, Locals, Moment, Orders, Planner, Step, Wellness, Work};
 use crate::shared::Shared;
 
 mod alone;
@@ -37,6 +38,7 @@ mod by_hand;
 mod calls;
 mod events;
 mod exchange;
+mod hooks;
 mod next_images;
 mod orders;
 mod outcomes;
@@ -108,6 +110,8 @@ enum Done {
     Prepared(Result<u16, PrepareError>),
     Started(Result<(), StartFailure>),
     Answered,
+    /// The hooks of the container with this first process have ended.
+    Hooks(HookPoint, u32, HookState),
     Signalled(Result<(), String>),
     Removed(Result<(), String>),
     /// The container needs no more health checks.
@@ -456,6 +460,7 @@ impl Agent {
                 local.work = Some(Work::Start);
                 local.wellness = Wellness::Unknown;
             }
+            Step::RunHooks(id, point) => self.start_hooks(id, point),
             Step::Answer(id) => {
                 let host = Arc::clone(&self.host);
                 self.spawn(id, async move {
@@ -646,8 +651,9 @@ impl Agent {
                 let merged = self.merged.clone().unwrap_or_default();
                 let standings = self.shared.board.standings.borrow().clone();
                 let others = self.tasks.iter().filter(|(id, _)| !standings.contains_key(id));
+                let live = self.live_slots();
                 let views = others.filter_map(|(id, _)| {
-                    let mut view = self.task_container(id)?.describe(&self.host.argv(id), now)?;
+                    let mut view = self.task_container(id, &live)?.describe(&self.host.argv(id), now)?;
                     view.status.extend(self.why_down(id, &merged).map(|why| format!(" (waits: {why})")));
                     Some(view)
                 });
@@ -678,7 +684,7 @@ impl Agent {
             }
             Event::Standing(id, answer) => {
                 self.observe();
-                let assigned = self.task_container(id).filter(|container| container.task.is_some());
+                let assigned = self.task_container(id, &self.live_slots()).filter(|container| container.task.is_some());
                 let _ = answer.send(assigned.map(|container| container.standing()));
             }
             Event::Refused(id, reason) => self.take_refusal(id, reason),

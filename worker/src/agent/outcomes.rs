@@ -43,12 +43,13 @@ impl Agent {
                 return;
             }
         };
-        if !matches!(done, Done::Watched) {
+        if !matches!(done, Done::Watched | Done::Hooks(..)) {
             self.local(task).work = None;
         }
         match done {
             Done::Watched | Done::Merged | Done::Signalled(Ok(())) => {}
             Done::Answered => self.local(task).has_answered = true,
+            Done::Hooks(point, pid, result) => self.note_hooks(task, point, pid, result),
             Done::Started(Ok(())) => {
                 self.local(task).is_reviving = false;
                 self.note_outdated(task);

@@ -17,7 +17,7 @@ use super::{Agent, CallError};
 use crate::host::{Containers, VolumeRemoval};
 use crate::local::containers::Records;
 use crate::local::merge::{Own, merge, misplaced};
-use crate::local::networks::LocalNetworks;
+use crate::local::networks::{Applicant, LocalNetworks};
 use crate::local::standing::{Phase, Standing};
 use crate::local::volumes::{going_with, used_by};
 use crate::plan::{Container, Local, SandboxState, Work};
@@ -142,14 +142,15 @@ impl Standalones {
     }
 
     /// Attaches the container to the networks of this node that its spec names, and detaches it from the others.
-    pub(super) fn take_places(&mut self, record: &Standalone) -> Result<(), String> {
+    pub(super) fn take_places(&mut self, record: &Standalone, lease_name: &str) -> Result<(), String> {
         let Some(networks) = &self.networks else { return Ok(()) };
         let mut places = Vec::new();
         for wanted in &record.spec.task.networks {
             let is_here = self.merged.iter().any(|network| network.id.to_string() == wanted.target);
             if is_here {
-                let (addresses, names) = (wanted_addresses(&wanted.driver_opts), names_on(&record.spec, wanted));
-                let place = networks.attach(&wanted.target, record.id, addresses, names);
+                let (name, addresses) = (lease_name.to_owned(), wanted_addresses(&wanted.driver_opts));
+                let applicant = Applicant { task: record.id, name, wanted: addresses, ..Applicant::default() };
+                let place = networks.attach(&wanted.target, &applicant, names_on(&record.spec, wanted));
                 places.push(place.map_err(|error| format!("network {}: {error}", wanted.target))?);
             }
         }

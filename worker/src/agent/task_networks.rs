@@ -1,17 +1,18 @@
 //! Attaches containers to networks whose addresses this node assigns: its own networks, and its part of each
 //! cluster network that takes its settings from a configuration on every node (`--config-from`).
 
-use rswarm_types::TaskId;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
-use rswarm_types::network::{Addresses, bridge_name};
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
+use rswarm_types::network::bridge_name;
 use rswarm_types::spec::{NetworkAttachment, NetworkDriver};
 use rswarm_types::standalone::Standalone;
 use rswarm_types::task::Attachment;
 use rswarm_types::task_state::{DesiredState, TaskState};
+use rswarm_types::{ClusterId, TaskId};
 
 use super::Agent;
-use crate::local::networks::{LocalNetworkError, LocalNetworks, NO_PORTS_ON_MACVLAN, Surroundings};
+use crate::local::networks::{Applicant, LocalNetworkError, LocalNetworks, NO_PORTS_ON_MACVLAN, Surroundings};
 use crate::plan::{Container, Local, SandboxState};
 
 impl Agent {
@@ -45,12 +46,27 @@ impl Agent {
         for wanted in &task.spec.task.networks {
             let part = self.ensure_part(networks, &wanted.target)?.then_some(wanted.target.as_str());
             let Some(name) = part.or(bridge_name(&wanted.target)) else { continue };
-            places.push(networks.attach(name, task.id, Addresses::default(), wanted.aliases.clone())?);
+            places.push(networks.attach(name, &self.applicant(task), wanted.aliases.clone())?);
         }
         // This node may have a new part of a cluster network now. Read the networks again, so that the merged orders
         // contain its subnet.
         self.look_at_networks();
         Ok(places)
+    }
+
+    /// A task joins its networks while it is prepared, so the task that it replaces may still have the slot's addresses.
+    fn applicant(&self, task: &AssignedTask) -> Applicant {
+        // The plan starts a task only after the others with its unnamed volumes have stopped.
+        let prefix = task.spec.unnamed_prefix(task.slot);
+        let all = self.orders.iter().filter(|_| prefix.is_some()).flat_map(|orders| orders.tasks.iter());
+        let of_slot = all.filter(|other| (other.service, other.slot) == (task.service, task.slot));
+        let stops_first = |other: &&AssignedTask| other.spec.unnamed_prefix(other.slot) == prefix;
+        Applicant {
+            task: task.id,
+            name: self.lease_name(format!("{}.{}", task.spec.name, task.slot)),
+            predecessors: of_slot.filter(stops_first).map(|other| other.id).collect(),
+            ..Applicant::default()
+        }
     }
 
     /// Attaches a standalone container to the networks in its spec whose addresses this node assigns.
@@ -71,7 +87,14 @@ impl Agent {
                 return Err(NO_PORTS_ON_MACVLAN.into());
             }
         }
-        self.standalones.take_places(record)
+        let lease_name = self.lease_name(record.name().to_owned());
+        self.standalones.take_places(record, &lease_name)
+    }
+
+    /// Returns no name while the cluster's feature level lacks leases.
+    fn lease_name(&self, name: String) -> String {
+        let cluster = self.orders.as_ref().filter(|orders| orders.node.cluster != ClusterId::default());
+        if cluster.is_some_and(|orders| orders.node.level < SAFE_DEFAULTS_LEVEL) { String::new() } else { name }
     }
 
     /// Creates this node's part of the cluster network `target`, if it is such a network. Returns whether it is.

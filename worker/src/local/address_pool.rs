@@ -5,16 +5,30 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rswarm_types::ipam::{self, Family, bits, families, lowest_gap, next_fit};
-use rswarm_types::network::{Addresses, LocalNetwork, Network, SubnetBlock, first_host, overlap};
+use rswarm_types::network::{Addresses, Lease, LocalNetwork, Network, SubnetBlock, first_host, overlap};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::{MacvlanMode, MacvlanParent, NetworkSpec};
-use rswarm_types::{NetworkId, Refusal};
+use rswarm_types::{NetworkId, Refusal, TaskId};
 
 /// Subnet of Docker's default network.
 const FIRST: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 17, 0, 0), 16);
 /// Range that is divided into /20 subnets after the larger ones are used up.
 const SMALL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 0, 0), 16);
 const SMALL_LENGTH: u8 = 20;
+/// Maximum number of stopped or removed containers whose addresses a network remembers.
+const FREE_LEASES_MAX: usize = 256;
+
+/// A container that joins a network.
+#[derive(Clone, Debug, Default)]
+pub struct Applicant {
+    pub task: TaskId,
+    /// The name of its [`Lease`]. Empty: it gets none.
+    pub name: String,
+    /// The addresses that the user has chosen.
+    pub wanted: Addresses,
+    /// Tasks that stop before this one starts, so that it can have their addresses.
+    pub predecessors: BTreeSet<TaskId>,
+}
 
 /// Addresses and interfaces on this host that a new network must not overlap with.
 #[derive(Clone, Debug, Default)]
@@ -116,21 +130,28 @@ fn check_parent<'a>(
     }
 }
 
-/// Returns the addresses for a new container: the requested or the next free ones.
+/// Returns the addresses for a new container: the requested ones, those of its lease, or the next free ones.
 ///
 /// # Errors
 ///
 /// If a requested address is not available, or none is free.
-pub fn addresses(local: &LocalNetwork, wanted: Addresses) -> Result<Addresses, Refusal> {
+pub fn addresses(local: &LocalNetwork, applicant: &Applicant) -> Result<Addresses, Refusal> {
     let network = &local.network;
     let held: BTreeSet<IpAddr> =
         local.users.values().flat_map(|addresses| addresses.iter()).chain(network.kept_addresses()).collect_tree();
-    for address in wanted.iter() {
+    for address in applicant.wanted.iter() {
         ipam::check_wanted(network, address, held.contains(&address))?;
     }
+    let is_free = |address: &IpAddr| {
+        let mut holders = local.users.iter().filter(|(_, addresses)| addresses.iter().any(|own| own == *address));
+        holders.all(|(task, _)| applicant.predecessors.contains(task))
+    };
+    let lease = local.leases.iter().find(|lease| lease.name == applicant.name);
+    let leased = lease.into_iter().flat_map(|lease| lease.addresses.iter()).filter(is_free);
+    let known: Vec<IpAddr> = applicant.wanted.iter().chain(leased).collect();
     let next = |family: Family| {
-        if let Some(address) = wanted.iter().find(|address| Family::of(*address) == family) {
-            return Ok(address);
+        if let Some(address) = known.iter().find(|address| Family::of(**address) == family) {
+            return Ok(*address);
         }
         let last = local.last.iter().find(|address| Family::of(*address) == family);
         let found = next_fit(&network.blocks, family, last, |range| {
@@ -150,6 +171,38 @@ pub fn addresses(local: &LocalNetwork, wanted: Addresses) -> Result<Addresses, R
     families(&network.spec).map(next).collect()
 }
 
+/// Records a user of the network.
+pub fn add_user(local: &mut LocalNetwork, applicant: &Applicant, addresses: Addresses) {
+    let lease = local.leases.iter().find(|lease| lease.name == applicant.name);
+    let known: Vec<IpAddr> =
+        applicant.wanted.iter().chain(lease.into_iter().flat_map(|own| own.addresses.iter())).collect();
+    if local.users.insert(applicant.task, addresses).is_none() {
+        addresses.iter().filter(|address| !known.contains(address)).for_each(|address| local.last.put(address));
+    }
+    local.leases.retain(|lease| lease.name != applicant.name && lease.addresses != addresses);
+    // A container that no longer asks for its fixed address must not keep it.
+    let chosen: Addresses = addresses.iter().filter(|address| applicant.wanted.of_family(*address).is_none()).collect();
+    if !applicant.name.is_empty() && !chosen.is_empty() {
+        local.leases.push(Lease { name: applicant.name.clone(), addresses: chosen });
+    }
+}
+
+/// Releases the addresses of a user, and forgets the leases that have been free for the longest time.
+pub fn remove_user(local: &mut LocalNetwork, task: TaskId) {
+    let Some(addresses) = local.users.remove(&task) else { return };
+    let is_released = |lease: &mut Lease| lease.addresses.iter().any(|own| addresses.iter().any(|other| other == own));
+    let released: Vec<Lease> = local.leases.extract_if(.., is_released).collect();
+    local.leases.extend(released);
+    let held: BTreeSet<IpAddr> = local.users.values().flat_map(|addresses| addresses.iter()).collect_tree();
+    let is_free = |lease: &Lease| lease.addresses.iter().all(|address| !held.contains(&address));
+    let mut surplus = local.leases.iter().filter(|lease| is_free(lease)).count().saturating_sub(FREE_LEASES_MAX);
+    local.leases.retain(|lease| {
+        let is_forgotten = surplus > 0 && is_free(lease);
+        surplus -= usize::from(is_forgotten);
+        !is_forgotten
+    });
+}
+
 /// Checks whether another container can join the network.
 ///
 /// # Errors
@@ -165,5 +218,59 @@ pub fn check_room(local: &LocalNetwork) -> Result<(), Refusal> {
             user.short()
         ))),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn network() -> LocalNetwork {
+        let block = SubnetBlock { subnet: FIRST.into(), gateway: first_host(FIRST.into()), range: FIRST.into() };
+        LocalNetwork { network: Network { blocks: vec![block], ..Network::default() }, ..LocalNetwork::default() }
+    }
+
+    fn applicant(task: u128, name: &str) -> Applicant {
+        Applicant { task: TaskId(task), name: name.into(), ..Applicant::default() }
+    }
+
+    fn join(local: &mut LocalNetwork, applicant: &Applicant) -> Addresses {
+        let addresses = addresses(local, applicant).unwrap();
+        add_user(local, applicant, addresses);
+        addresses
+    }
+
+    #[test]
+    fn a_name_gets_its_address_back_while_that_is_free() {
+        let mut local = network();
+        let first = join(&mut local, &applicant(1, "web"));
+        remove_user(&mut local, TaskId(1));
+        assert_ne!(join(&mut local, &applicant(2, "other")), first);
+        assert_eq!(join(&mut local, &applicant(3, "web")), first);
+        remove_user(&mut local, TaskId(3));
+        join(&mut local, &Applicant { wanted: first, ..applicant(4, "fixed") });
+        assert_ne!(join(&mut local, &applicant(5, "web")), first);
+    }
+
+    #[test]
+    fn a_task_shares_an_address_only_with_one_that_stops_before_it_starts() {
+        let mut local = network();
+        let first = join(&mut local, &applicant(1, "web.1"));
+        assert_eq!(join(&mut local, &Applicant { predecessors: [TaskId(1)].into(), ..applicant(2, "web.1") }), first);
+        remove_user(&mut local, TaskId(1));
+        assert_ne!(join(&mut local, &applicant(3, "web.1")), first);
+    }
+
+    #[test]
+    fn many_short_containers_do_not_displace_the_lease_of_a_running_one() {
+        let mut local = network();
+        let first = join(&mut local, &applicant(1, "web"));
+        for task in 10..400 {
+            join(&mut local, &applicant(task, &format!("job{task}")));
+            remove_user(&mut local, TaskId(task));
+        }
+        remove_user(&mut local, TaskId(1));
+        assert_eq!(local.leases.len(), FREE_LEASES_MAX);
+        assert_eq!(join(&mut local, &applicant(2, "web")), first);
     }
 }

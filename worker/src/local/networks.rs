@@ -16,12 +16,12 @@ use rswarm_types::assignment::AssignedNetwork;
 use rswarm_types::cluster::Meta;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::limits::LOCAL_MTU;
-use rswarm_types::network::{Addresses, DEFAULT_BRIDGE, LocalNetwork, Network};
+use rswarm_types::network::{DEFAULT_BRIDGE, LocalNetwork, Network};
 use rswarm_types::spec::{NetworkDriver, NetworkSpec};
 use rswarm_types::task::Attachment;
 use rswarm_types::{NetworkId, Refusal, TaskId, TimestampMs, validate};
 
-pub use super::address_pool::Surroundings;
+pub use super::address_pool::{Applicant, Surroundings};
 use super::{address_pool, durable};
 
 /// Extension of the files.
@@ -246,8 +246,7 @@ impl LocalNetworks {
     pub fn attach(
         &self,
         network: &str,
-        task: TaskId,
-        wanted: Addresses,
+        applicant: &Applicant,
         aliases: Vec<String>,
     ) -> Result<Attachment, LocalNetworkError> {
         let mut all = self.lock();
@@ -257,15 +256,23 @@ impl LocalNetworks {
             let text = format!("network \"{network}\" is only a configuration for other networks");
             return Err(Refusal::Conflict(text).into());
         }
-        if let Some(addresses) = known.users.get(&task) {
-            return Ok(Attachment { network: id, addresses: *addresses, aliases });
-        }
+        let addresses = match known.users.get(&applicant.task) {
+            Some(addresses) if known.leases.iter().any(|lease| lease.name == applicant.name) => {
+                return Ok(Attachment { network: id, addresses: *addresses, aliases });
+            }
+            // The container has another name now, or has joined under an earlier release.
+            Some(addresses) => *addresses,
+            None => {
+                let addresses = address_pool::addresses(known, applicant)?;
+                address_pool::check_room(known)?;
+                addresses
+            }
+        };
         let mut local = known.clone();
-        let addresses = address_pool::addresses(&local, wanted)?;
-        address_pool::check_room(&local)?;
-        addresses.iter().filter(|a| wanted.of_family(*a).is_none()).for_each(|a| local.last.put(a));
-        local.users.insert(task, addresses);
-        self.put(&mut all, local)?;
+        address_pool::add_user(&mut local, applicant, addresses);
+        if local != *known {
+            self.put(&mut all, local)?;
+        }
         Ok(Attachment { network: id, addresses, aliases })
     }
 
@@ -279,7 +286,7 @@ impl LocalNetworks {
         let Some(mut local) = all.get(&network).filter(|local| local.users.contains_key(&task)).cloned() else {
             return Ok(());
         };
-        local.users.remove(&task);
+        address_pool::remove_user(&mut local, task);
         self.put(&mut all, local)
     }
 
@@ -483,7 +490,8 @@ mod tests {
 
         fn attach(&self, network: &str, task: u128, wanted: &[&str]) -> Result<String, String> {
             let wanted = wanted.iter().map(|a| a.parse::<std::net::IpAddr>().unwrap()).collect();
-            let made = self.networks.attach(network, TaskId(task), wanted, Vec::new());
+            let made =
+                self.networks.attach(network, &Applicant { task: TaskId(task), wanted, ..Default::default() }, vec![]);
             made.map(|a| a.addresses.to_string()).map_err(|error| error.to_string())
         }
 

@@ -15,7 +15,7 @@ use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::limits::{DRAIN_WAIT_MS, SHUTDOWN_GRACE_MAX_MS, SHUTDOWN_ORDER_GRACE_MAX_MS, STOP_GRACE_MS};
 use rswarm_types::message::{EXITED, HOST_RESTARTED, OUT_OF_MEMORY, TaskFailure, UNHEALTHY};
 use rswarm_types::session::Settled;
-use rswarm_types::spec::PortConfig;
+use rswarm_types::spec::{HookPoint, PortConfig};
 use rswarm_types::task::TaskStatus;
 use rswarm_types::task_state::{DesiredState, TaskState};
 
@@ -80,6 +80,17 @@ pub enum Wellness {
     Unhealthy(String),
 }
 
+/// The progress of a container's hooks for one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum HookState {
+    #[default]
+    NotRun,
+    /// Contains the container's first process.
+    Running(u32),
+    Done,
+    Failed(String),
+}
+
 /// Work on a task that is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
@@ -103,6 +114,8 @@ pub struct Local {
     pub sandbox: SandboxState,
     pub problem: Option<SandboxProblem>,
     pub wellness: Wellness,
+    pub post_start: HookState,
+    pub pre_stop: HookState,
     /// Ports in host mode, with their numbers on this node.
     pub host_ports: Vec<PortConfig>,
     /// Time when the order to stop arrived. Local times are in milliseconds since the start of the agent.
@@ -141,6 +154,13 @@ pub struct Local {
 }
 
 impl Local {
+    pub(crate) fn hooks_mut(&mut self, point: HookPoint) -> &mut HookState {
+        match point {
+            HookPoint::PostStart => &mut self.post_start,
+            HookPoint::PreStop => &mut self.pre_stop,
+        }
+    }
+
     pub(crate) fn is_running(&self) -> bool {
         self.container.as_ref().is_some_and(Container::is_running)
     }
@@ -183,6 +203,7 @@ pub enum Step {
     Revive(TaskId),
     /// Wait until the container has answered the requests that arrived before load balancers stopped using it.
     Answer(TaskId),
+    RunHooks(TaskId, HookPoint),
     /// Send the stop signal.
     Stop(TaskId),
     Kill(TaskId),
@@ -415,7 +436,7 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
         stop(task.id, local, grace, moment, outlook);
         return;
     }
-    if is_replaced_as_unhealthy(task, local) {
+    if is_replaced_as_unhealthy(task, local) || matches!(local.post_start, HookState::Failed(_)) {
         stop(task.id, local, grace(task), moment, outlook);
         return;
     }
@@ -424,12 +445,17 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
         let is_let_go = moment.settled.of(task) >= task.stop_at || moment.now_ms >= waited;
         let is_called = !task.ingress.is_empty() || !task.attachments.is_empty();
         if task.stop_at == 0 || local.stop_sent_ms.is_some() || is_let_go && (local.has_answered || !is_called) {
-            stop(task.id, local, grace(task), moment, outlook);
+            stop_after_hooks(task, local, moment, outlook);
         } else if is_let_go {
             outlook.steps.push(Step::Answer(task.id));
         } else {
             outlook.wake_at(waited);
         }
+        return;
+    }
+    // The report of a start follows the hooks, so a restarted daemon does not repeat those that have ended.
+    let is_new = local.status.state < TaskState::Running && local.status.pid != pid;
+    if is_new && awaits_hooks(task, HookPoint::PostStart, &local.post_start, outlook) {
         return;
     }
     let is_well = task.is_standalone() || matches!(local.wellness, Wellness::Unchecked | Wellness::Healthy);
@@ -473,6 +499,21 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
             outlook.steps.push(Step::Report(task.id, Box::new(status)));
         }
     }
+}
+
+fn stop_after_hooks(task: &AssignedTask, local: &Local, moment: Moment<'_>, outlook: &mut Outlook) {
+    // `kill` leaves a container no time, so it does not wait for hooks either.
+    let is_urgent = grace(task).is_zero() || local.stop_sent_ms.is_some() || local.stopped_by_hand.is_some();
+    if is_urgent || !awaits_hooks(task, HookPoint::PreStop, &local.pre_stop, outlook) {
+        stop(task.id, local, grace(task), moment, outlook);
+    }
+}
+
+/// Starts the hooks for a moment if they are due. Returns whether they have yet to end.
+fn awaits_hooks(task: &AssignedTask, point: HookPoint, state: &HookState, outlook: &mut Outlook) -> bool {
+    let is_due = *state == HookState::NotRun && task.spec.task.container.hooks_at(point).next().is_some();
+    outlook.steps.extend(is_due.then_some(Step::RunHooks(task.id, point)));
+    is_due || matches!(state, HookState::Running(_))
 }
 
 /// Returns whether a failing health check ends the task.
@@ -548,6 +589,7 @@ fn advance(id: TaskId, local: &Local, state: TaskState, message: &str, outlook: 
 fn ended(task: &AssignedTask, local: &Local, code: i32, oom: bool) -> TaskStatus {
     let status = match (&local.wellness, code) {
         _ if task.desired >= DesiredState::Shutdown => shut_down(local),
+        _ if let HookState::Failed(error) = &local.post_start => failed(local, TaskFailure::Exit, error.clone()),
         (Wellness::Unhealthy(words), _) if is_replaced_as_unhealthy(task, local) => {
             failed(local, TaskFailure::Unhealthy, format!("{UNHEALTHY}{words}"))
         }

@@ -7,7 +7,7 @@ use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
-use super::{Local, Locals, Moment, Orders, Outlook, grace, is_replaced_as_unhealthy, kill, stop};
+use super::{Local, Locals, Moment, Orders, Outlook, is_replaced_as_unhealthy, kill};
 
 fn joined(task: &AssignedTask) -> Option<TaskId> {
     let joins = !task.host.leader.is_empty() && task.spec.task.container.host.joins_leader();
@@ -57,7 +57,7 @@ pub(super) fn ordered<'a>(
         outlook.needs_sandbox = local.sandbox != super::SandboxState::Absent;
         match (local.work, leader) {
             (Some(_), _) => {}
-            (None, Some(_)) => stop(task.id, local, grace(task), moment, outlook),
+            (None, Some(_)) => super::stop_after_hooks(task, local, moment, outlook),
             (None, None) => kill(task.id, local, moment, outlook),
         }
         return None;

@@ -2,7 +2,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use rswarm_types::spec::{NetworkAttachment, PublishMode, ServiceSpec};
+use rswarm_types::spec::{LifecycleHook, NetworkAttachment, PublishMode, ServiceSpec};
 
 use rswarm_types::network::Addresses;
 use rswarm_types::task::Attachment;
@@ -56,11 +56,40 @@ fn words(plan: &Plan) -> String {
         Step::Start(_) => "Start".into(),
         Step::Revive(_) => "Revive".into(),
         Step::Answer(_) => "Answer".into(),
+        Step::RunHooks(_, point) => point.to_string(),
         Step::Stop(_) => "Stop".into(),
         Step::Kill(_) => "Kill".into(),
         Step::Remove(_) => "Remove".into(),
     });
     steps.collect::<Vec<String>>().join(", ")
+}
+
+#[test]
+fn hooks_delay_the_report_of_a_start_and_the_stop_signal() {
+    use DesiredState::{Running, Shutdown};
+    let failure = || HookState::Failed("post_start failed".into());
+    let starting = |post_start| Local { post_start, ..up(TaskState::Starting) };
+    let stopping = |pre_stop| Local { pre_stop, ..up(TaskState::Running) };
+    for (desired, grace, local, expected) in [
+        (Running, 10, starting(HookState::NotRun), "post_start"),
+        (Running, 10, starting(HookState::Running(9)), ""),
+        (Running, 10, starting(HookState::Done), "running"),
+        (Running, 10, starting(failure()), "Stop"),
+        (Running, 10, Local { post_start: failure(), ..exited(0) }, "failed code 0 (post_start failed)"),
+        // A restarted daemon has forgotten the hooks.
+        (Running, 10, up(TaskState::Running), ""),
+        (Shutdown, 10, stopping(HookState::NotRun), "pre_stop"),
+        (Shutdown, 10, stopping(HookState::Running(9)), ""),
+        (Shutdown, 0, stopping(HookState::Running(9)), "Stop"),
+        (Shutdown, 10, stopping(failure()), "Stop"),
+    ] {
+        let mut task = task(desired);
+        let container = &mut Arc::make_mut(&mut task.spec).task.container;
+        let hook = |point| LifecycleHook { point, ..LifecycleHook::default() };
+        container.hooks = [HookPoint::PostStart, HookPoint::PreStop].map(hook).into();
+        container.stop_grace = Some(Duration::from_secs(grace));
+        assert_eq!(words(&decide(Some(task), local.clone(), Orders::Fresh, 0)), expected, "{local:?}");
+    }
 }
 
 #[test]
@@ -408,7 +437,7 @@ proptest! {
                 }
                 for step in plan.steps {
                     let (Step::Report(id, _) | Step::Prepare(id) | Step::Abort(id) | Step::Start(id)
-                    | Step::Revive(id) | Step::Answer(id) | Step::Stop(id) | Step::Kill(id) | Step::Remove(id)) = step;
+                    | Step::Revive(id) | Step::RunHooks(id, _) | Step::Answer(id) | Step::Stop(id) | Step::Kill(id) | Step::Remove(id)) = step;
                     tasks.entry(id).work = Some(Work::Other);
                 }
             };

@@ -36,6 +36,7 @@ use rswarm_types::image_fetch::NextImage;
 use rswarm_types::load::LoadQuestion;
 use rswarm_types::node::GenericResource;
 use rswarm_types::session::{LogBatch, StreamRequest};
+use rswarm_types::spec::LifecycleHook;
 use rswarm_types::spec::Resources;
 use rswarm_types::template;
 use rswarm_types::units::TimestampMs;
@@ -60,6 +61,7 @@ use crate::volumes::VolumeHost;
 mod backups;
 mod cgroups;
 mod disks;
+mod hooks;
 mod images;
 mod inner_volumes;
 mod layers;
@@ -595,6 +597,10 @@ impl Host for RealHost {
                 Err(error) => ProbeResult { code: None, output: error.to_string() },
             }
         })
+    }
+
+    fn run_hook<'a>(&'a self, id: TaskId, pid: u32, hook: &'a LifecycleHook) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(hooks::run(&self.runtime, id, pid, hook))
     }
 
     fn logs(&self, request: &StreamRequest) -> BoxStream<'static, LogBatch> {

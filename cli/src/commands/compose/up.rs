@@ -70,7 +70,7 @@ async fn until_scaled_down(client: &Client, project: &Project, scales: &[(String
         });
         Result::Ok(tasks)
     };
-    let grace = surplus().await?.iter().filter_map(|task| task.spec.task.container.stop_grace).max();
+    let grace = surplus().await?.iter().map(|task| task.spec.task.container.stop_time()).max();
     let look = async || {
         let pending = |task: &Task| Look::Pending(format!("{} stops", task.spec.container_name(task.slot)));
         Ok(surplus().await?.first().map_or(Look::Done(()), pending))
@@ -91,7 +91,8 @@ async fn set_replicas(client: &Client, services: &[&Service], scales: &[(String,
 /// As in Compose, deploys the services from their files. Without files, only their numbers change.
 pub async fn scale(client: &Client, project: &Project, args: &Scale, progress: ProgressFlag) -> Result<()> {
     let services = args.services.iter().map(|(key, _)| key.clone()).collect();
-    let flags = DeployFlags { scale: args.services.clone(), no_deps: args.no_deps, services, ..DeployFlags::default() };
+    let (scale, consent) = (args.services.clone(), args.consent.clone());
+    let flags = DeployFlags { scale, consent, no_deps: args.no_deps, services, ..DeployFlags::default() };
     if project.has_files() {
         let deployment = project.deployment(&flags, &progress, WaitFlags::default())?;
         return deploy(client, project, &flags, Deployment { is_start_enough: true, ..deployment }).await;

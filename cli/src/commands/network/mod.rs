@@ -77,7 +77,7 @@ async fn create(client: &Client, args: Create) -> Result<()> {
         let client = client.making([&request].into_iter());
         client.change(request, async |mut c, r| c.create_network(r).await).await?.name
     };
-    for warning in client.daemon().subnet_warnings(&spec).await {
+    for warning in client.daemon().network_warnings(&spec).await {
         note(&format!("warning: {warning}\n"));
     }
     line(&id)

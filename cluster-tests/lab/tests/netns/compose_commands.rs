@@ -15,6 +15,8 @@ fn the_commands_of_a_projects_manual_work_unchanged() {
             stopped_services_stay_stopped,
             a_script_gets_the_result_of_a_job,
             a_deployer_has_only_its_stack,
+            hooks_run_after_a_start_and_before_a_stop,
+            a_container_on_a_bridge_keeps_its_address,
         ] {
             let cluster = &cluster;
             scope.spawn(move || part(cluster));
@@ -39,6 +41,8 @@ fn a_project_is_installed_and_backed_up(cluster: &Cluster) {
     shop.says("rswarm compose ps --format json web", r#""State":"running""#);
     shop.says("rswarm compose ls", "running(2)");
     shop.says("rswarm compose link --prefix $PWD; bin/docker-compose config --services", "web\ndb");
+    shop.says("bin/docker-compose __complete compose lo", "logs\n");
+    shop.says("bin/docker-compose __complete compose exec d", "db\n:4");
     the_link_follows_dockers_context(&shop);
     shop.says(
         "sed \"s,'rows:/rows',,\" compose.yml >bare.yml; rswarm compose -f bare.yml run --rm --no-deps web true",
@@ -48,6 +52,36 @@ fn a_project_is_installed_and_backed_up(cluster: &Cluster) {
 
     shop.says("rswarm compose down; rswarm compose run --rm --no-deps web cat /rows/a", "{{x}}");
     shop.says("rswarm compose down -v; rswarm compose run --rm --no-deps web test ! -e /rows/a", "");
+}
+
+fn hooks_run_after_a_start_and_before_a_stop(cluster: &Cluster) {
+    let post_start = "{command: sh -c 'echo $$WORD as $$(id -u) >>log; exit $$(cat code)', working_dir: /data, \
+                      environment: {WORD: started}}";
+    let keys = format!(
+        "user: '7', volumes: ['./data:/data'], post_start: [{post_start}], pre_stop: [{{command: sh -c 'echo stops >>/data/log'}}]"
+    );
+    let hooks = Project::new(cluster, "hooks", &keys, "");
+    hooks.says("mkdir -m 777 data; echo 0 >data/code; rswarm compose up -d; cat data/log", "started as 7\n");
+    let log =
+        hooks.says("rswarm compose restart >/dev/null 2>&1; rswarm compose stop >/dev/null 2>&1; cat data/log", "");
+    assert_eq!(log, "started as 7\nstops\nstarted as 7\nstops\n");
+    hooks.refuses("echo 3 >data/code; rswarm compose up -d", "post_start failed: the hook exited with 3");
+    hooks.says("rswarm compose down", "");
+}
+
+fn a_container_on_a_bridge_keeps_its_address(cluster: &Cluster) {
+    let app = Project::new(cluster, "app", "init: true", "networks: {default: {name: proxy, external: true}}");
+    let address = |start: &str| {
+        app.says(start, "");
+        app.says("rswarm compose exec -T web hostname -i", "172.")
+    };
+    let first = address("rswarm network create proxy; rswarm compose up -d");
+    for again in
+        ["rswarm compose restart", "rswarm compose up -d --force-recreate", "rswarm compose down; rswarm compose up -d"]
+    {
+        assert_eq!(address(again), first, "{again}");
+    }
+    app.says("rswarm compose down", "");
 }
 
 fn the_link_follows_dockers_context(shop: &Project<'_>) {

@@ -4,7 +4,7 @@ use rswarm_types::TaskId;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, Meta, RootCa, RootChange, UnlockKey};
 use rswarm_types::host_network::HostNetwork;
 use rswarm_types::message::{StopReason, TaskFailure, UpdateResult};
-use rswarm_types::network::{Addresses, LocalNetwork, Network, SubnetBlock};
+use rswarm_types::network::{Addresses, Lease, LocalNetwork, Network, SubnetBlock};
 use rswarm_types::node::{
     GenericResource, HeldImage, Membership, Naming, Node, NodeDescription, NodeState, NodeStatus, PortProblem, Roots,
 };
@@ -82,6 +82,7 @@ impl Wire for LocalNetwork {
             network: Some(self.network.to_pb()),
             users: self.users.iter().map(user).collect(),
             last: self.last.to_pb(),
+            leases: self.leases.to_pb(),
         }
     }
     fn from_pb(pb: pb::LocalNetwork) -> Result<Self, WireError> {
@@ -90,9 +91,12 @@ impl Wire for LocalNetwork {
             network: required(pb.network, "LocalNetwork.network")?,
             users: pb.users.into_iter().map(user).collect::<Result<_, _>>()?,
             last: Wire::from_pb(pb.last)?,
+            leases: Wire::from_pb(pb.leases)?,
         })
     }
 }
+
+wire_struct!(Lease => pb::AddressLease { name, addresses });
 
 wire_struct!(SlotFailure => pb::SlotFailure { at; slot });
 wire_struct!(Tally => pb::Tally { requests, errors });

@@ -12,6 +12,7 @@ wire_enum!(Control { None = 0, Read = 1, Full = 2 });
 wire_enum!(MacvlanMode { Bridge = 0, Private = 1, Vepa = 2, Passthru = 3 });
 wire_struct!(MacvlanParent => pb::MacvlanParent { interface, mode });
 wire_enum!(NetworkDriver { Overlay = 0, Host = 1, Null = 2, Bridge = 3, Macvlan = 4 });
+wire_enum!(HookPoint { PostStart = 0, PreStop = 1 });
 wire_enum!(MountKind { Volume = 0, Bind = 1, Tmpfs = 2 });
 wire_enum!(RestartCondition { None = 0, OnFailure = 1, Any = 2 });
 wire_enum!(UpdateOrder { StopFirst = 0, StartFirst = 1 });
@@ -36,6 +37,7 @@ wire_struct!(DnsConfig => pb::DnsConfig { nameservers, search, options });
 wire_struct!(Privileges => pb::Privileges { no_new_privileges, seccomp_unconfined, selinux_disabled, apparmor, shares_users });
 wire_struct!(HostEntry => pb::HostEntry { name, address });
 wire_struct!(Healthcheck => pb::Healthcheck { test, interval, timeout, start_period, start_interval, retries });
+wire_struct!(LifecycleHook => pb::LifecycleHook { point, command, env, user, dir, is_privileged });
 wire_struct!(Ulimit => pb::Ulimit { name, soft, hard });
 wire_struct!(BindOptions => pb::BindOptions { propagation, non_recursive, create_source, writable_below, project_path, volume });
 wire_struct!(VolumeOptions => pb::VolumeOptions { no_copy, labels, subpath, driver, options });
@@ -43,7 +45,8 @@ wire_struct!(TmpfsOptions => pb::TmpfsOptions { size, mode, options });
 wire_struct!(Mount => pb::Mount { kind, source, target, read_only; bind, volume, tmpfs });
 wire_struct!(ContainerSpec => pb::ContainerSpec {
     image, labels, command, args, env, hostname, dir, user, groups, tty, open_stdin, read_only, stop_signal,
-    stop_grace, healthcheck, mounts, hosts, init, sysctls, cap_add, cap_drop, ulimits, oom_score_adj, files, devices, host;
+    stop_grace, healthcheck, mounts, hosts, init, sysctls, cap_add, cap_drop, ulimits, oom_score_adj, files, devices, host,
+    hooks;
     privileges, dns
 });
 wire_struct!(Resources => pb::Resources {

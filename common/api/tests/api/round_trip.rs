@@ -43,6 +43,14 @@ fn full_spec() -> ServiceSpec {
         labels: [(text("a"), text("1"))].into(),
         task: TaskSpec {
             container: ContainerSpec {
+                hooks: vec![LifecycleHook {
+                    point: HookPoint::PreStop,
+                    command: vec!["sync".into()],
+                    env: vec!["A=1".into()],
+                    user: "7".into(),
+                    dir: "/data".into(),
+                    is_privileged: true,
+                }],
                 host: HostAccess { privileged: true, ..Default::default() }.into(),
                 image: text("nginx:1.27@sha256:00"),
                 labels: [(text("b"), text("2"))].into(),

@@ -90,7 +90,7 @@ fn service(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) 
         None => (variable, Value::Null),
     });
     let labels = environment::label_files(service, context, report);
-    let own = service.value.get("labels").map(|node| report.pairs(&path, node)).unwrap_or_default();
+    let own = service.value.get("labels").map(|node| report.pairs(&format!("{path}.labels"), node)).unwrap_or_default();
     let own = own.into_iter().map(|pair| (pair.key, pair.value.unwrap_or_default()));
     let labels: std::collections::BTreeMap<String, String> = labels.into_iter().chain(own).collect_tree();
     let labels = labels.into_iter().map(|(key, value)| (key, Value::Text(value)));
@@ -145,8 +145,8 @@ fn service(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) 
                 continue;
             }
             ("deploy", _) => {
-                if let Some(labels) = entry.value.get_mut("labels") {
-                    labels.value = pairs(&path, labels, report);
+                if let Some(labels) = entry.value.get_mut("labels").filter(|labels| labels.value != Value::Null) {
+                    labels.value = pairs(&format!("{path}.deploy.labels"), labels, report);
                 }
                 continue;
             }

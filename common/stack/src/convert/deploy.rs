@@ -82,6 +82,11 @@ pub fn deploy(service: &Entry, is_compose: bool, origins: &mut Origins, report: 
         // The container must survive a reboot. `ComposeService::runs_once` says what a failure of its program means.
         deploy.restart.condition = RestartCondition::OnFailure;
     }
+    let per_node = node.and_then(|node| node.get("placement")?.key_place("max_replicas_per_node"));
+    if let Some(place) = per_node.filter(|_| deploy.mode.is_global() && deploy.placement.max_replicas_per_node > 0) {
+        report.ignore(&format!("{path}.placement.max_replicas_per_node"), place);
+        deploy.placement.max_replicas_per_node = 0;
+    }
     single_limits(service, &mut deploy.resources, origins, report);
     if let Some(node) = service.value.get("platform") {
         deploy.placement.constraints.extend(platform(&format!("services.{}.platform", service.key), node, report));
@@ -102,10 +107,7 @@ fn single_limits(service: &Entry, resources: &mut Resources, origins: &mut Origi
                 origins.add("limit-memory", "", value.place);
                 settle(&mut resources.limit_memory, report.bytes(&path, value))
             }
-            "mem_reservation" => {
-                origins.add("reserve-memory", "", value.place);
-                settle(&mut resources.reserve_memory, report.bytes(&path, value))
-            }
+            "mem_reservation" => settle(&mut resources.reserve_memory, report.bytes(&path, value)),
             // The value -1 means that there is no limit.
             "pids_limit" => {
                 let limit = report.integer(&path, value).map(|limit| u64::try_from(limit).unwrap_or_default());
@@ -209,7 +211,6 @@ fn resources(path: &str, node: &Node, origins: &mut Origins, report: &mut Report
                     resources.limit_cpu = report.cpus(&path, value).unwrap_or_default();
                 }
                 ("cpus", false) => {
-                    origins.add("reserve-cpu", "", value.place);
                     resources.reserve_cpu = report.cpus(&path, value).unwrap_or_default();
                 }
                 ("memory", true) => {
@@ -217,7 +218,6 @@ fn resources(path: &str, node: &Node, origins: &mut Origins, report: &mut Report
                     resources.limit_memory = report.bytes(&path, value).unwrap_or_default();
                 }
                 ("memory", false) => {
-                    origins.add("reserve-memory", "", value.place);
                     resources.reserve_memory = report.bytes(&path, value).unwrap_or_default();
                 }
                 ("pids", _) => resources.limit_pids = report.count(&path, value).unwrap_or_default(),

@@ -33,10 +33,12 @@ pub mod volumes;
 /// The key for settings that compose files do not support. Other tools ignore all keys that start with `x-`.
 const EXTENSION: &str = "x-rswarm";
 
-/// Everything that the conversion needs, except for the tree.
+/// The surroundings of the tree that is converted.
 pub struct Context<'a> {
     /// The stack's name.
     pub name: &'a str,
+    /// The services of the files, for those that name another one's container.
+    pub services: &'a [Entry],
     /// The folder for relative paths.
     pub folder: &'a Folder,
     pub compose: Option<&'a crate::Compose<'a>>,

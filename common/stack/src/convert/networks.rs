@@ -105,7 +105,11 @@ fn network(context: &Context<'_>, entry: &Entry, report: &mut Report<'_>) -> Sta
             "driver_opts" => {
                 let mut pairs = report.pairs(&path, value);
                 pairs.retain(|pair| context.compose.is_none() || !is_of_bridge(&path, pair, report));
-                spec.driver_opts = pairs.into_iter().map(|pair| (pair.key, pair.value.unwrap_or_default())).collect();
+                for pair in pairs.extract_if(.., |pair| validate::is_ignored_option(spec.driver, &pair.key)) {
+                    report.warn_at(pair.place, &format!("{path}: the option \"{}\" has no effect", pair.key));
+                }
+                let options = pairs.into_iter().map(|pair| (pair.key, pair.value.unwrap_or_default()));
+                spec.driver_opts = NetworkSpec::normal_options(options.collect());
             }
             "enable_ipv4" if report.boolean(&path, value) == Some(false) => {
                 report.error(value.place, format!("{path}: networks without IPv4 are not supported"));
@@ -258,7 +262,7 @@ fn subnet(path: &str, node: &Node, report: &mut Report<'_>) -> Option<SubnetSpec
 
 fn net(path: &str, node: &Node, report: &mut Report<'_>) -> Option<IpNet> {
     let text = report.text(path, node)?;
-    let net = text.parse().ok();
+    let net = text.parse().ok().as_ref().map(IpNet::trunc);
     if net.is_none() {
         report.error(node.place, format!("{path} is \"{text}\"; expected a network such as 10.1.0.0/24 or fd00::/64"));
     }

@@ -158,6 +158,7 @@ fn check_key(path: &str, entry: &Entry, report: &mut Report<'_>) {
 pub fn is_usual(entry: &Entry) -> bool {
     let Value::Text(text) = &entry.value.value else { return entry.value.value == Value::Null };
     entry.key == "runtime" && is_usual_runtime(text)
+        || entry.key == "isolation" && ["", "default"].contains(&text.as_str())
 }
 
 /// The settings from [`EXTENSION`].
@@ -310,17 +311,16 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "memory-swap" => &["memswap_limit"],
         "ipc" => &["ipc"],
         "pid" => &["pid"],
-        "replicas-max-per-node" => &["deploy", "placement", "max_replicas_per_node"],
         "constraint" => &["deploy", "placement", "constraints"],
         "placement-pref" => &["deploy", "placement", "preferences"],
         "limit-cpu" => &["deploy", "resources", "limits", "cpus"],
         "limit-memory" => &["deploy", "resources", "limits", "memory"],
         "limit-pids" => &["deploy", "resources", "limits", "pids"],
-        "reserve-cpu" => &["deploy", "resources", "reservations", "cpus"],
-        "reserve-memory" => &["deploy", "resources", "reservations", "memory"],
         "env" => &["environment"],
         "entrypoint" => &["entrypoint"],
         "args" => &["command"],
+        "post_start" => &["post_start"],
+        "pre_stop" => &["pre_stop"],
         "hostname" => &["hostname"],
         "workdir" => &["working_dir"],
         "user" => &["user"],

@@ -81,8 +81,10 @@ pub fn secrets(source: &mut StackSource, project: &Project, input: &Input<'_>, s
         }
     }
     let containers = || stack.services.iter().map(|spec| &spec.task.container);
-    let lines: BTreeSet<(&str, &str)> =
-        containers().flat_map(|own| &own.env).filter_map(|line| line.split_once('=')).collect();
+    let lines: BTreeSet<(&str, &str)> = containers()
+        .flat_map(|own| own.env.iter().chain(own.hooks.iter().flat_map(|hook| &hook.env)))
+        .filter_map(|line| line.split_once('='))
+        .collect();
     let passed: BTreeSet<&str> = lines
         .iter()
         .map(|(name, _)| *name)

@@ -228,6 +228,7 @@ pub fn hiding(spec: &ServiceSpec) -> Vec<String> {
     let words = [&own.command, &own.args]
         .into_iter()
         .chain(own.healthcheck.as_ref().map(|check| &check.test))
+        .chain(own.hooks.iter().flat_map(|hook| [&hook.command, &hook.env]))
         .map(|words| words.join("\0"));
     let labels = own.labels.iter().chain(&spec.labels).map(|(key, value)| format!("{key}\0{value}"));
     own.env.iter().cloned().chain(words).chain(labels).filter(|text| text.contains(HIDDEN)).collect()
@@ -246,7 +247,10 @@ pub fn restore(spec: &mut ServiceSpec, running: &ServiceSpec) {
         fill(line, same);
     }
     let tests = own.healthcheck.as_mut().zip(real.healthcheck.as_ref()).map(|(own, real)| (&mut own.test, &real.test));
-    for (words, real) in [(&mut own.command, &real.command), (&mut own.args, &real.args)].into_iter().chain(tests) {
+    let hooks = own.hooks.iter_mut().zip(&real.hooks);
+    let hooks = hooks.flat_map(|(own, real)| [(&mut own.command, &real.command), (&mut own.env, &real.env)]);
+    let commands = [(&mut own.command, &real.command), (&mut own.args, &real.args)];
+    for (words, real) in commands.into_iter().chain(tests).chain(hooks) {
         if words.len() == real.len() && words.iter().zip(real).all(|(own, real)| stands_for(own, real)) {
             words.clone_from(real);
         }

@@ -129,7 +129,7 @@ fn a_key_that_cannot_work_is_refused_with_its_line() {
     for (lines, advice) in [
         ("mac_address: 02:00:00:00:00:01", "use network_mode: host"),
         ("network_mode: service:vpn", "missing service"),
-        ("network_mode: container:vpn", "service:NAME"),
+        ("network_mode: container:vpn", "no service of this project"),
         ("pull_policy: sometimes", "must be always"),
     ] {
         let error = up(&web(lines), home(true)).unwrap_err();
@@ -180,4 +180,53 @@ fn exposed_ports_are_listed_one_by_one_up_to_their_limit() {
     let exposed = |list: &str| only(&format!("expose: {list}"), home(true)).exposed().to_vec();
     assert_eq!(exposed("[80, '53-54/udp', nonsense]"), ["80/tcp", "53/udp", "54/udp"]);
     assert_eq!(exposed("['1-900', '1001-1900']").len(), rswarm_types::spec::EXPOSED_MAX);
+}
+
+#[test]
+fn a_container_of_the_project_stands_for_its_service() {
+    let with = |lines: &str| {
+        let others = "  vpn: {image: a, container_name: tunnel}\n  db: {image: a}\n";
+        up(&format!("services:\n  web: {{image: a, {lines}}}\n{others}"), home(true)).map(|stack| stack.services)
+    };
+    for key in ["network_mode", "pid", "ipc"] {
+        assert_eq!(
+            with(&format!("{key}: 'container:tunnel'")).unwrap(),
+            with(&format!("{key}: 'service:vpn'")).unwrap()
+        );
+    }
+    assert_eq!(with("volumes_from: ['container:app-db-1:ro']").unwrap(), with("volumes_from: ['db:ro']").unwrap());
+    assert!(with("network_mode: 'container:app-vpn-1'").unwrap_err().contains("no service of this project has"));
+}
+
+#[test]
+fn hooks_keep_their_order_and_settings() {
+    let first = "{command: echo 'a b', user: '7', working_dir: /tmp, privileged: true, environment: [A=1, UNSET]}";
+    let lines = format!("pre_stop: [{{command: [sync]}}]\npost_start: [{first}, {{command: second}}]");
+    let hooks = only(&lines, home(true)).task.container.hooks;
+    let expected = ["post_start: A=1 echo 'a b', as 7, in /tmp, privileged", "post_start: second", "pre_stop: sync"];
+    assert_eq!(Vec::from_iter(hooks.iter().map(ToString::to_string)), expected);
+    assert!(up(&web("pre_stop: [{user: root}]"), home(true)).unwrap_err().contains("a hook has no command"));
+}
+
+#[test]
+fn values_that_docker_accepts_are_accepted() {
+    let network = |settings: &str| {
+        let stack = stack(&format!("services: {{web: {{image: a}}}}\nnetworks: {{default: {{{settings}}}}}"));
+        let StackNetwork::Own(spec) = stack.networks[0].clone() else { panic!("the network is external") };
+        (spec, stack.warnings.join("\n"))
+    };
+    for (value, is_encrypted) in [("yes", true), ("True", true), ("1", true), ("", true), ("False", false)] {
+        assert_eq!(
+            network(&format!("driver_opts: {{encrypted: '{value}'}}")).0.is_encrypted(),
+            is_encrypted,
+            "{value}"
+        );
+    }
+    assert!(network("driver_opts: {encrypt: 'true'}").1.contains("the option \"encrypt\" has no effect"));
+    assert_eq!(network("ipam: {config: [{subnet: 10.55.0.1/24}]}").0.ipam.subnets[0].subnet, net("10.55.0.0/24"));
+    assert_eq!(service("user: ':'\nisolation: default").task.container.user, ":");
+    let global = service("deploy: {mode: global, placement: {max_replicas_per_node: 1}}");
+    assert_eq!(global.task.placement.max_replicas_per_node, 0);
+    let limits = service("deploy: {resources: {limits: {cpus: '0.5'}, reservations: {cpus: '1'}}}").task.resources;
+    assert!(limits.reserve_cpu > limits.limit_cpu);
 }

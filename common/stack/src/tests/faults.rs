@@ -218,8 +218,8 @@ fn errors_outside_services_are_reported_too() {
             "1.yml:2:24: networks.a.driver is \"bridge\", which does not connect different nodes; deploy with --compose, or remove the key, or use overlay",
         ),
         (
-            "services: {}\nnetworks: {a: {driver_opts: {encrypted: \"maybe\"}}}\n",
-            "1.yml:2:16: networks.a.driver_opts: encrypted is \"maybe\"; must be true, false, or no value for true",
+            "services: {}\nnetworks: {a: {driver_opts: {com.docker.network.driver.mtu: big}}}\n",
+            "1.yml:2:16: networks.a.driver_opts: com.docker.network.driver.mtu is \"big\"; must be 576-65485",
         ),
         (
             "services: {}\nnetworks: {a: {ipam: {config: [{subnet: fd00::/64}]}}}\n",

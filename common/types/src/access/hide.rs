@@ -20,6 +20,8 @@ const QUOTED_LENGTH_MIN: usize = 6;
 const PUBLIC_LABELS: [&str; 2] = ["rswarm.", "com.docker."];
 /// Start of the error of a failed health check. The exit code follows, and then a colon and the last line of output.
 pub const CHECK_EXITED: &str = "the health check exited with";
+/// Like [`CHECK_EXITED`], for a hook.
+pub const HOOK_EXITED: &str = "the hook exited with";
 
 /// Returns a spec for a viewer. The names of variables, labels and options stay.
 pub fn spec(spec: &ServiceSpec) -> ServiceSpec {
@@ -70,12 +72,15 @@ pub fn task_except_labels(task: &Task) -> Task {
     shown
 }
 
-/// Removes the output of a health check from an error. The read-only socket gives no access to a container's output.
+/// Removes the output of a health check or a hook from an error. The read-only socket gives no access to a container's
+/// output.
 fn hide_check_output(message: &mut String) {
-    if let Some((before, rest)) = message.split_once(CHECK_EXITED)
-        && let Some((code, _)) = rest.split_once(": ")
-    {
-        *message = format!("{before}{CHECK_EXITED}{code}: {HIDDEN}");
+    for start in [CHECK_EXITED, HOOK_EXITED] {
+        if let Some((before, rest)) = message.split_once(start)
+            && let Some((code, _)) = rest.split_once(": ")
+        {
+            *message = format!("{before}{start}{code}: {HIDDEN}");
+        }
     }
 }
 
@@ -125,7 +130,9 @@ pub fn quotes(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     // A message may contain only some parts of the option `o`.
     let parts = of_volumes.chain(of_logs).flat_map(|value| value.split(','));
     let container = &spec.task.container;
-    let programs = container.command.first().into_iter().chain(container.args.first()).map(String::as_str);
+    let commands =
+        [&container.command, &container.args].into_iter().chain(container.hooks.iter().map(|it| &it.command));
+    let programs = commands.filter_map(|words| words.first()).map(String::as_str);
     let lines = programs.filter(|word| word.contains([' ', '\n', '=', '@']));
     // runc escapes these characters in its message.
     parts
@@ -158,6 +165,7 @@ pub(super) fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec
         image: _, labels: container_labels, command, args, env, hostname: _, dir: _, user: _, groups: _, privileges: _,
         tty: _, open_stdin: _, read_only: _, stop_signal: _, stop_grace: _, healthcheck, mounts, hosts: _, dns: _,
         init: _, sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files: _, devices: _, host: _,
+        hooks,
     } = container;
     as_given.clear();
     if let Some(canary) = canary {
@@ -172,7 +180,8 @@ pub(super) fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec
         hide_words(command, 0);
     }
     hide_words(args, 0);
-    for variable in env {
+    hooks.iter_mut().for_each(|hook| hide_words(&mut hook.command, 0));
+    for variable in env.iter_mut().chain(hooks.iter_mut().flat_map(|hook| &mut hook.env)) {
         if let Some((name, _)) = variable.split_once('=') {
             *variable = format!("{name}={HIDDEN}");
         }

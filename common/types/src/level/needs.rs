@@ -66,7 +66,7 @@ impl ServiceSpec {
             image: _, labels: _, command: _, args: _, env: _, hostname: _, dir: _, user: _, groups: _, privileges,
             tty: _, open_stdin: _, read_only: _, stop_signal: _, stop_grace: _, healthcheck: _, mounts, hosts: _,
             dns: _, init: _, sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files, devices: _,
-            host: _,
+            host: _, hooks,
         } = container;
         #[rustfmt::skip]
         let Resources {
@@ -104,6 +104,7 @@ impl ServiceSpec {
         };
         level_if(
             compose.as_ref().is_some_and(|own| own.is_single || own.runs_once)
+                || !hooks.is_empty()
                 || ports.iter().any(has_one_family)
                 || files.iter().any(|file| file.updated_path().is_some()),
         )

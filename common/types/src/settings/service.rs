@@ -100,7 +100,7 @@ impl Settings {
         let ContainerSpec {
             image, labels, command, args, env, hostname, dir, user, groups, privileges, tty, open_stdin, read_only,
             stop_signal, stop_grace, healthcheck, mounts, hosts, dns, init, sysctls, cap_add, cap_drop, ulimits,
-            oom_score_adj, files, devices, host,
+            oom_score_adj, files, devices, host, hooks,
         } = container;
         self.list("Image", once_with(|| service_image(image)));
         self.list("Image digest", image.split_once('@').map(|(_, digest)| digest));
@@ -121,6 +121,7 @@ impl Settings {
         self.list("Container labels", own_labels(labels));
 
         self.health(healthcheck.as_ref().unwrap_or(&Healthcheck::default()));
+        self.list("Hooks", hooks);
         self.one("Stop signal", stop_signal);
         self.time("Stop grace period", *stop_grace);
         self.flag("Terminal", *tty);

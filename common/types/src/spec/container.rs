@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::file::FileRef;
+use super::hook::LifecycleHook;
 use crate::host_access::HostAccess;
 use crate::units::Bytes;
 
@@ -53,6 +54,8 @@ pub struct ContainerSpec {
     pub devices: Vec<String>,
     /// Only for services. A standalone container has these options in its record.
     pub host: Arc<HostAccess>,
+    /// Only for services, in their order. Since level 8.
+    pub hooks: Vec<LifecycleHook>,
 }
 
 /// Returns the value of [`ContainerSpec::command`] for an empty `--entrypoint`.

@@ -8,6 +8,7 @@ pub mod container;
 pub mod data;
 mod databases;
 pub mod file;
+mod hook;
 pub mod network;
 pub mod node;
 mod one_off;
@@ -30,6 +31,7 @@ pub use data::{
     FOREVER, format_wait, is_instance_of, is_shared_file_system, is_system_path, parse_wait, system_paths, system_tree,
 };
 pub use file::{FileRef, OnUpdate, Original};
+pub use hook::{HOOK_TIMEOUT, HookPoint, LifecycleHook};
 pub use network::{
     ENCRYPTED_OPTION, ICC_OPTION, Ipam, MASQUERADE_OPTION, MODE_OPTION, MTU_OPTION, MacvlanMode, MacvlanParent,
     NetworkDriver, NetworkSpec, PARENT_OPTION, SubnetSpec,

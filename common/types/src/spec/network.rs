@@ -172,6 +172,16 @@ impl NetworkSpec {
         Self { labels, driver_opts, ipam, ipv6, ..self.clone() }
     }
 
+    /// Returns the driver options in the form that every release understands. Any value of `encrypted` but `false`
+    /// encrypts, because Docker looks only for that option's name.
+    #[must_use]
+    pub fn normal_options(mut options: BTreeMap<String, String>) -> BTreeMap<String, String> {
+        if let Some(value) = options.get_mut(ENCRYPTED_OPTION).filter(|value| !value.is_empty()) {
+            *value = (!value.eq_ignore_ascii_case("false")).to_string();
+        }
+        options
+    }
+
     /// Returns whether traffic between nodes is encrypted.
     pub fn is_encrypted(&self) -> bool {
         matches!(self.driver_opts.get(ENCRYPTED_OPTION).map(String::as_str), Some("" | "true"))

@@ -105,6 +105,14 @@ pub(super) fn container(found: &mut Found, spec: &ContainerSpec, is_host_network
     if let Some(check) = &spec.healthcheck {
         healthcheck(found, check);
     }
+    for hook in &spec.hooks {
+        let (field, mut words) = (hook.point.to_string(), hook.command.iter().chain(&hook.env));
+        found.check(!hook.command.is_empty(), &field, || "a hook has no command".into());
+        found.check(!words.any(|word| word.contains('\0')), &field, || "a hook contains a NUL character".into());
+        let is_absolute = hook.dir.is_empty() || hook.dir.starts_with('/');
+        found.check(is_absolute, &field, || "working_dir must be an absolute path".into());
+        found.add_some(&field, check_user(&hook.user).filter(|_| !hook.user.is_empty()));
+    }
     mounts(found, &spec.mounts);
     let mounted: Vec<String> = spec.mounts.iter().filter_map(|mount| container_path(&mount.target)).collect();
     files(found, &spec.files, &mounted);

@@ -28,7 +28,7 @@ pub use cluster::{cluster_spec, node_spec};
 pub use container::{CAPABILITIES, DEFAULT_CAPABILITIES, DOCKER_ADDS};
 pub use mount::{container_path, volume_name};
 pub use name::{image_reference, node_hostname, stack_name};
-pub use network::network_spec;
+pub use network::{is_ignored_option, network_spec};
 pub use payload::{payload, payload_content};
 pub use service::service_spec;
 pub use standalone::{container_name, cpu_limit, host_access, standalone_spec};

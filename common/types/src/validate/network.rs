@@ -20,6 +20,9 @@ const SUBNET_PREFIXES: RangeInclusive<u8> = 8..=29;
 /// Allowed prefix lengths of IPv6 subnets: from a whole site's prefix down to 65536 addresses.
 const SUBNET_PREFIXES_IPV6: RangeInclusive<u8> = 48..=112;
 
+/// Docker's option that chooses the VXLAN ids of an overlay network.
+const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+
 /// Returns the violation in the name of a network that belongs to a single node, if any.
 ///
 /// Docker accepts almost any name for such networks, and existing compose files rely on this.
@@ -169,7 +172,21 @@ fn instead_of(key: &str) -> Option<&'static str> {
     }
 }
 
+/// Returns whether an option has no effect in Docker either. Docker accepts and stores any option.
+#[must_use]
+pub fn is_ignored_option(driver: NetworkDriver, key: &str) -> bool {
+    let is_dockers = match driver {
+        NetworkDriver::Bridge => key.starts_with("com.docker.network."),
+        NetworkDriver::Overlay => key == VNI_OPTION,
+        NetworkDriver::Macvlan | NetworkDriver::Host | NetworkDriver::Null => false,
+    };
+    !is_dockers && key != ENCRYPTED_OPTION && !known_options(driver).contains(&key)
+}
+
 fn driver_option(found: &mut Found, spec: &NetworkSpec, key: &str, value: &str) {
+    if is_ignored_option(spec.driver, key) {
+        return;
+    }
     if let Some(instead) = instead_of(key) {
         found.add("opt", format!("\"{key}\" is not supported: {instead}"));
         return;
@@ -177,8 +194,7 @@ fn driver_option(found: &mut Found, spec: &NetworkSpec, key: &str, value: &str) 
     let known = known_options(spec.driver);
     // `ENCRYPTED_OPTION` is checked below.
     if !known.contains(&key) && key != ENCRYPTED_OPTION {
-        let allowed = if known.is_empty() { "none".into() } else { known.join(", ") };
-        found.add("opt", format!("unknown option \"{key}\"; allowed: {allowed}"));
+        found.add("opt", format!("\"{key}\" is not supported; allowed: {}", known.join(", ")));
         return;
     }
     match key {
@@ -329,9 +345,9 @@ mod tests {
             ),
             (
                 |n| {
-                    n.driver_opts.insert("x".into(), String::new());
+                    n.driver_opts.insert(VNI_OPTION.into(), String::new());
                 },
-                "unknown option \"x\"",
+                "vxlanid_list\" is not supported",
             ),
             (
                 |n| {
@@ -458,7 +474,10 @@ mod tests {
                 bridge(&[("com.docker.network.bridge.host_binding_ipv4", "10.0.0.1")]),
                 "specify the address with the port",
             ),
-            (bridge(&[(PARENT_OPTION, "eth0")]), "unknown option \"parent\"; allowed: com.docker.network.driver.mtu"),
+            (
+                bridge(&[("com.docker.network.host_ipv4", "192.0.2.1")]),
+                "is not supported; allowed: com.docker.network.driver.mtu",
+            ),
             (bridge(&[("encrypted", "")]), "a bridge network cannot be encrypted"),
             (macvlan(&[]), "needs a parent interface of this host: --opt parent=eth0"),
             (macvlan(&[(PARENT_OPTION, "a/b")]), "parent is \"a/b\""),

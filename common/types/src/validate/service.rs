@@ -66,11 +66,7 @@ fn mode(found: &mut Found, spec: &ServiceSpec) {
                 });
             }
         }
-        ServiceMode::Global | ServiceMode::GlobalJob => {
-            found.check(spec.task.placement.max_replicas_per_node == 0, "replicas-max-per-node", || {
-                "this service is global and has one task on each node; use a replicated service".into()
-            });
-        }
+        ServiceMode::Global | ServiceMode::GlobalJob => {}
     }
     if let Some(schedule) = &spec.schedule {
         found.check(spec.mode.is_job(), "schedule", || {
@@ -315,13 +311,6 @@ mod tests {
             ),
             (
                 |s| {
-                    s.mode = ServiceMode::Global;
-                    s.task.placement.max_replicas_per_node = 1;
-                },
-                "invalid replicas-max-per-node:",
-            ),
-            (
-                |s| {
                     s.mode = ServiceMode::GlobalJob;
                     s.update = Some(UpdateConfig::default());
                 },
@@ -427,20 +416,6 @@ mod tests {
             (|s| s.task.resources.limit_swap = Some(-2), "invalid memory-swap \"-2\": must be a size or -1"),
             (|s| s.task.resources.swappiness = Some(101), "invalid memory-swappiness \"101\": must be 0-100"),
             (|s| s.task.resources.limit_cpu = NanoCpus(1), "invalid limit-cpu \"0.000000001\": the minimum is 0.001"),
-            (
-                |s| {
-                    s.task.resources.limit_memory = Bytes(8 << 20);
-                    s.task.resources.reserve_memory = Bytes(9 << 20);
-                },
-                "invalid reserve-memory \"9MiB\": it is above limit-memory 8MiB",
-            ),
-            (
-                |s| {
-                    s.task.resources.limit_cpu = NanoCpus(500_000_000);
-                    s.task.resources.reserve_cpu = NanoCpus(1_000_000_000);
-                },
-                "invalid reserve-cpu \"1\": it is above limit-cpu 0.5",
-            ),
             (
                 |s| s.task.placement.constraints.push("node.x == y".into()),
                 "invalid constraint \"node.x == y\": unknown key",

@@ -6,7 +6,7 @@ use super::{Found, Violation, duplicates};
 use crate::host_access::{HostAccess, is_device_rule, is_number_list};
 use crate::limits;
 use crate::parse::network::{CONTAINER_PREFIX, is_exclusive};
-use crate::spec::{NetworkAttachment, PublishMode, ServiceSpec};
+use crate::spec::{NetworkAttachment, PublishMode, Resources, ServiceSpec};
 use crate::units::NanoCpus;
 
 /// Returns all violations in the spec of a standalone container.
@@ -18,6 +18,11 @@ pub fn standalone_spec(spec: &ServiceSpec) -> Vec<Violation> {
     found.0.extend(container_name(&spec.name));
     found.0.extend(super::image_reference(&spec.task.container.image));
     task(&mut found, &spec.task, networks.iter().any(|network| network.target == "host"));
+    // A service may reserve more than its limit, because only the scheduler uses its reservation.
+    let Resources { limit_memory, reserve_memory, .. } = spec.task.resources;
+    found.check_value(limit_memory.0 == 0 || reserve_memory <= limit_memory, "reserve-memory", reserve_memory, || {
+        format!("it is above limit-memory {limit_memory}")
+    });
     attachments(&mut found, networks);
     ports(&mut found, spec);
     found.0
@@ -167,7 +172,11 @@ mod tests {
     #[test]
     fn each_broken_rule_names_the_value_and_what_is_allowed() {
         type Case = (fn(&mut ServiceSpec), &'static str);
-        let cases: [Case; 9] = [
+        let cases: [Case; 10] = [
+            (
+                |s| (s.task.resources.limit_memory.0, s.task.resources.reserve_memory.0) = (8 << 20, 9 << 20),
+                "invalid reserve-memory \"9MiB\": it is above limit-memory 8MiB",
+            ),
             (|s| s.name = "x".into(), "invalid name \"x\": must be 2-"),
             (|s| s.name = "-web".into(), "invalid name \"-web\""),
             (|s| join(s, &["host", "back"]), "invalid network host: it cannot be combined"),

@@ -35,8 +35,7 @@ pub(super) fn task(found: &mut Found, spec: &TaskSpec, is_host_network: bool) {
 }
 
 fn resources(found: &mut Found, resources: &Resources) {
-    let Resources { limit_cpu, limit_memory, limit_swap, swappiness, limit_pids, reserve_cpu, reserve_memory } =
-        *resources;
+    let Resources { limit_cpu, limit_memory, limit_swap, swappiness, limit_pids, .. } = *resources;
     let none_cpu = NanoCpus(0);
     let none = Bytes(0);
     let is_enough = limit_cpu == none_cpu || limit_cpu.0 >= limits::CPU_LIMIT_MIN_NANOS;
@@ -54,12 +53,6 @@ fn resources(found: &mut Found, resources: &Resources) {
     });
     let percent = swappiness.unwrap_or_default();
     found.check_value(percent <= 100, "memory-swappiness", percent, || "must be 0-100".into());
-    found.check_value(limit_cpu == none_cpu || reserve_cpu <= limit_cpu, "reserve-cpu", reserve_cpu, || {
-        format!("it is above limit-cpu {limit_cpu}")
-    });
-    found.check_value(limit_memory == none || reserve_memory <= limit_memory, "reserve-memory", reserve_memory, || {
-        format!("it is above limit-memory {limit_memory}")
-    });
     found.check_value(i64::try_from(limit_pids).is_ok(), "limit-pids", limit_pids, || {
         format!("the maximum is {}", i64::MAX)
     });

@@ -115,7 +115,7 @@ fn copy_task(target: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
         force_update: _,
     } = new.task;
     of_container!(image labels command args hostname dir user groups privileges tty open_stdin read_only stop_signal stop_grace
-        healthcheck mounts hosts dns init sysctls cap_add cap_drop ulimits oom_score_adj files devices host);
+        healthcheck mounts hosts dns init sysctls cap_add cap_drop ulimits oom_score_adj files devices host hooks);
     fields!(endpoint, task.resources, task.generic_resources, task.restart, task.networks, task.log_driver);
     let (own, old, new) = (&mut target.task.container.env, &old.task.container.env, &new.task.container.env);
     let is_for = |line: &str, other: &str| line.split('=').next() == other.split('=').next();

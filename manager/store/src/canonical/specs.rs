@@ -9,17 +9,18 @@ use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
 use rswarm_types::spec::container::DnsConfig;
 use rswarm_types::spec::{
     Balance, BindOptions, Canary, CanaryTasks, Clients, ComposeService, ContainerSpec, Dependency, DependencyCondition,
-    EndpointMode, EndpointSpec, FailureAction, FileRef, Healthcheck, HostAddress, HostEntry, LogDriver, Mount,
-    MountKind, NetworkAttachment, OnUpdate, OneOff, Original, Overlap, Placement, Platform, PortAccess, PortConfig,
-    PortRange, PortRule, Privileges, Protocol, PublishMode, Resources, RestartCondition, RestartPolicy, Schedule,
-    ServiceMode, ServiceSpec, SpreadPreference, TaskSpec, TmpfsOptions, Ulimit, UpdateConfig, UpdateOrder,
-    VolumeOptions,
+    EndpointMode, EndpointSpec, FailureAction, FileRef, Healthcheck, HookPoint, HostAddress, HostEntry, LifecycleHook,
+    LogDriver, Mount, MountKind, NetworkAttachment, OnUpdate, OneOff, Original, Overlap, Placement, Platform,
+    PortAccess, PortConfig, PortRange, PortRule, Privileges, Protocol, PublishMode, Resources, RestartCondition,
+    RestartPolicy, Schedule, ServiceMode, ServiceSpec, SpreadPreference, TaskSpec, TmpfsOptions, Ulimit, UpdateConfig,
+    UpdateOrder, VolumeOptions,
 };
 
 use super::Canonical;
 
 unit_enums! {
     DiskMeasure { Weight = 0, DiskWeight = 1, ReadBytes = 2, WriteBytes = 3, ReadOperations = 4, WriteOperations = 5 }
+    HookPoint { PostStart = 0, PreStop = 1 }
     MountKind { Volume = 0, Bind = 1, Tmpfs = 2 }
     RestartCondition { None = 0, OnFailure = 1, Any = 2 }
     UpdateOrder { StopFirst = 0, StartFirst = 1 }
@@ -38,6 +39,7 @@ records! {
     Privileges { no_new_privileges, seccomp_unconfined, selinux_disabled, apparmor, shares_users }
     HostEntry { name, address }
     Healthcheck { test, interval, timeout, start_period, start_interval, retries }
+    LifecycleHook { point, command, env, user, dir, is_privileged }
     Ulimit { name, soft, hard }
     BindOptions { propagation, non_recursive, create_source, writable_below;;; project_path, volume }
     VolumeOptions { no_copy, labels, subpath, driver, options }
@@ -46,7 +48,7 @@ records! {
     ContainerSpec {
         image, labels, command, args, env, hostname, dir, user, groups, privileges, tty, open_stdin, read_only,
         stop_signal, stop_grace, healthcheck, mounts, hosts, dns, init, sysctls, cap_add, cap_drop, ulimits,
-        oom_score_adj, files, devices;;; host
+        oom_score_adj, files, devices;;; host, hooks
     }
     FileRef { kind, source, id, version, target, uid, gid, mode, on_update; original; is_archive; fills }
     DiskLimit { measure, disk, value }

@@ -18,7 +18,7 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
     match verb {
         "create" => {
             let spec = create(&mirror, dialog)?;
-            dialog.warnings = daemon.subnet_warnings(&spec).await;
+            dialog.warnings = daemon.network_warnings(&spec).await;
             let (name, request): (String, pb::NetworkSpec) = (spec.name.clone(), spec.to_pb());
             Ok(Box::pin(async move {
                 daemon.change(request, |mut c, r| async move { c.create_network(r).await }).await?;

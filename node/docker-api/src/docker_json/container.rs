@@ -40,6 +40,7 @@ pub fn container(spec: &ContainerSpec, defaults: Defaults) -> Object {
         files,
         devices,
         host,
+        hooks,
     } = spec;
     Object::new()
         .with("Image", image)
@@ -78,6 +79,7 @@ pub fn container(spec: &ContainerSpec, defaults: Defaults) -> Object {
         .with_some("OomScoreAdj", *oom_score_adj)
         .with_some("Devices", devices)
         .with_some("HostOptions", &host.words())
+        .with_some("Hooks", list(hooks, ToString::to_string))
 }
 
 /// Adds the prefix `CAP_`, as Docker does.

@@ -212,7 +212,7 @@ pub async fn create(engine: &Engine, mut asked: Request) -> Result<Response, Api
         })?
         .name
     };
-    let warning = engine.daemon.subnet_warnings(&spec).await.join("\n");
+    let warning = engine.daemon.network_warnings(&spec).await.join("\n");
     Ok(json(StatusCode::CREATED, &Json::from(Object::new().with("Id", id).with("Warning", warning))))
 }
 

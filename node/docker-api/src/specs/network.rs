@@ -40,7 +40,7 @@ pub fn network_spec(given: NetworkCreateRequest) -> Read<NetworkSpec> {
         name: given.name,
         labels: map(given.labels),
         driver: if config_only { NetworkDriver::Null } else { driver },
-        driver_opts: map(given.options),
+        driver_opts: NetworkSpec::normal_options(map(given.options)),
         ipam: Ipam {
             subnets: ipam.config.unwrap_or_default().into_iter().map(subnet).collect::<Read<_>>()?,
             options: map(ipam.options),

@@ -28,7 +28,11 @@ use crate::request::typed;
 ///
 /// # Errors
 /// If a field has an invalid value, or rswarm does not support it.
-pub fn service_spec(given: Value, now: Option<&ServiceSpec>) -> Read<ServiceSpec> {
+pub fn service_spec(mut given: Value, now: Option<&ServiceSpec>) -> Read<ServiceSpec> {
+    // A rollback that fails cannot roll back, so it pauses. Docker's schema lacks this value, but Docker accepts it.
+    if let Some(action) = given.pointer_mut("/RollbackConfig/FailureAction").filter(|action| **action == "rollback") {
+        *action = "pause".into();
+    }
     let given: GivenSpec = typed(given)?;
     let mut spec = usual_form(given.clone())?;
     if let Some(now) = now {
@@ -83,7 +87,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     let ContainerSpec {
         image: _, labels: _, command: _, args: _, env: _, hostname: _, dir: _, user: _, groups: _, privileges, tty: _,
         open_stdin: _, read_only: _, stop_signal: _, stop_grace: _, healthcheck: _, mounts, hosts: _, dns: _, init: _,
-        sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files, devices, host,
+        sysctls: _, cap_add: _, cap_drop: _, ulimits: _, oom_score_adj: _, files, devices, host, hooks,
     } = container;
     #[rustfmt::skip]
     let Resources {
@@ -111,6 +115,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     let container = &mut spec.task.container;
     container.devices.clone_from(devices);
     container.host.clone_from(host);
+    container.hooks.clone_from(hooks);
     for mount in &mut container.mounts {
         let old = mounts.iter().find(|old| old.source == mount.source && !old.bind.project_path.is_empty());
         old.into_iter().for_each(|old| mount.bind.clone_from(&old.bind));
@@ -307,6 +312,7 @@ fn container(given: TaskSpecContainerSpec) -> Read<ContainerSpec> {
         oom_score_adj: i32::try_from(oom_score_adj).map_err(|_| ApiError::invalid("invalid OomScoreAdj"))?,
         files,
         devices: Vec::new(),
+        hooks: Vec::new(),
     })
 }
 
@@ -513,6 +519,7 @@ mod tests {
             FileRef { id: PayloadId(7), uid: 5, gid: 6, mode: 0o400, ..FileRef::new(PayloadKind::Secret, "pw") };
         let config = FileRef { id: PayloadId(8), target: "/etc/a".into(), ..FileRef::new(PayloadKind::Config, "a") };
         let container = ContainerSpec {
+            hooks: Vec::new(),
             host: Default::default(),
             image: "nginx:1.27@sha256:00".into(),
             labels: labels(),

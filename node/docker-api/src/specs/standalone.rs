@@ -125,6 +125,7 @@ fn container_spec(given: ContainerCreateBody, host: &mut HostConfig, privileges:
         oom_score_adj: i32::try_from(host.oom_score_adj.unwrap_or_default()).unwrap_or(i32::MAX),
         files: Vec::new(),
         devices: Vec::new(),
+        hooks: Vec::new(),
     })
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::convert::EXTENSION;
 use rswarm_types::host_access::{HostAccess, OF_LEADER};
+use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::parse::parse_publish;
 use rswarm_types::seccomp;
 use rswarm_types::spec::{
@@ -38,7 +39,7 @@ const FLAGS: [(&str, &str); 16] = [
     ("storage_opt", "storage-opt"),
     ("uts", "uts"),
 ];
-const OTHERS: [&str; 12] = [
+const OTHERS: [&str; 14] = [
     "blkio_config",
     "container_name",
     "cpu_period",
@@ -49,19 +50,20 @@ const OTHERS: [&str; 12] = [
     "mem_swappiness",
     "memswap_limit",
     "network_mode",
+    "post_start",
+    "pre_stop",
     "pull_policy",
     "volumes_from",
 ];
 /// Keys that change nothing in a container on Linux.
 pub const HARMLESS: [&str; 5] = ["attach", "cpu_count", "cpu_percent", "develop", "pull_refresh_after"];
 /// Keys that cannot work, with their alternative.
-pub const REFUSED: [(&[&str], &str); 8] = [
+pub const REFUSED: [(&[&str], &str); 7] = [
     (&["cpu_rt_period", "cpu_rt_runtime"], "use cpus or cpu_shares"),
     (&["credential_spec", "isolation"], "remove it, because it is for Windows"),
     (&["mac_address"], "use network_mode: host, or a standalone container: rswarm run --mac-address"),
     (&["models", "provider"], "run the program as a service with an image"),
-    (&["post_start", "pre_start"], "use a one-off service, and depends_on with service_completed_successfully"),
-    (&["pre_stop"], "let the entrypoint handle stop_signal"),
+    (&["pre_start"], "use a one-off service, and depends_on with service_completed_successfully"),
     (&["runtime"], "for a GPU, use gpus: all; the runtime is set for the whole node"),
     (&["use_api_socket"], "mount /var/run/docker.sock"),
 ];
@@ -108,6 +110,7 @@ pub fn apply(
         link_parts(first).0.clone_into(&mut host.leader);
     }
     spec.task.container.host = Arc::new(host);
+    spec.task.container.hooks = super::hooks::hooks(context, service, report);
     limits(service, &mut spec.task.resources, report);
     let given = service.value.get("container_name").and_then(Node::scalar).filter(|name| !name.is_empty());
     let of_first_version = format!("{}_{}_1", context.name, service.key);
@@ -142,6 +145,16 @@ pub fn apply(
         spec.endpoint.mode = EndpointMode::DnsRr;
         spec.endpoint.ports.iter_mut().for_each(|port| port.mode = PublishMode::Host);
     }
+}
+
+/// Returns the key of the service that `service:KEY` or `container:NAME` means.
+fn named_service<'a>(context: &Context<'a>, text: &'a str) -> Option<&'a str> {
+    let Some(container) = text.strip_prefix(CONTAINER_PREFIX) else { return text.strip_prefix(SERVICE_PREFIX) };
+    let has_container = |service: &&Entry| match service.value.get("container_name").and_then(Node::scalar) {
+        None | Some("") => container == format!("{}-{}-1", context.name, service.key),
+        Some(name) => container == name,
+    };
+    context.services.iter().find(has_container).map(|service| service.key.as_str())
 }
 
 /// Returns whether a service asks for neither replicas nor placement.
@@ -192,7 +205,7 @@ impl Keys<'_, '_> {
     fn take(&mut self, service: &Entry, Entry { key, value, place }: &Entry) {
         let path = &self.path.clone();
         let flag = FLAGS.iter().find(|(own, _)| own == key).map_or("", |(_, flag)| flag);
-        match (key.as_str(), value.scalar().and_then(|text| text.strip_prefix(SERVICE_PREFIX))) {
+        match (key.as_str(), value.scalar().and_then(|text| named_service(self.context, text))) {
             ("ipc" | "pid", Some(leader)) => {
                 OF_LEADER.clone_into(if key == "ipc" { &mut self.host.ipc } else { &mut self.host.pid });
                 self.follow(*place, leader);
@@ -241,9 +254,10 @@ impl Keys<'_, '_> {
             }
             ("volumes_from", _) => {
                 for (place, text) in self.report.texts(path, value) {
-                    let bare = text.strip_prefix(SERVICE_PREFIX).unwrap_or(&text);
-                    match bare.split_once(':').unwrap_or((bare, "rw")) {
-                        (other, mode @ ("ro" | "rw")) => {
+                    let (source, mode) =
+                        text.rsplit_once(':').filter(|(_, mode)| ["ro", "rw"].contains(mode)).unwrap_or((&text, "rw"));
+                    match named_service(self.context, source).unwrap_or(source) {
+                        other if !other.contains(':') => {
                             let name = self.depend(other);
                             self.host.volumes_from.push(if mode == "ro" { name + ":ro" } else { name });
                         }
@@ -293,10 +307,11 @@ impl Keys<'_, '_> {
             (Some(mode), _) if ["host", "none", "bridge"].contains(&mode.as_str()) => mode,
             (mode, _) => {
                 let mode = mode.unwrap_or_default();
-                return self.report.error(
-                    node.place,
-                    format!("{path} is \"{mode}\"; use host, none, bridge, service:NAME, or the key networks"),
-                );
+                let advice = match mode.starts_with(CONTAINER_PREFIX) {
+                    true => "no service of this project has that container; move both services into one project",
+                    false => "use host, none, bridge, service:NAME, or the key networks",
+                };
+                return self.report.error(node.place, format!("{path} is \"{mode}\"; {advice}"));
             }
         };
         if service.value.get("networks").is_some_and(|all| !all.items().is_empty() || !all.entries().is_empty()) {

@@ -1,5 +1,6 @@
 //! The steps of `--compose` that need all services: sidecars, the project's paths, and the nodes that follow from them.
 
+mod hooks;
 pub mod keys;
 mod paths;
 

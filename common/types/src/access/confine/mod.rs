@@ -223,7 +223,7 @@ impl<'a> Review<'a> {
         let ContainerSpec {
             image: _, labels, command: _, args: _, env: _, hostname: _, dir: _, user: _, groups: _, privileges, tty: _,
             open_stdin: _, read_only: _, stop_signal: _, stop_grace: _, healthcheck: _, mounts, hosts: _, dns: _,
-            init: _, sysctls, cap_add, cap_drop: _, ulimits, oom_score_adj, files, devices, host,
+            init: _, sysctls, cap_add, cap_drop: _, ulimits, oom_score_adj, files, devices, host, hooks,
         } = container;
         self.inner_labels("container", labels);
         // Traefik itself can also read the labels of containers.
@@ -233,6 +233,9 @@ impl<'a> Review<'a> {
             // A profile can allow every call.
             let wanted = if option.starts_with("seccomp=") { "seccomp=unconfined".to_owned() } else { option.clone() };
             self.need(format!("security option {option:?}"), &Allowed::SecurityOption(wanted));
+        }
+        if hooks.iter().any(|hook| hook.is_privileged) {
+            self.need("a privileged hook".to_owned(), &Allowed::SecurityOption("privileged".into()));
         }
         for other in host.volumes_from.iter().chain([&host.leader]).filter(|name| !name.is_empty()) {
             self.need_prefix("a sidecar of", other);

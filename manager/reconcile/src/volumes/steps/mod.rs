@@ -6,7 +6,7 @@ use std::time::Duration;
 use rswarm_store::{Changed, State};
 use rswarm_types::command::Change;
 use rswarm_types::limits::{
-    CONFIRM_AFTER_MS, FENCING_MS, LAST_PASS_SILENCE_MS, LEASE_MS, STOP_GRACE_MS, TRANSFER_PATIENCE_MS,
+    CONFIRM_AFTER_MS, FENCING_MS, LAST_PASS_SILENCE_MS, LEASE_MS, TRANSFER_PATIENCE_MS,
 };
 use rswarm_types::node::NodeState;
 use rswarm_types::parse::format_duration;
@@ -277,8 +277,7 @@ impl Moment<'_> {
         }
         let tasks = group.owner.into_iter().flat_map(|owner| state.tasks_on_node(owner));
         let stopping = tasks.filter(|task| task.desired >= DesiredState::Shutdown && !task.status.state.is_terminal());
-        let default = Duration::from_millis(STOP_GRACE_MS);
-        let grace = stopping.map(|task| task.spec.task.container.stop_grace.unwrap_or(default)).max();
+        let grace = stopping.map(|task| task.spec.task.container.stop_time()).max();
         let silent_since = self.progressed().max(self.seen.after(grace.unwrap_or_default()));
         let what = format!("no progress for {} after the tasks were told to stop", format_duration(SILENCE));
         self.at(silent_since.after(SILENCE), self.give_up(&what, to))
