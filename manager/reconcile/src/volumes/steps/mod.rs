@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use rswarm_store::{Changed, State};
 use rswarm_types::command::Change;
-use rswarm_types::limits::{
-    CONFIRM_AFTER_MS, FENCING_MS, LAST_PASS_SILENCE_MS, LEASE_MS, TRANSFER_PATIENCE_MS,
-};
+use rswarm_types::limits::{CONFIRM_AFTER_MS, FENCING_MS, LAST_PASS_SILENCE_MS, LEASE_MS, TRANSFER_PATIENCE_MS};
 use rswarm_types::node::NodeState;
 use rswarm_types::parse::format_duration;
 use rswarm_types::spec::Availability;
