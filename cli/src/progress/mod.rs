@@ -235,7 +235,7 @@ impl Tracker {
         let mut slots = slots(view, &self.present.tasks, &self.ended, now);
         if self.goal == Goal::Started {
             let started =
-                self.present.tasks.iter().filter(|task| is_present(&view.service, task) && task.has_started());
+                self.present.tasks.iter().filter(|task| is_present(&view.service, task) && task.has_completed_start());
             for task in started {
                 slots.entry(task.slot).and_modify(|slot| slot.is_good = true);
             }

@@ -45,8 +45,8 @@ pub fn start_result(service: &Service, tasks: &[Task]) -> Option<Result<(), Stri
     let is_new = |task: &&Task| {
         !service.has_restarted_since(task) && (!service.spec.mode.is_job() || task.spec_version == service.spec_version)
     };
-    let task = tasks.iter().filter(is_new).max_by_key(|task| (task.has_started(), task.created))?;
-    if task.has_started() {
+    let task = tasks.iter().filter(is_new).max_by_key(|task| (task.has_completed_start(), task.created))?;
+    if task.has_completed_start() {
         return Some(Ok(()));
     }
     let has_failed = task.status.state.is_terminal() || task.is_unplaced();

@@ -220,6 +220,12 @@ impl Task {
         self.has_run() || self.status.pid != 0 || self.status.state == TaskState::Complete || has_exited
     }
 
+    /// Like [`Self::has_started`], but a container that has ended before the end of its `post_start` does not count.
+    pub fn has_completed_start(&self) -> bool {
+        let has_hooks = self.spec.task.container.hooks_at(crate::spec::HookPoint::PostStart).next().is_some();
+        self.has_started() && !(has_hooks && self.status.state == TaskState::Failed && !self.has_run())
+    }
+
     /// Returns whether the task's container exists or is about to, so that a stop must wait for its end.
     pub fn is_active(&self) -> bool {
         self.status.state >= TaskState::Starting && !self.status.state.is_terminal()

@@ -214,6 +214,7 @@ impl ControlService {
 }
 
 /// A request just before its command is proposed.
+#[expect(clippy::large_enum_variant, reason = "a request has only one, and nearly always the large variant")]
 enum Prepared {
     /// An earlier attempt of the client has made the change.
     Answered(Answer),

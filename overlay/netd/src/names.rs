@@ -495,7 +495,7 @@ mod tests {
         let with_alias = |service| ServiceNames { aliases: vec!["shop".into()], ..service };
         let blue = with_alias(service("blue", Some(2), vec![]));
         let green = |ready| with_alias(service("green", Some(3), vec![task("green.1.a", 11, ready)]));
-        assert_eq!(resolve(&[blue.clone()], 99, "blue"), [2]);
+        assert_eq!(resolve(std::slice::from_ref(&blue), 99, "blue"), [2]);
         assert_eq!(resolve(&[green(false)], 99, "green"), [3]);
         assert_eq!(resolve(&[green(false)], 99, "tasks.green"), [0; 0]);
         assert_eq!(resolve(&[blue, green(true)], 99, "shop"), [3]);

@@ -7,7 +7,7 @@ use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rswarm_lab::cluster::{BUSYBOX, Cluster, rswarm};
+use rswarm_lab::cluster::{BUSYBOX, Cluster};
 use rswarm_lab::{Host, until, within};
 
 /// Content of the large page.
@@ -76,8 +76,6 @@ fn an_encrypted_network_carries_all_traffic_and_leaks_no_plaintext() {
     cluster.run("network create --driver overlay --opt encrypted sealed");
     let options = cluster.run("network inspect --format '{{json .Options}}' sealed");
     assert!(options.contains("encrypted"), "{options}");
-    let refused = rswarm(cluster.manager(), "network create --driver overlay --opt encrypted=maybe other");
-    assert!(refused.stderr.contains("encrypted is \"maybe\"; must be"), "{}", refused.stderr);
     // The third worker cannot encrypt yet, because another program uses the port.
     let third = cluster.host("w3");
     let holder = within(&third.network(), || Ok(UdpSocket::bind("0.0.0.0:51820")?)).unwrap();

@@ -81,7 +81,7 @@ fn present_tasks<'a>(state: &'a State, service: &'a Service) -> impl Iterator<It
 fn was_started(task: &Task) -> bool {
     task.running_since > TimestampMs(0)
         || task.status.state == TaskState::Starting
-        || task.spec.is_compose() && task.has_started()
+        || task.spec.is_compose() && task.has_completed_start()
 }
 
 /// Returns whether a job was rolled back or removed while the service's version waited for it. That version must not

@@ -51,7 +51,7 @@ fn spec() -> ServiceSpec {
     spec.depends_on = vec![Dependency { service: "shop_init".into(), condition: DependencyCondition::Completed }];
     spec.update = Some(UpdateConfig::default());
     spec.canary = parse_canary("tasks=1").unwrap();
-    spec.compose = Some(ComposeService { key: "db".into(), is_single: true, ..ComposeService::default() }.into());
+    spec.compose = Some(ComposeService { key: "db".into(), is_single: true, ..ComposeService::default() });
     spec
 }
 
