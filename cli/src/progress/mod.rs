@@ -190,7 +190,7 @@ impl Tracker {
         let before = std::mem::replace(&mut self.present, progress).tasks;
         let is_kept = |task: &Task| self.present.tasks.iter().any(|other| other.id == task.id);
         let forgotten = before.into_iter().filter(|task| trouble::ended(task) && !is_kept(task));
-        // The last message may have shown a task just before the managers replaced it.
+        // The tracker's copy of a deleted task may still say that it should run, and would then hide its successor.
         self.ended.extend(forgotten.map(|task| Task { desired: DesiredState::Shutdown, ..task }));
     }
 

@@ -25,7 +25,7 @@ pub struct NetworkIndex {
 /// The addresses of a name. A known name may have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// These addresses lead to healthy tasks.
+    /// The addresses of healthy tasks, or the virtual addresses of a service that has such a task.
     pub ready: Vec<IpAddr>,
     /// The answer if the name leads to no healthy task, on any network of the caller.
     pub fallback: Vec<IpAddr>,

@@ -1,5 +1,5 @@
-//! The one verdict on a slot. A waiting command, `status`, automatic rollbacks and the dashboard all use it, each with
-//! its own words and time limits.
+//! Decides whether a slot starts, runs or keeps failing. Waiting commands, `status`, automatic rollbacks and the
+//! dashboard all call [`slot_condition`], so that they agree.
 
 use std::time::Duration;
 

@@ -64,7 +64,7 @@ pub fn deploy(lab: &mut Lab, specs: Vec<ServiceSpec>, rolls_back_on_failure: boo
 pub fn outcome(lab: &mut Lab, specs: Vec<ServiceSpec>) -> (Arc<Deploy>, u64) {
     deploy(lab, specs, true);
     let (number, began) = (lab.state.deploys_of("shop").last().unwrap().number, lab.now);
-    // The first look comes before the reconcilers have created any task.
+    // The loop calls `ended` before the reconcilers run, because a leader may also judge a deploy without tasks.
     for _ in 0..4_000 {
         if let Some(body) = ended(&lab.state, TimestampMs(lab.now)).pop() {
             lab.run(body).unwrap();

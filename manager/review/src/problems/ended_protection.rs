@@ -1,6 +1,6 @@
 //! A change ends backups, standby copies, failover or the limit of one writer.
 //!
-//! These settings may come from a volume, its group or the stack, so the rule compares their effect.
+//! A volume can inherit its protection from its group or stack, so the rule compares the settings in effect.
 
 use std::collections::BTreeSet;
 use std::path::Path;

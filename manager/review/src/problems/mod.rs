@@ -1,5 +1,5 @@
-//! The one list of problems with changes and with data. Each kind has a file with its rule, its words and an example,
-//! and `table.rs` says what a person, a commit and `status` get.
+//! Finds the problems of a change or of a service's data. Each kind of problem has a file with its rule, its message and
+//! a test. `table.rs` decides whether a kind refuses, asks or warns, and whether `status` reports it.
 
 mod table;
 

@@ -7,8 +7,8 @@ use rswarm_reconcile::autoscale::wake::command;
 
 /// Wakes those of the services that sleep.
 ///
-/// This manager's own state decides, which saves a round trip to the leader. If the state is outdated, nothing
-/// happens, and the edge asks again.
+/// The manager reads its local state, to save a round trip to the leader. If that state is outdated, the manager
+/// proposes nothing, and the edge asks again.
 pub async fn wake(consensus: &Consensus, services: Vec<ServiceId>) -> Result<(), ProposeError> {
     let Some(body) = command(&consensus.local().state, services) else { return Ok(()) };
     consensus.propose_own(body).await.map(drop)
