@@ -6,7 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use rswarm_lab::backup::restic;
@@ -18,6 +18,8 @@ use rswarm_types::limits::FEATURE_LEVEL;
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures");
 const MANAGERS: [&str; 3] = ["m1", "m2", "m3"];
 const STOP: Duration = Duration::from_secs(30);
+/// A manager replays its log before it answers. On a busy machine, a debug build gets only a small part of a core for that.
+const START: Duration = Duration::from_secs(150);
 
 /// A released version whose disks are in `cluster-tests/fixtures`.
 struct Release {
@@ -56,12 +58,12 @@ fn start_old(host: &Host) {
         Ok(program) => host.spawn("daemon", &[&program, "daemon"]).unwrap(),
         Err(_) => host.start_daemon(&["--feature-level", &FLOOR.to_string()]).unwrap(),
     }
-    host.await_socket(STOP).unwrap();
+    host.await_socket(START).unwrap();
 }
 
 fn start_new(host: &Host) {
     host.start_daemon(&[]).unwrap();
-    host.await_socket(STOP).unwrap();
+    host.await_socket(START).unwrap();
 }
 
 /// Returns the replicas of all services, sorted by name. Leaves out jobs, because the number of their runs depends on
@@ -164,7 +166,7 @@ fn jump_despite_faults(release: &Release) -> Cluster {
     // Only today's program can be sure to leave the level as it is.
     let start_held = |host: &Host| {
         host.start_daemon(&["--feature-level", &FLOOR.to_string()]).unwrap();
-        host.await_socket(STOP).unwrap();
+        host.await_socket(START).unwrap();
     };
     hosts[1..].iter().for_each(|host| start_unlocked(&cluster, host, start_held));
     let leads = |host: &&Host| must(host, "info").contains(&format!("Leader: {}:", host.address()));
@@ -418,20 +420,21 @@ fn goes_on_host_by_host(cluster: &Cluster) {
     let names: Vec<&str> = cluster.names().collect();
     let containers = cluster.processes("seed");
     assert!(containers.len() >= 12, "{containers:?}");
-    // On a busy machine, a debug build can take so long to replay its log that its node would count as down.
-    must(cluster.host("m1"), "swarm update --dispatcher-heartbeat 10s");
-    let is_done = AtomicBool::new(false);
+    // A node must not count as down while it replays its log.
+    must(cluster.host("m1"), "swarm update --dispatcher-heartbeat 30s");
     std::thread::scope(|scope| {
-        let writes = scope.spawn(|| {
+        // A failed assertion also drops the sender, and so ends the writes.
+        let (keeps_writing, end) = mpsc::channel::<()>();
+        let names = &names;
+        let writes = scope.spawn(move || {
             let mut count = 0;
-            while !is_done.load(Ordering::Relaxed) {
+            while end.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
                 // Use each manager in turn. If it is restarting, or stops during the command, retry.
                 let (from, line) = (count % 3, format!("service update --detach --label-add write={count} idle"));
                 let host = cluster.host(names[from]);
                 if host.is_daemon_running() && rswarm(host, &line).is_success() {
                     count += 1;
                 }
-                std::thread::sleep(Duration::from_millis(50));
             }
             count
         });
@@ -454,14 +457,14 @@ fn goes_on_host_by_host(cluster: &Cluster) {
         for name in others {
             change(name, &start_old);
         }
-        for name in &names {
+        for name in names {
             assert!(name == last || cluster.is_ready(name));
             change(name, &start_new);
         }
         cluster.until("the level rises", || {
             names[..3].iter().all(|name| level_of(cluster, name) == FEATURE_LEVEL.to_string())
         });
-        is_done.store(true, Ordering::Relaxed);
+        drop(keeps_writing);
         assert!(writes.join().unwrap() > 10);
     });
     assert_eq!(cluster.processes("seed"), containers, "no container was restarted");
