@@ -121,6 +121,7 @@ fn config(
         is_first,
         data_dir: daemon.data.path().to_owned(),
         run_dir: settings.run_dir.clone(),
+        docker_sockets: settings.docker.sockets.clone(),
         cgroup_parent: settings.cgroup_parent.clone(),
         exe: daemon.exe.clone(),
         port_owners: daemon.port_owners.clone(),

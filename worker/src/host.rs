@@ -360,6 +360,21 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the requested logs in batches, merged by time.
     fn logs(&self, request: &StreamRequest) -> BoxStream<'static, LogBatch>;
 
+    /// Fills the empty volumes of a standalone container, or of a project's prepared task. Returns `false` and does nothing
+    /// if the task continues an earlier container.
+    fn create<'a>(&'a self, _task: &'a AssignedTask, _orders: &'a Assignments) -> BoxFuture<'a, Result<bool, String>> {
+        Box::pin(async { Ok(false) })
+    }
+
+    /// Gives a prepared task a stopped container that has never run, unless its slot has one or still runs one.
+    fn leave_container<'a>(
+        &'a self,
+        _task: &'a AssignedTask,
+        _orders: &'a Assignments,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Creates the files of a container that was never started, so that files can be copied into it.
     fn lay_out<'a>(&'a self, _task: &'a AssignedTask) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move { Ok(()) })

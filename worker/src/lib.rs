@@ -72,6 +72,7 @@ pub use newest_image::{ClusterImages, CopiedImage, ImageUse, NewestError};
 pub use news::WorkerEvent;
 pub use pressure::{DiskRoom, is_short};
 pub use real_host::is_empty_path;
+pub use real_host::json_log_of;
 pub use rswarm_overlay::{AddressNews, Narrow, has_run_since_boot, has_sandboxes, host_network, narrow_paths_from};
 pub use rswarm_types::session::Leaving;
 pub use start::{ClusterPlace, Parts, WorkerConfig, WorkerError};

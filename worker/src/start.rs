@@ -41,6 +41,7 @@ use crate::neighbours::tell_images;
 use crate::network;
 use crate::news::{WorkerEvent, tell};
 use crate::payload_files::{NodeFacts, PayloadFiles};
+use crate::real_host::DockerFolders;
 use crate::real_host::{Managed, RealHost};
 use crate::session::SessionClient;
 use crate::shared::Shared;
@@ -93,6 +94,8 @@ pub struct WorkerConfig {
     pub data_dir: PathBuf,
     /// Folder for data that may be lost in a reboot.
     pub run_dir: PathBuf,
+    /// The further paths at which the daemon serves Docker's API.
+    pub docker_sockets: Vec<PathBuf>,
     /// Parent of the containers' cgroups, e.g. `/rswarm`.
     pub cgroup_parent: String,
     /// Path of the rswarm program.
@@ -209,7 +212,7 @@ impl WorkerConfig {
             removed: Default::default(),
             builds: self.builds.clone(),
             payloads,
-            docker_socket: self.run_dir.join("docker.sock"),
+            docker_folders: DockerFolders::new(&self.run_dir, &self.data_dir, &self.docker_sockets),
             facts: NodeFacts {
                 id: node,
                 hostname: self.description.hostname.clone(),
@@ -300,6 +303,8 @@ impl Worker {
             let sampling =
                 samples.keep(worker.clone(), config.runtime.clone(), Arc::clone(&edge), config.run_dir.clone());
             worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(sampling).boxed());
+            let copying = Arc::clone(&host).keep_json_logs(worker.clone());
+            worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(copying).boxed());
             let sweeping = host.sweep_layers(worker.clone());
             worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(sweeping).boxed());
             let waking = crate::wake::keep(worker.clone(), edge.holders());

@@ -62,7 +62,8 @@ impl TaskContainer<'_> {
         let (local, identity) = (self.local, self.identity.as_ref());
         // A lost container has no times, so the time of its last known status counts.
         let at = self.container.and_then(wall_ms).unwrap_or(local.status.at);
-        let (phase, last) = match self.container {
+        let container = self.container.filter(|own| own.is_running() || !local.status.is_only_created);
+        let (phase, last) = match container {
             None => (Phase::Created, None),
             Some(Container::Running { .. }) => (Phase::Running, None),
             Some(Container::Exited { code, .. }) => {
@@ -85,7 +86,7 @@ impl TaskContainer<'_> {
             },
             phase: if self.is_restarting && phase == Phase::Exited { Phase::Restarting } else { phase },
             run: 0,
-            container: self.container.cloned(),
+            container: container.cloned(),
             wellness: local.wellness.clone(),
             attachments: Vec::new(),
             ports: local.host_ports.clone(),

@@ -122,7 +122,8 @@ fn source(target: &str, release: &str) -> Option<String> {
     let part = codename.split_once('-').map_or("", |(_, part)| part);
     let suite = match part {
         "" => release.to_owned(),
-        "security" => format!("{release}-security"),
+        // Debian's unstable release gets its fixes directly.
+        "security" if release != "sid" => format!("{release}-security"),
         _ => return None,
     };
     let is_it = origin == "Debian" && component == "main";

@@ -162,6 +162,7 @@ fn complete(mut job: Job, build: &Build) -> Result<Job> {
         labels: build.labels.clone(),
         platform: build.platform.clone(),
         no_cache: build.no_cache,
+        no_cache_stages: if build.no_cache { Vec::new() } else { build.no_cache_stages.clone() },
         pull: build.pull,
         extra_hosts: build.extra_hosts.iter().map(|host| format!("{}={}", host.name, host.address)).collect(),
         limits: Some(pb::BuildLimits { shm_size: build.shm_size.0, ulimits, ..Default::default() }),

@@ -27,6 +27,39 @@ pub fn newest_cli() -> Result<String> {
     files::unpacked("docker-newest/bin/docker").or_else(|_| files::unpacked("docker-clients/usr/bin/docker"))
 }
 
+/// Returns the path of Debian 13's Compose.
+///
+/// # Errors
+/// Returns an error if it is not unpacked.
+pub fn compose() -> Result<String> {
+    files::unpacked("docker-clients/usr/libexec/docker/cli-plugins/docker-compose")
+}
+
+/// Returns the path of the newest Compose that is unpacked.
+///
+/// # Errors
+/// Returns an error if there is none.
+pub fn newest_compose() -> Result<String> {
+    files::unpacked("compose-newest/bin/docker-compose").or_else(|_| compose())
+}
+
+/// Returns the folder `usr` with the newest dockerd, containerd and buildx.
+///
+/// # Errors
+/// Returns an error if they are not unpacked.
+pub fn newest_daemon() -> Result<String> {
+    let usr = files::built("unpacked/docker-daemon/usr")?;
+    Ok(usr.context("the newest dockerd is not unpacked: cargo xtask test --long takeover")?.display().to_string())
+}
+
+/// The place where dockerd keeps its images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImageStore {
+    Classic,
+    /// The default of new installations since Docker 29.
+    Containerd,
+}
+
 /// Returns the path of Debian 12's dockerd.
 ///
 /// # Errors
@@ -60,17 +93,23 @@ impl Host {
     pub fn start_docker(&self) -> Result<PathBuf> {
         // Docker's exit codes depend on runc's messages, so it must not find the machine's own version first.
         let usr = files::unpacked("docker/usr")?;
-        self.start_dockerd(&["env", &format!("PATH={usr}/bin:{usr}/sbin:{}", command::path()), &dockerd()?])
+        let path = format!("PATH={usr}/bin:{usr}/sbin:{}", command::path());
+        self.start_dockerd(&["env", &path, &dockerd()?, "--storage-driver=overlay2"])
     }
 
-    /// Like [`Host::start_docker`], with Debian 13's dockerd, which has a recent BuildKit.
+    /// Like [`Host::start_docker`], with the newest dockerd.
     ///
     /// # Errors
     /// Returns an error if dockerd is not unpacked or does not start.
-    pub fn start_newer_docker(&self) -> Result<PathBuf> {
-        let daemon = files::built("unpacked/docker-daemon/usr/sbin/dockerd")?;
-        let daemon = daemon.context("Docker's daemon is not unpacked: cargo xtask record-builds")?;
-        self.start_dockerd(&[&daemon.display().to_string()])
+    pub fn start_newest_docker(&self, store: ImageStore) -> Result<PathBuf> {
+        // The newest runc needs a newer C library than Debian 12 has.
+        let (usr, of_runc) = (newest_daemon()?, files::unpacked("docker/usr")?);
+        let path = format!("PATH={usr}/bin:{usr}/sbin:{of_runc}/bin:{of_runc}/sbin:{}", command::path());
+        let store = match store {
+            ImageStore::Classic => "--storage-driver=overlay2",
+            ImageStore::Containerd => "--feature=containerd-snapshotter=true",
+        };
+        self.start_dockerd(&["env", &path, &format!("{usr}/sbin/dockerd"), store])
     }
 
     fn start_dockerd(&self, program: &[&str]) -> Result<PathBuf> {
@@ -79,7 +118,7 @@ impl Host {
         let parent = self.cgroup_parent();
         let mut words = program.to_vec();
         words.extend(["--data-root", "/var/lib/rswarm/docker", "--exec-root", "/run/docker"]);
-        words.extend(["--pidfile", "/run/docker.pid", "--storage-driver", "overlay2", "--cgroup-parent", &parent]);
+        words.extend(["--pidfile", "/run/docker.pid", "--cgroup-parent", &parent]);
         words.extend(["--host", "unix:///run/docker.sock", "--host", "unix:///run/rswarm/docker.sock"]);
         let lab_subnet = format!("{}.0/24", super::SUBNET_V4);
         words.extend(["--insecure-registry", &lab_subnet]);

@@ -104,7 +104,7 @@ fn read_script(file: &Path) -> Result<Script> {
 
 /// Returns whether the script passed.
 fn play_script(script: &Script) -> Result<bool> {
-    let played = play(script, Dockerd::Newer)?;
+    let played = play(script, Dockerd::Newest)?;
     println!("\n{} of {} steps agree", played.steps, script.steps.len());
     played.excuses.iter().for_each(|name| println!("excused: {name}"));
     played.failure.iter().for_each(|failure| print!("FAILED {failure}"));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
+use rswarm_lab::docker::ImageStore;
 use rswarm_lab::{Host, Output, backup, docker, patience, shown, until};
 use serde_json::Value;
 
@@ -30,8 +31,8 @@ ln -s "$1" /run/lab/bin/"#;
 pub enum Dockerd {
     /// Debian 12's, which all tests have.
     Usual,
-    /// Debian 13's.
-    Newer,
+    /// That of Debian's unstable release, with the newest Compose.
+    Newest,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +81,7 @@ impl<'a> Engine<'a> {
     fn start_daemon(&self) -> Result<()> {
         let program = match self.program {
             Program::Docker(Dockerd::Usual) => return self.host.start_docker().map(drop),
-            Program::Docker(Dockerd::Newer) => return self.host.start_newer_docker().map(drop),
+            Program::Docker(Dockerd::Newest) => return self.host.start_newest_docker(ImageStore::Classic).map(drop),
             Program::Present => shown(&rswarm_lab::binary()?),
             Program::Earlier => shown(&previous_program()?),
         };
@@ -119,24 +120,25 @@ impl<'a> Engine<'a> {
     /// Runs a line in the user's shell, where `docker` is the stock client for this engine.
     pub fn run(&self, line: &str) -> Result<Output> {
         let compose = match self.program {
-            Program::Docker(_) => "\"$0\"/usr/libexec/docker/cli-plugins/docker-compose",
-            Program::Present | Program::Earlier => "rswarm compose",
+            Program::Docker(Dockerd::Usual) => format!("'{}'", docker::compose()?),
+            Program::Docker(Dockerd::Newest) => format!("'{}'", docker::newest_compose()?),
+            Program::Present | Program::Earlier => "rswarm compose".to_owned(),
         };
         let script = format!(
             r#"export REGISTRY={} DOCKER_HOST=unix:///run/rswarm/docker.sock HOME=/run
             docker() {{ if [ "$1" = compose ]; then shift; {compose} "$@"; else command docker "$@"; fi; }}
-            cd "$1" || exit; trap 'echo "$PWD" > /srv/.folder' EXIT
+            cd "$0" || exit; trap 'echo "$PWD" > /srv/.folder' EXIT
             {line}"#,
             registry::ADDRESS
         );
-        self.host.exec_within(&["sh", "-c", &script, &shown(&docker::newer_clients()?), &self.folder()?], STEP_MAX)
+        self.host.exec_within(&["sh", "-c", &script, &self.folder()?], STEP_MAX)
     }
 
     /// Returns the body of an answer from Docker's API.
     pub fn get(&self, path: &str) -> Result<String> {
         let mut socket = UnixStream::connect(self.host.socket().with_file_name("docker.sock"))?;
         socket.set_read_timeout(Some(PATIENCE * patience()))?;
-        write!(socket, "GET /v1.41{path} HTTP/1.0\r\n\r\n")?;
+        write!(socket, "GET {path} HTTP/1.0\r\n\r\n")?;
         let mut answer = Vec::new();
         socket.read_to_end(&mut answer)?;
         let answer = String::from_utf8_lossy(&answer);

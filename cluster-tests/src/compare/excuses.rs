@@ -123,7 +123,7 @@ impl<'a> Situation<'a> {
     }
 
     fn is_up(&self) -> bool {
-        self.step.starts_with("docker compose ") && self.step.contains(" up ")
+        self.step.starts_with("docker compose ") && (self.step.contains(" up ") || self.step.ends_with(" create"))
     }
 
     fn is_unattended(&self) -> bool {

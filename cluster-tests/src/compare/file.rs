@@ -27,6 +27,10 @@ pub enum Part {
     RenamedDatabase,
     /// A dollar sign that begins no variable.
     BareDollar,
+    /// The web server's `post_start` and `pre_stop`, which leave rows in its data.
+    Hooks,
+    /// A `pre_start` that does the same.
+    PreStart,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,6 +70,17 @@ impl File {
         }
         if self.parts.contains(&Part::BareDollar) {
             web["labels"] = json!(["price=5$"]);
+        }
+        // A hook that runs twice leaves a further row.
+        let hook = |name: &str| {
+            let count = format!("$$(ls /data | grep -c {name})");
+            json!([{"command": ["sh", "-c", format!("[ ! -d /data ] || touch /data/row-of-{name}-{count}")]}])
+        };
+        if self.parts.contains(&Part::Hooks) {
+            (web["post_start"], web["pre_stop"]) = (hook("post_start"), hook("pre_stop"));
+        }
+        if self.parts.contains(&Part::PreStart) {
+            web["pre_start"] = hook("pre_start");
         }
         let mut services = Map::from_iter([(self.web_name().to_owned(), web)]);
         if self.parts.contains(&Part::Worker) {

@@ -8,6 +8,7 @@ pub const UP: &str = "docker compose up -d";
 const DOWN: &str = "docker compose down";
 const STOP: &str = "docker compose stop";
 const RESTART: &str = "docker compose restart";
+const CREATE: &str = "docker compose create";
 const ACTIONS: usize = 6;
 
 /// Each action makes sense after any other, so that a plan can lose actions. A command may fail on both sides.
@@ -15,11 +16,13 @@ const ACTIONS: usize = 6;
 enum Action {
     /// Edits the file, and then takes these steps.
     Change(Edit, &'static [&'static str]),
+    /// Takes these steps with a further part in the file, and then starts the project without it.
+    With(Part, &'static [&'static str]),
     /// `WEB` in these steps stands for the present name of that service.
     Type(&'static [&'static str]),
 }
 
-use Action::{Change, Type};
+use Action::{Change, Type, With};
 
 const MOUNTS: &[Action] = &[
     Change(Edit::WebData(Some("./data")), &[UP]),
@@ -71,6 +74,21 @@ const COMMANDS: &[Action] = &[
     Type(&["docker compose exec -T WEB touch /own/row-of-exec", "docker compose top"]),
     Change(Edit::Toggle(Part::Port("8080:80")), &[UP]),
     Change(Edit::Toggle(Part::Port("8081:80")), &[UP]),
+];
+const CREATION: &[Action] = &[
+    Type(&[DOWN, CREATE, "docker compose start"]),
+    Type(&[DOWN, CREATE, "touch /run/row-of-copy; docker compose cp /run/row-of-copy WEB:/own/", UP]),
+    Type(&[DOWN, CREATE, "docker run --rm --volumes-from ${PWD##*/}-WEB-1 $REGISTRY/web:2 true", UP]),
+    Type(&["docker compose down -v", "docker compose up --no-start", UP]),
+    Type(&["echo TAG=2 > .env", CREATE, UP]),
+    Type(&[CREATE]),
+];
+/// Compose runs hooks only for a typed command, and rswarm also after a crash. So each action takes its hooks back.
+const HOOKS: &[Action] = &[
+    With(Part::Hooks, &[UP, UP, RESTART, DOWN]),
+    With(Part::Hooks, &[CREATE, "docker compose start", STOP, UP, DOWN]),
+    With(Part::PreStart, &[UP, UP, RESTART, STOP, UP, DOWN]),
+    With(Part::PreStart, &[CREATE, "docker compose start", "docker compose up -d --force-recreate", DOWN]),
 ];
 const PLAIN_DOCKER: &[Action] = &[
     Type(&["docker stop ${PWD##*/}-WEB-1", "docker start ${PWD##*/}-WEB-1"]),
@@ -130,9 +148,11 @@ impl Plan {
         opening.extend(parts.into_iter().filter(|_| dice.chance(40)).map(Edit::Toggle));
 
         // Faults lie between two features, and need several commands of each.
-        let mut themes = [MOUNTS, FOLDERS, NAMES, IMAGES, COMMANDS, PLAIN_DOCKER, MACHINES];
+        let mut themes = [MOUNTS, FOLDERS, NAMES, IMAGES, COMMANDS, CREATION, HOOKS, PLAIN_DOCKER, MACHINES];
         dice.shuffle(&mut themes);
-        let choices = themes[..3].concat();
+        // The previous release has neither hooks nor a real `create`.
+        let is_known = |theme: &&[Action]| variant != Variant::BesidePrevious || ![CREATION, HOOKS].contains(theme);
+        let choices = Vec::from_iter(themes.into_iter().filter(is_known).take(3)).concat();
 
         let mut actions: Vec<Action> = (0..ACTIONS).filter_map(|_| dice.pick(&choices).copied()).collect();
         actions.extend(dice.pick(ENDINGS).filter(|_| dice.chance(40)));
@@ -152,7 +172,15 @@ impl Plan {
                 file.edit(*edit);
                 steps.push(file.step());
             }
+            if let With(part, _) = action {
+                let mut longer = file.clone();
+                longer.edit(Edit::Toggle(*part));
+                steps.extend([DOWN.to_owned(), longer.step()]);
+            }
             steps.extend(action.steps().iter().map(|step| step.replace("WEB", file.web_name())));
+            if let With(..) = action {
+                steps.extend([file.step(), UP.to_owned()]);
+            }
         }
         Script { variant: self.variant, steps }
     }
@@ -183,7 +211,7 @@ impl Plan {
 
 impl Action {
     fn steps(&self) -> &'static [&'static str] {
-        let (Change(_, steps) | Type(steps)) = self;
+        let (Change(_, steps) | With(_, steps) | Type(steps)) = self;
         steps
     }
 }

@@ -20,7 +20,7 @@ fn prepare(_: &Setting) -> Result<Option<u64>> {
 
 fn run(case: &Case) -> Result<Counts> {
     let plan = Plan::of(case.seed, true);
-    let played = play(&plan.script(), Dockerd::Newer)?;
+    let played = play(&plan.script(), Dockerd::Newest)?;
     let Some(mut failure) = played.failure else {
         let mut counts = Counts::default();
         counts.add("steps", played.steps as u64);
@@ -29,7 +29,7 @@ fn run(case: &Case) -> Result<Counts> {
     };
     let began = Instant::now();
     let plan = plan.shrink(played.steps, |simpler| {
-        let Some(Ok(again)) = (began.elapsed() < SHRINK_FOR).then(|| play(simpler, Dockerd::Newer)) else {
+        let Some(Ok(again)) = (began.elapsed() < SHRINK_FOR).then(|| play(simpler, Dockerd::Newest)) else {
             return false;
         };
         let Some(same) = again.failure.filter(|other| other.is_like(&failure)) else { return false };

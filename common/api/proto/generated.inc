@@ -3829,6 +3829,8 @@ pub struct RunState {
     pub order: ::core::option::Option<StopOrder>,
     #[prost(bool, tag = "7000")]
     pub is_restart: bool,
+    #[prost(uint64, tag = "8000")]
+    pub created_version: u64,
 }
 /// limit: maximum number of tasks that the cluster moves by itself. 0 = a user started this, without a limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3889,6 +3891,8 @@ pub struct TaskStatus {
     pub shared_mounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "8001")]
     pub disk_mounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "8002")]
+    pub is_only_created: bool,
 }
 /// Since 0.6.0. The result for the image of a task's successor, or the reason why the task lacks its own.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6206,6 +6210,10 @@ pub struct AssignedTask {
     pub host: ::core::option::Option<::prost::alloc::boxed::Box<HostAccess>>,
     #[prost(uint64, tag = "8200")]
     pub files_version: u64,
+    #[prost(uint64, tag = "8201")]
+    pub deploy: u64,
+    #[prost(bool, tag = "8202")]
+    pub leaves_container: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AssignedPayload {

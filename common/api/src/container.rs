@@ -117,7 +117,7 @@ impl ContainerView {
             TaskState::Running => ContainerState::Running,
             // A task is starting until its first health check passes, but its container already runs.
             _ if task.is_active() && task.has_started() => ContainerState::Running,
-            state if state.is_terminal() => ContainerState::Exited,
+            state if state.is_terminal() && !task.status.is_only_created => ContainerState::Exited,
             _ => ContainerState::Created,
         };
         let health = match task.status.failure() {
@@ -163,7 +163,8 @@ impl ContainerView {
 
     /// Orders the runs of a slot: the latest one has the highest key.
     pub fn recency(&self) -> (bool, bool, u64, TimestampMs) {
-        (self.pid > 0, self.state != ContainerState::Created, self.run, self.created_at)
+        // A task that waits for its start has no run yet, and must not hide the container that it will continue.
+        (self.pid > 0, self.state != ContainerState::Created || self.run > 0, self.run, self.created_at)
     }
 
     /// Returns Docker's status, such as `Up 3 minutes (healthy)`. `age` is the time since the last start or exit.

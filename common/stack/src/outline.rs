@@ -1,5 +1,8 @@
 //! The names in a project's files, for commands that need no specs.
 
+use rswarm_types::spec::{HOOK_LABEL, built_image_names, owner_of_hook};
+
+use crate::convert::compose::pre_start;
 use crate::report::{Report, is_extension};
 use crate::tree::{Entry, Node};
 use crate::{Input, StackError, project};
@@ -33,7 +36,11 @@ pub struct OutlinedService {
     /// Empty if the files name none.
     pub image: String,
     pub has_build: bool,
+    /// The names of the image that a service without `image` builds.
+    pub built_names: [String; 2],
     pub pull_policy: String,
+    /// The key of the service whose `pre_start` this job runs.
+    pub hook_owner: Option<String>,
     /// `attach: false` hides the service's logs in `up`.
     pub is_attached: bool,
 }
@@ -45,6 +52,10 @@ pub struct OutlinedService {
 pub fn outline(input: &Input<'_>) -> Result<Outline, Vec<StackError>> {
     let mut report = Report::new(input.read, false);
     let Some(mut project) = project::load(input, true, &mut report) else { return Err(report.into_errors()) };
+    let mut expanded = None;
+    // The errors in hooks concern only the commands that convert the files.
+    report.apart(|report| expanded = pre_start::expand(&project.context(input), &project.tree, report));
+    project.tree = expanded.unwrap_or(project.tree);
     let tree = project.tree.clone();
     let skipped = project::choose_profiles(&mut project, input.profiles, &mut report);
     let section = |key: &str| tree.get(key).map_or(&[][..], Node::entries).iter().filter(|it| !is_extension(&it.key));
@@ -61,6 +72,9 @@ pub fn outline(input: &Input<'_>) -> Result<Outline, Vec<StackError>> {
         image: text(entry, "image"),
         has_build: entry.value.get("build").is_some(),
         pull_policy: text(entry, "pull_policy"),
+        hook_owner: (entry.value.get("labels").and_then(|labels| labels.get(HOOK_LABEL)))
+            .and_then(|_| Some(owner_of_hook(&entry.key)?.to_owned())),
+        built_names: built_image_names(input.name, &entry.key),
         is_attached: is_off(entry, "attach") != Some(true),
     };
     let volume = |entry: &Entry| {

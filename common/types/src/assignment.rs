@@ -76,6 +76,23 @@ pub struct AssignedTask {
     pub host: Arc<HostAccess>,
     /// The version of the spec, if the task brings tracked files. Those of a later version win. Since level 8.
     pub files_version: u64,
+    /// The version of a project's spec, which the services of one deploy share; 0 = other tasks. Since level 8, like the
+    /// next field.
+    pub deploy: u64,
+    /// A user has stopped the project's task before its start, so it leaves a container that has never started.
+    pub leaves_container: bool,
+}
+
+impl Table<AssignedTask> {
+    /// Returns the container that `container:TARGET` means: the one with this id, or the wanted one with this name.
+    pub fn joined_task(&self, target: &str) -> Option<&AssignedTask> {
+        let has_name = |task: &&AssignedTask| match task.is_standalone() {
+            true => task.spec.name == target,
+            false => task.spec.is_compose() && task.spec.container_name(task.slot) == target,
+        };
+        let is_wanted = |task: &&AssignedTask| task.desired == DesiredState::Running && !task.state.is_terminal();
+        target.parse().ok().and_then(|id| self.get(id)).or_else(|| self.iter().filter(is_wanted).find(has_name))
+    }
 }
 
 /// Version of a secret or config that a task on this node uses.

@@ -120,6 +120,11 @@ pub fn bridge_name(target: &str) -> Option<&str> {
     target.strip_prefix(HOME_BRIDGE_PREFIX).or((target == DEFAULT_BRIDGE).then_some(target))
 }
 
+/// Returns whether only a task's node knows the target of an attachment: a bridge, or the network of another container.
+pub fn is_known_to_node(target: &str) -> bool {
+    bridge_name(target).is_some() || crate::host_access::joined_container(target).is_some()
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Network {
     pub id: NetworkId,

@@ -220,6 +220,8 @@ pub struct RunState {
     pub order: crate::standalone::StopOrder,
     /// A user has restarted this project's service. Its new tasks wait only for the dependencies that restart too.
     pub is_restart: bool,
+    /// The spec version for which this stopped service gets containers, as by `compose create`; 0 = none. Since level 8.
+    pub created_version: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -291,6 +293,11 @@ impl Service {
     /// Returns whether a task is from before the service's last start or restart.
     pub fn has_restarted_since(&self, task: &crate::task::Task) -> bool {
         task.created < self.run_state.restarted
+    }
+
+    /// Returns whether the service is stopped, and its present version should have containers that have not started.
+    pub fn wants_created_containers(&self) -> bool {
+        self.is_stopped() && self.run_state.created_version == self.spec_version
     }
 
     /// Returns the login for the image of one of the service's versions.

@@ -77,6 +77,8 @@ pub struct TaskStatus {
     pub shared_mounts: Vec<String>,
     /// The paths in the container that mount a disk from inside a system folder, such as `/run/media/photos`.
     pub disk_mounts: Vec<String>,
+    /// The task has ended with a container that has never started. Since level 8.
+    pub is_only_created: bool,
 }
 
 /// A command for a project's container that its service must follow.
@@ -218,6 +220,11 @@ impl Task {
     pub fn has_started(&self) -> bool {
         let has_exited = self.status.exit_code.is_some() && self.status.failure() == TaskFailure::Exit;
         self.has_run() || self.status.pid != 0 || self.status.state == TaskState::Complete || has_exited
+    }
+
+    /// Returns whether the task has had a container, even one that has never started.
+    pub fn has_container(&self) -> bool {
+        self.has_started() || self.status.is_only_created
     }
 
     /// Like [`Self::has_started`], but a container that has ended before the end of its `post_start` does not count.

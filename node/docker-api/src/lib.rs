@@ -18,6 +18,7 @@ mod hijack;
 pub mod json;
 pub mod node_info;
 mod pages;
+mod plain_quotes;
 mod request;
 mod route;
 mod server;

@@ -25,6 +25,7 @@ use crate::answer::{ApiError, Response};
 use crate::builder::Builds;
 use crate::caller::{Door, Origin, Socket};
 use crate::hijack::{Connection, Handover};
+use crate::plain_quotes::Escaped;
 use crate::request::{ENGINE_VERSION, Request, VERSION_MAX};
 use crate::route::route;
 use crate::sessions::{Sessions, TokenSessions};
@@ -120,7 +121,11 @@ where
 pub(crate) async fn talk(engine: Arc<Engine>, client: impl Connection, origin: Origin) {
     let stop = engine.stop.clone();
     let (sender, mut handovers) = mpsc::channel(1);
-    let answerer = service_fn(move |request| answer(Arc::clone(&engine), origin.clone(), request, sender.clone()));
+    let (client, at_first_line) = Escaped::new(client);
+    let answerer = service_fn(move |request| {
+        at_first_line.follow(&request);
+        answer(Arc::clone(&engine), origin.clone(), request, sender.clone())
+    });
     let mut connection = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(client), answerer);
     tokio::select! {
         // Streams may be endless, so close them.
@@ -132,7 +137,8 @@ pub(crate) async fn talk(engine: Arc<Engine>, client: impl Connection, origin: O
         }
         Some(handover) = handovers.recv() => {
             let Parts { io, read_buf, .. } = connection.into_parts();
-            handover.complete(io.into_inner(), read_buf).await;
+            let (client, early) = io.into_inner().into_parts(read_buf);
+            handover.complete(client, early).await;
         }
     }
 }
@@ -174,6 +180,19 @@ mod tests {
 
     /// As large as the context of a small image build.
     const BODY_BYTES: usize = 8 << 20;
+
+    #[tokio::test]
+    async fn a_query_may_have_plain_quotes() {
+        let engine = Engine::new(Path::new("/nobody"), TaskTracker::new(), CancellationToken::new());
+        let (mut client, server) = UnixStream::pair().unwrap();
+        engine.tasks.spawn(talk(Arc::clone(&engine), server, Origin::default()).boxed());
+        for _ in 0..2 {
+            client.write_all(b"GET /nothing?filters={\"a\":[\"b\"]} HTTP/1.1\r\nHost: docker\r\n\r\n").await.unwrap();
+            let mut answer = [0; 4_096];
+            let length = client.read(&mut answer).await.unwrap();
+            assert!(answer[..length].starts_with(b"HTTP/1.1 404"), "{}", String::from_utf8_lossy(&answer[..length]));
+        }
+    }
 
     #[tokio::test]
     async fn an_error_reaches_a_client_that_is_still_sending() {

@@ -420,7 +420,9 @@ impl LocalApi {
         let mut view = standing.describe(&argv, &worker.table_networks().await, self.daemon.environment.wall());
         self.complete_views(&worker, std::slice::from_mut(&mut view)).await;
         let layers = self.daemon.images.get(&view.image_id).map(|image| image.layers);
-        let log = self.daemon.data.join("containers").join(id.to_string()).join("logs/0");
+        let own_log = || self.daemon.data.join("containers").join(id.to_string()).join("logs/0");
+        let log = Some(rswarm_worker::json_log_of(self.daemon.data.path(), record.id)).filter(|copy| copy.exists());
+        let log = log.unwrap_or_else(own_log);
         let started_at = self.daemon.runtime.started_at_ns(&id.to_string());
         let started_at =
             started_at.map_err(|error| Status::internal(error.to_string()))?.unwrap_or_default() / NS_PER_MS;

@@ -138,7 +138,7 @@ pub(super) fn add_to_sandbox<'a>(view: &View<'a>, task: &AssignedTask, namespace
     for attachment in &task.attachments {
         let network = view.assignments.networks.get(attachment.network);
         let Some(network) = network.filter(|network| view.has_host(network)) else { continue };
-        let device = interface(task, network.id);
+        let device = interface(task, &view.assignments.networks, network.id);
         for block in view.open_blocks(network) {
             let Some(own) = attachment.addresses.iter().find(|own| block.subnet.contains(own)) else { continue };
             namespace.neighbours.insert((device.clone(), block.gateway), host_mac(network));

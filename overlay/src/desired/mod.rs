@@ -6,6 +6,7 @@ pub mod fast;
 mod frames;
 pub mod here;
 mod host;
+mod interfaces;
 pub mod met;
 mod neighbours;
 mod network;
@@ -35,15 +36,16 @@ use std::time::Duration;
 use fast::{FastFacts, FastPlan};
 use here::Here;
 use imbl::{OrdMap, OrdSet};
+pub use interfaces::gateway_interface;
+use interfaces::interface;
 use ipnet::IpNet;
 use order::Slots;
 use reach::Reach;
 use rswarm_types::assignment::{AssignedNetwork, AssignedService, AssignedTask, Assignments, Endpoint, Peer};
-use rswarm_types::edge::network::EDGE_NETWORK;
 use rswarm_types::network::Addresses;
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::spec::{MacvlanParent, NetworkAttachment, NetworkDriver, PortConfig, Protocol};
-use rswarm_types::standalone::{INTERFACE_OPTION, MAC_OPTION, parse_mac};
+use rswarm_types::standalone::{MAC_OPTION, parse_mac};
 use rswarm_types::task::EndpointState;
 use rswarm_types::{NetworkId, NodeId, Table as Rows, TaskId, TunnelKey, limits};
 use sandboxes::Sandboxes;
@@ -51,7 +53,7 @@ use sandboxes::Sandboxes;
 use crate::gateway::Gateway;
 use crate::model::ruleset::Table;
 use crate::model::setup::Setup;
-use crate::model::{ForeignChain, LinkEnd, Mac, NamespaceKey, Version, World, names};
+use crate::model::{ForeignChain, LinkEnd, Mac, NamespaceKey, Version, World};
 use crate::nfnl::expression::Draw;
 use rswarm_netd::PublishedPort;
 use rswarm_netd::{KeyFile, ServiceNames};
@@ -546,16 +548,6 @@ pub fn is_internal(task: &AssignedTask, networks: &Rows<AssignedNetwork>) -> boo
     has_networks(task) && task.chosen_attachments().all(|a| is_internal(a.network))
 }
 
-/// Returns the name of the gateway interface, which comes after those of the networks. The networks of a standalone
-/// container can change while it runs, so its gateway interface has a fixed name.
-pub fn gateway_interface(task: &AssignedTask) -> String {
-    if task.is_standalone() {
-        names::STANDALONE_GATEWAY.into()
-    } else {
-        names::inner(task.chosen_attachments().count())
-    }
-}
-
 fn hardware_address(task: &AssignedTask, network: &AssignedNetwork, addresses: Addresses) -> Mac {
     let id = network.id.to_string();
     // Users can only choose a MAC address on networks of a single node.
@@ -567,16 +559,4 @@ fn hardware_address(task: &AssignedTask, network: &AssignedNetwork, addresses: A
 pub fn mac_on(network: &NetworkAttachment, addresses: Addresses) -> Mac {
     let named = network.driver_opts.get(MAC_OPTION).and_then(|text| parse_mac(text));
     named.map_or_else(|| Mac::of_addresses(addresses), Mac)
-}
-
-/// Returns the name of the task's interface on a network.
-fn interface(task: &AssignedTask, network: NetworkId) -> String {
-    if network == EDGE_NETWORK {
-        return names::EDGE.into();
-    }
-    let index = task.chosen_attachments().take_while(|attachment| attachment.network != network).count();
-    let id = network.to_string();
-    let wanted = task.spec.task.networks.iter().find(|wanted| wanted.target == id);
-    let named = wanted.and_then(|wanted| wanted.driver_opts.get(INTERFACE_OPTION));
-    named.cloned().unwrap_or_else(|| names::inner(index))
 }

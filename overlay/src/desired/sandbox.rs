@@ -66,7 +66,7 @@ pub(super) fn sandbox(
         let network = view.assignments.networks.get(attachment.network);
         let network =
             network.ok_or_else(|| format!("this node's orders do not contain network {}", attachment.network))?;
-        let device = interface(task, network.id);
+        let device = interface(task, &view.assignments.networks, network.id);
         add_interface(view, task, network, (&device, attachment.addresses), &mut namespace, veths);
         let mut own = BTreeSet::new();
         for address in attachment.addresses.iter() {
@@ -122,7 +122,7 @@ fn lead_to_host(view: &View<'_>, task: &AssignedTask, table: &mut Arc<Table>, na
     for (_, address, host) in ways_to_host(view, task) {
         rules::redirect(Arc::make_mut(table), address, host);
         // The route gives these connections the container's address on the gateway as their source.
-        let (via, device) = (Some(host), gateway_interface(task));
+        let (via, device) = (Some(host), gateway_interface(task, &view.assignments.networks));
         namespace.routes.insert(Route {
             table: TABLE_MAIN,
             to: address.into(),
@@ -188,7 +188,7 @@ fn add_gateway(view: &View<'_>, task: &AssignedTask, namespace: &mut Namespace) 
     let gateway = view.facts.gateway;
     let full = || format!("no address is free on the gateway ({})", gateway.v4.trunc());
     let addresses = view.gateway_addresses(task.id).ok_or_else(full)?;
-    let device = gateway_interface(task);
+    let device = gateway_interface(task, &view.assignments.networks);
     let mac = Some(Mac::of_addresses(addresses));
     namespace.links.insert(device.clone(), Link::new(LinkKind::on_gateway(), mac, GATEWAY_MTU));
     let of_host = Mac::of_address(gateway.v4.addr().into());

@@ -247,7 +247,7 @@ impl Sandboxes {
         if view.facts.is_hooked(task.id) {
             self.hooked.insert(task.id, Hooked::of(view, task));
         }
-        let link = namespace.links.get(&gateway_interface(task));
+        let link = namespace.links.get(&gateway_interface(task, &view.assignments.networks));
         let is_on_gateway = link.is_some_and(|link| link.kind == LinkKind::on_gateway());
         if let Some(addresses) = view.gateway_addresses(task.id).filter(|_| is_on_gateway) {
             let mac = Mac::of_addresses(addresses);

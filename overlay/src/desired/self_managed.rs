@@ -22,7 +22,7 @@ pub(super) fn is_admin(task: &AssignedTask) -> bool {
 pub fn sandboxes(tasks: &Rows<AssignedTask>) -> impl Iterator<Item = TaskId> {
     let joined = move |task: &&AssignedTask| {
         let target = task.spec.task.networks.iter().find_map(|network| network.target.strip_prefix(CONTAINER_PREFIX));
-        tasks.get(target?.parse().ok()?)
+        tasks.joined_task(target?)
     };
     let admins = tasks.iter().filter(|task| is_admin(task));
     admins.flat_map(move |task| std::iter::successors(Some(task), joined).take(CHAIN_MAX)).map(|task| task.id)

@@ -8,6 +8,7 @@ use rswarm_types::standalone::{LINK_LOCAL_OPTION, PRIORITY_OPTION};
 
 use super::*;
 use crate::fixture::{Cluster, both, tcp};
+use crate::model::names;
 use crate::model::ruleset::{Family, TableName, Value};
 use crate::model::{Link, LinkKind, Mac, Namespace};
 

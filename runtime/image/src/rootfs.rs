@@ -128,6 +128,15 @@ fn split(path: &str) -> (&str, &str) {
     (if above.is_empty() { "/" } else { above }, name)
 }
 
+/// Returns whether [`fill_volume`] would leave a volume as it is, whatever the image has.
+///
+/// # Errors
+/// If the volume cannot be read.
+pub fn is_filled(volume: &Path) -> io::Result<bool> {
+    let has = |name: &CStr| volume.join(&*name.to_string_lossy()).exists();
+    Ok(std::fs::read_dir(volume)?.next().is_some() && !has(FILLING) && !has(FILLED))
+}
+
 /// Copies the folder `path` of the image into an empty volume, including owners, modes, times and extended attributes.
 ///
 /// A lock ensures that only one container at a time copies into a volume. A volume that is not empty is not changed.

@@ -252,10 +252,13 @@ impl Binds {
 }
 
 impl Bind {
-    /// Returns whether what is at the source now may lack writes to what a container has. Editors replace single files.
+    /// Returns whether what is at the source now may lack writes to what a container has. Editors replace single files,
+    /// and builds delete their folder, in which nothing can be written afterwards.
     fn may_lack(&self, seen: &fs::Metadata) -> bool {
         let is_later = |own: fs::Metadata| (own.ctime(), own.ctime_nsec()) >= (seen.mtime(), seen.mtime_nsec());
-        !(seen.is_file() && fs::metadata(&self.source).is_ok_and(is_later))
+        let has_entries = || fs::read_dir(&self.source).is_ok_and(|mut all| all.next().is_some());
+        let is_rebuilt = seen.is_dir() && seen.nlink() == 0 && has_entries();
+        !(is_rebuilt || seen.is_file() && fs::metadata(&self.source).is_ok_and(is_later))
     }
 
     /// Returns whether a running container has this very folder or file at the mount point, whatever its path once was.

@@ -139,6 +139,19 @@ impl Runtime {
         Ok(Identity { run, restarts: if has_crashed(&task) { old.restarts + 1 } else { 0 }, ..old })
     }
 
+    /// Returns whether a slot has a layer of its present image and spec, so that its next run is no new container.
+    ///
+    /// # Errors
+    /// If a record cannot be read.
+    pub async fn has_layer(&self, slot: LayerSlot) -> io::Result<bool> {
+        let inner = Arc::clone(&self.inner);
+        let find = move || {
+            let (running, stopped) = layers_of(&inner, "", &slot)?;
+            Ok(running.iter().chain(&stopped).any(|(.., is_same)| *is_same))
+        };
+        crate::blocking(find).await?
+    }
+
     /// Returns the slots with a layer whose container was removed, each with that container's id.
     ///
     /// # Errors
@@ -193,6 +206,17 @@ impl Runtime {
         shelf(&self.inner, database).note_arrival()?;
         shelve_stopped(&self.inner, database, &[])
     }
+}
+
+/// Returns whether a slot has neither a running container, nor a layer of its present image and spec.
+pub(super) fn is_vacant(inner: &Inner, id: &str, slot: &LayerSlot) -> io::Result<bool> {
+    let (running, stopped) = layers_of(inner, id, slot)?;
+    Ok(running.is_empty() && stopped.iter().all(|(.., is_same)| !is_same))
+}
+
+fn layers_of(inner: &Inner, id: &str, slot: &LayerSlot) -> io::Result<(Vec<Earlier>, Vec<Earlier>)> {
+    let _slot = lock_slot(inner, &slot.name)?;
+    sort_out(inner, id, slot, records(inner, |layer| layer.slot == slot.name)?)
 }
 
 /// Puts a layer into the folder of a new container: its predecessor's, or a fresh one. It has the journals of its files.

@@ -2,6 +2,7 @@
 
 mod adopt;
 mod cgroups;
+mod create;
 mod enter;
 mod gates;
 mod identity;
@@ -54,6 +55,7 @@ use table::{Entry, Table};
 
 pub(crate) use remove::gone;
 
+pub use create::Filling;
 pub use enter::{Entered, ExecError, ExecOutcome, InwardHalf, OutwardHalf};
 pub use gates::Frozen;
 pub use identity::Identity;

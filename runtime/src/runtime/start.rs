@@ -14,7 +14,7 @@ use rustix::process::{Pid, PidfdFlags};
 
 use super::layers::{self, LayerSlot};
 use super::remove::{free_project, gone};
-use super::{ContainerState, Exit, Inner, is_good_id};
+use super::{ContainerState, Entry, Exit, Inner, is_good_id};
 use crate::plan::ContainerPlan;
 use crate::shim::{Failure, FailureKind, Report, run_poststop};
 use crate::state::{AGAIN, LAID_OUT, Order, ProcessId, StateDir, write_whole};
@@ -104,6 +104,27 @@ pub(super) fn start(inner: &Arc<Inner>, plan: ContainerPlan, slot: Option<&Layer
     launch(inner, &dir, &order).inspect_err(|_| clean(inner, &dir, &order))
 }
 
+/// See [`super::Runtime::create_in`].
+pub(super) fn create(inner: &Inner, plan: ContainerPlan, slot: &LayerSlot) -> Result<(), StartError> {
+    let (id, dir) = (plan.id.clone(), inner.dir(&plan.id));
+    if !is_good_id(&id) || !layers::is_vacant(inner, &id, slot).map_err(without_files)? {
+        return Ok(());
+    }
+    make(&dir, &id)?;
+    let order = order(inner, plan);
+    let create = || {
+        fs::create_dir(dir.join("logs"))?;
+        write_whole(&dir.join("plan.json"), &serde_json::to_vec(&order)?)?;
+        File::open(dir.join("plan.json"))?.sync_all()?;
+        layers::provide(inner, &order.plan, slot)?;
+        record_exit(&dir, 0)
+    };
+    let exit = create().inspect_err(|_| clean(inner, &dir, &order)).map_err(without_files)?;
+    let entry = Entry::of(Some(&order), ProcessId { pid: 0, start_time: 0 });
+    inner.table().insert(&id, entry, ContainerState::Exited(exit));
+    Ok(())
+}
+
 fn without_files(error: io::Error) -> StartError {
     StartError::other(format!("cannot keep the container's files: {error}"))
 }
@@ -178,12 +199,16 @@ fn forget_run(inner: &Inner, dir: &StateDir, order: &Order) -> io::Result<()> {
 /// Records that the container exited before its program ran, with the exit code that Docker uses.
 fn fail(inner: &Inner, dir: &StateDir, order: &Order, error: &StartError) -> io::Result<()> {
     forget_run(inner, dir, order)?;
-    let code = error.exit_code().unwrap_or(NOT_STARTED);
-    let at_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-    write_whole(&dir.join("exit"), format!("{} {at_ns}\n", code << 8).as_bytes())?;
-    let exit = Exit { code, signal: None, oom: false, at_ns: u64::try_from(at_ns).unwrap_or(u64::MAX) };
+    let exit = record_exit(dir, error.exit_code().unwrap_or(NOT_STARTED))?;
     inner.table().set_state(&order.plan.id, ContainerState::Exited(exit));
     Ok(())
+}
+
+/// Writes the exit status of a container whose program has not run.
+fn record_exit(dir: &StateDir, code: i32) -> io::Result<Exit> {
+    let at_ns = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+    write_whole(&dir.join("exit"), format!("{} {at_ns}\n", code << 8).as_bytes())?;
+    Ok(Exit { code, signal: None, oom: false, at_ns: u64::try_from(at_ns).unwrap_or(u64::MAX) })
 }
 
 fn order(inner: &Inner, plan: ContainerPlan) -> Order {

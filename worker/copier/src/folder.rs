@@ -26,6 +26,7 @@ const LOCK_RETRY: Duration = Duration::from_millis(5);
 const BTRFS: u32 = 0x9123_683e;
 const EXT4: u32 = 0xef53;
 const XFS: u32 = 0x5846_5342;
+const ZFS: u32 = 0x2fc1_2fc1;
 
 /// Creates the empty folder of a volume. On btrfs it is a subvolume, so that a copy needs only a short pause.
 ///
@@ -126,7 +127,7 @@ pub(crate) fn is_subvolume(folder: impl AsFd) -> io::Result<bool> {
 
 /// Returns whether the file system is known to change a file's times at the first store to a clean, mapped page.
 pub(crate) fn has_reliable_stamps(folder: impl AsFd) -> io::Result<bool> {
-    Ok([BTRFS, EXT4, XFS].contains(&file_system(folder)?))
+    Ok([BTRFS, EXT4, XFS, ZFS].contains(&file_system(folder)?))
 }
 
 pub(crate) fn create_at(parent: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {

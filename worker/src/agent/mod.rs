@@ -36,6 +36,7 @@ mod alone;
 mod build_sandboxes;
 mod by_hand;
 mod calls;
+mod creation;
 mod events;
 mod exchange;
 mod hooks;
@@ -66,8 +67,6 @@ const WHOLE_PERIOD: Duration = Duration::from_secs(5);
 /// Minimum time between two checks for volume plugins and devices.
 const PLUGINS_PERIOD: Duration = Duration::from_secs(1);
 const _: () = assert!(PLUGINS_PERIOD.as_secs() <= WHOLE_PERIOD.as_secs());
-/// Time between two attempts to prepare a task that waits, for example for a disk.
-const PREPARE_AGAIN: Duration = Duration::from_secs(1);
 /// Minimum time between two attempts to rewrite the ledger after a disk error.
 const MEND_PERIOD: Duration = Duration::from_secs(10);
 
@@ -107,7 +106,9 @@ pub enum Event {
 
 /// The result of work on a container.
 enum Done {
-    Prepared(Result<u16, PrepareError>),
+    /// Contains the port of the image, and whether the task has a new container of a project.
+    Prepared(Result<(u16, bool), PrepareError>),
+    LeftContainer(Result<(), String>),
     Started(Result<(), StartFailure>),
     Answered,
     /// The hooks of the container with this first process have ended.
@@ -425,19 +426,8 @@ impl Agent {
                 self.local(id).work = None;
                 return true;
             }
-            Step::Prepare(id) => {
-                let Some(task) = self.assigned.get(&id).cloned() else { return false };
-                let host = Arc::clone(&self.host);
-                let is_waiting = self.tasks.get(id).is_some_and(|local| !local.status.error.is_empty());
-                let handle = self.spawn(id, async move {
-                    if is_waiting {
-                        tokio::time::sleep(PREPARE_AGAIN).await;
-                    }
-                    Done::Prepared(host.prepare(&task).await)
-                });
-                self.preparing.insert(id, handle);
-                self.local(id).work = Some(Work::Prepare);
-            }
+            Step::Prepare(id) => self.prepare(id),
+            Step::LeaveContainer(id) => self.leave_container(id),
             Step::Start(_) | Step::Revive(_) if self.is_host_stopping => {}
             Step::Revive(id) => {
                 self.revive(id);

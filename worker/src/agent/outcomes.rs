@@ -59,11 +59,12 @@ impl Agent {
             Done::Prepared(result) => {
                 self.preparing.remove(&task);
                 match result {
-                    Ok(image_port) => {
+                    Ok((image_port, is_new_container)) => {
                         let image_volumes = self.image_volumes_of(task);
                         let local = self.local(task);
                         local.status.image_volumes = image_volumes;
                         (local.prepared, local.status.image_port) = (true, image_port);
+                        local.is_new_container = is_new_container;
                         // The task no longer waits. But its network may have failed meanwhile, and that reason stays.
                         if !local.status.state.is_terminal() && !local.is_reviving {
                             local.status.error.clear();
@@ -79,6 +80,15 @@ impl Agent {
                     Err(PrepareError::NoImage(failure)) => self.fail_without_image(task, failure),
                     Err(PrepareError::Failed(why)) => self.fail(task, TaskState::Failed, why, None),
                 }
+            }
+            Done::LeftContainer(Ok(())) => {
+                self.local(task).has_left_container = true;
+                if self.host.containers().contains_key(&task) {
+                    self.tell_creation(task);
+                }
+            }
+            Done::LeftContainer(Err(why)) => {
+                self.fail(task, TaskState::Failed, format!("creating container failed: {why}"), None);
             }
             Done::Started(Err(failure)) => {
                 let text = format!("starting container failed: {}", failure.text);

@@ -43,6 +43,12 @@ pub enum ResticError {
 }
 
 impl ResticError {
+    /// Returns the beginning of the id of the snapshot that has made a list fail.
+    pub(super) fn unreadable_snapshot(&self) -> Option<&str> {
+        let Self::Failed(text) = self else { return None };
+        text.split_once("failed to load snapshot ")?.1.split_once(':').map(|(id, _)| id)
+    }
+
     /// Returns whether a disk or a quota is full. restic has no exit code for that.
     pub(super) fn is_lack_of_space(&self) -> bool {
         let Self::Failed(text) = self else { return false };
@@ -57,6 +63,8 @@ pub struct Output {
     rests: [Vec<u8>; 2],
     /// The last line of standard output that does not show progress.
     pub answer: String,
+    /// The lines of standard output that are an id, as `restic list` prints them.
+    pub ids: Vec<String>,
     /// Bytes done, and bytes in total.
     pub progress: Option<(u64, u64)>,
     /// Number of failed requests that restic repeats.
@@ -104,6 +112,8 @@ impl Output {
             if self.messages.len() > MESSAGES_MAX {
                 self.messages.remove(MESSAGES_MAX / 2);
             }
+        } else if line.len() == 64 && line.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            self.ids.push(line.to_owned());
         } else {
             line.clone_into(&mut self.answer);
         }
@@ -162,6 +172,8 @@ pub fn size(line: &str, key: &str) -> Result<u64, ResticError> {
 pub fn snapshots(line: &str) -> Option<Vec<pb::StoredBackup>> {
     let time = |json: &Value| json.as_str()?.parse::<jiff::Timestamp>().ok();
     let mut all: Vec<Value> = serde_json::from_str(line).ok()?;
+    // restic applies no filter to snapshots that a command names.
+    all.retain(|json| json["hostname"].as_str().is_none_or(|host| host == "rswarm"));
     // The time that rswarm gives to a snapshot has whole seconds.
     all.order_by_cached_key(|json| (time(&json["time"]), time(&json["summary"]["backup_start"])));
     let read = |json: &Value| {

@@ -271,13 +271,36 @@ impl Repository {
     /// # Errors
     /// Returns restic's error.
     pub async fn list_readable(&self) -> Result<pb::StoredBackupList, ResticError> {
-        let output = self.quietly(words(&["snapshots", "--json", "--no-lock", HOST])).await?;
-        let backups = output::snapshots(&output.answer);
+        let (answer, messages) = match self.quietly(words(&["snapshots", "--json", "--no-lock", HOST])).await {
+            Err(error) if error.unreadable_snapshot().is_some() => self.list_without(error).await?,
+            // restic 0.18 skips a snapshot that it cannot read, and succeeds. A restore would then take an older one.
+            Ok(output) if output.messages().contains("Ignoring") => (output.answer.clone(), vec![output.messages()]),
+            listed => (listed?.answer, Vec::new()),
+        };
+        let backups = output::snapshots(&answer);
         let backups = backups.ok_or_else(|| ResticError::Failed("restic's list of snapshots is invalid".into()))?;
-        // restic skips a snapshot that it cannot read, and succeeds. A restore would then take an older one.
-        let messages = Some(output.messages()).filter(|messages| messages.contains("Ignoring"));
-        let unreadable = messages.map(|messages| format!("restic cannot read all snapshots: {messages}"));
+        let unreadable =
+            (!messages.is_empty()).then(|| format!("restic cannot read all snapshots: {}", messages.join("; ")));
         Ok(pb::StoredBackupList { backups, unreadable: unreadable.unwrap_or_default(), ..Default::default() })
+    }
+
+    /// Lists the readable snapshots with a restic that fails at the first other one. Also returns its errors.
+    async fn list_without(&self, mut error: ResticError) -> Result<(String, Vec<String>), ResticError> {
+        let mut ids = self.quietly(words(&["list", "--no-lock", "snapshots"])).await?.ids;
+        let mut messages = Vec::new();
+        loop {
+            let at = error.unreadable_snapshot().and_then(|start| ids.iter().position(|id| id.starts_with(start)));
+            let Some(at) = at else { return Err(error) };
+            ids.swap_remove(at);
+            messages.push(error.to_string());
+            if ids.is_empty() {
+                return Ok(("[]".into(), messages));
+            }
+            match self.quietly([words(&["snapshots", "--json", "--no-lock"]), ids.clone()].concat()).await {
+                Ok(output) => return Ok((output.answer, messages)),
+                Err(next) => error = next,
+            }
+        }
     }
 
     /// Restores paths of a snapshot into the folder of [`super::Files`]; none = all. Writes nothing to the repository.
@@ -424,6 +447,27 @@ mod tests {
         let repository = Repository::new(runner, Vec::new(), dir.path().to_owned());
         repository.forget(Retention { last: 1, ..Retention::default() }, None, &[]).await.unwrap();
         assert!(std::fs::read_to_string(dir.path().join("calls")).unwrap().contains("forget"));
+    }
+
+    #[tokio::test]
+    async fn a_restic_that_fails_at_a_broken_snapshot_still_lists_the_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let [good, broken, worse] = ["a", "b", "c"].map(|digit| digit.repeat(64));
+        let script = format!(
+            r#"case "$*" in
+                *" list "*) printf '%s\n' {good} {broken} {worse};;
+                *--host*|*{broken}*) echo 'failed to load snapshot bbbbbbbb: invalid data' >&2; exit 1;;
+                *{worse}*) echo 'failed to load snapshot cccccccc: invalid data' >&2; exit 1;;
+                *{good}*) echo '[{{"id": "{good}", "hostname": "rswarm", "time": "2027-01-01T00:00:00Z"}}]';;
+            esac"#
+        );
+        std::fs::write(dir.path().join("tied"), script).unwrap();
+        let runner = Runner::Host { exe: "/bin/sh".into(), restic: "restic".into(), binds: Vec::new() };
+        let repository = Repository::new(runner, Vec::new(), dir.path().to_owned());
+        let list = repository.list_readable().await.unwrap();
+        assert_eq!(Vec::from_iter(list.backups.iter().map(|backup| &backup.id)), [&good]);
+        assert!(list.unreadable.contains("bbbbbbbb") && list.unreadable.contains("cccccccc"), "{}", list.unreadable);
+        assert!(repository.list().await.is_err());
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
+use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::host_access::{HostAccess, joined_container};
 use rswarm_types::id::SHORT_ID_LENGTH;
 use rswarm_types::parse::network::{CONTAINER_PREFIX, is_exclusive};
@@ -75,9 +76,10 @@ impl Worker {
         // container.
         let placing = self.inner.shared.board.place(id);
         spec.task.networks = Vec::new();
+        let task = AssignedTask { id, spec: Arc::new(spec), host, ..AssignedTask::default() };
         self.call(Call::Create(Box::new(Standalone {
-            spec: Arc::new(spec),
-            host,
+            spec: Arc::clone(&task.spec),
+            host: Arc::clone(&task.host),
             wanted_state: WantedState::Created,
             ..record
         })))
@@ -86,6 +88,12 @@ impl Worker {
             let networks = self.with_ids(resolved, place).await?;
             if has_ports && self.are_all_macvlan(&networks) {
                 return Err(CallError::Invalid(NO_PORTS_ON_MACVLAN.into()));
+            }
+            // The start reports what is wrong with a volume, and fills it if that is still necessary.
+            if task.spec.named_volumes().next().is_some()
+                && let Err(error) = self.inner.host.create(&task, &Assignments::default()).await
+            {
+                tracing::debug!(task.id = %id, error, "cannot fill the volumes of a new container");
             }
             self.call(Call::Join(id, networks)).await
         };

@@ -107,6 +107,10 @@ pub struct Local {
     pub status: TaskStatus,
     /// Set if the image and the volumes are ready.
     pub prepared: bool,
+    /// Set if the preparation has created a project's container, and the task continues no earlier one.
+    pub is_new_container: bool,
+    /// Set when [`Step::LeaveContainer`] has been carried out.
+    pub has_left_container: bool,
     /// Set while this node may not use one of the task's managed volumes.
     pub is_held: bool,
     pub work: Option<Work>,
@@ -199,6 +203,8 @@ pub enum Step {
     /// Cancel a preparation.
     Abort(TaskId),
     Start(TaskId),
+    /// Give a prepared task a container that is not started.
+    LeaveContainer(TaskId),
     /// Forget the end of the task, so that its container starts again.
     Revive(TaskId),
     /// Wait until the container has answered the requests that arrived before load balancers stopped using it.
@@ -260,7 +266,9 @@ fn outlook(id: TaskId, local: &Local, assignments: &Assignments, tasks: &Locals,
             let awaits_predecessor = revival::awaits_predecessor(task, local, tasks);
             outlook.heeds_others = awaits_predecessor || local.container.is_none() && writes_data(task);
             // Prepare the task, but start it only after the other container has stopped.
-            let waiting = (awaits_predecessor || outlook.heeds_others && is_data_in_use(task, assignments, tasks))
+            let must_wait =
+                || is_data_in_use(task, assignments, tasks) || awaits_creations(task, local, assignments, tasks);
+            let waiting = (awaits_predecessor || outlook.heeds_others && must_wait())
                 .then(|| AssignedTask { desired: task.desired.min(DesiredState::Ready), ..task.clone() });
             let task = waiting.as_ref().unwrap_or(task);
             let Some(task) = &sidecars::ordered(task, local, (assignments, tasks), moment, &mut outlook) else {
@@ -319,6 +327,24 @@ fn is_data_in_use(task: &AssignedTask, assignments: &Assignments, tasks: &Locals
         || tasks.iter().any(|task| is_leaving(task) || is_ending(task))
 }
 
+/// Returns whether a project's new container must wait for the others of its deploy, because Compose creates all of them
+/// first. A task that waits for a disk or a volume keeps nobody waiting.
+fn awaits_creations(task: &AssignedTask, local: &Local, assignments: &Assignments, tasks: &Locals) -> bool {
+    let is_on_its_way = |(id, other): (TaskId, &Local)| {
+        other.status.state < TaskState::Ready
+            && !(other.prepared || other.is_held)
+            && other.status.error.is_empty()
+            && assignments
+                .tasks
+                .get(id)
+                .is_some_and(|own| own.deploy == task.deploy && own.desired <= DesiredState::Running)
+    };
+    local.is_new_container
+        && task.deploy > 0
+        && local.status.state == TaskState::Ready
+        && tasks.iter().any(is_on_its_way)
+}
+
 /// Returns whether the task needs a sandbox. It needs one from shortly before its container starts until the container
 /// exits.
 fn needs_sandbox(task: &AssignedTask, local: &Local, moment: Moment<'_>) -> bool {
@@ -355,6 +381,10 @@ fn assigned_task(task: &AssignedTask, local: &Local, has_sandbox: bool, moment: 
         return;
     }
     match &local.container {
+        Some(Container::Exited { .. }) if task.leaves_container && state == TaskState::Ready => {
+            let status = TaskStatus { is_only_created: true, ..shut_down(local) };
+            outlook.steps.push(Step::Report(task.id, Box::new(status)));
+        }
         Some(Container::Exited { code, oom, .. }) => {
             let status = ended(task, local, *code, *oom);
             outlook.steps.push(Step::Report(task.id, Box::new(status)));
@@ -392,7 +422,10 @@ fn not_started(task: &AssignedTask, local: &Local, has_sandbox: bool, moment: Mo
     }
     let state = local.status.state;
     if task.desired >= DesiredState::Shutdown {
-        outlook.steps.push(Step::Report(task.id, Box::new(shut_down(local))));
+        let leaves = task.leaves_container && state == TaskState::Ready && !local.is_held && !local.has_left_container;
+        let step =
+            if leaves { Step::LeaveContainer(task.id) } else { Step::Report(task.id, Box::new(shut_down(local))) };
+        outlook.steps.push(step);
         return;
     }
     if local.is_held {

@@ -54,6 +54,7 @@ fn words(plan: &Plan) -> String {
         Step::Prepare(_) => "Prepare".into(),
         Step::Abort(_) => "Abort".into(),
         Step::Start(_) => "Start".into(),
+        Step::LeaveContainer(_) => "LeaveContainer".into(),
         Step::Revive(_) => "Revive".into(),
         Step::Answer(_) => "Answer".into(),
         Step::RunHooks(_, point) => point.to_string(),
@@ -62,6 +63,30 @@ fn words(plan: &Plan) -> String {
         Step::Remove(_) => "Remove".into(),
     });
     steps.collect::<Vec<String>>().join(", ")
+}
+
+#[test]
+fn a_new_container_waits_until_the_others_of_its_deploy_are_created() {
+    let mut spec = ServiceSpec::default();
+    spec.labels.insert(rswarm_types::spec::COMPOSE_LABEL.into(), String::new());
+    let own = AssignedTask { deploy: 7, spec: spec.into(), ..task(DesiredState::Running) };
+    let waiting = |error: &str| TaskStatus { state: TaskState::Preparing, error: error.into(), ..Default::default() };
+    for (is_new_container, deploy, status, starts) in [
+        (true, 7, waiting(""), false),
+        (false, 7, waiting(""), true),
+        (true, 8, waiting(""), true),
+        (true, 7, waiting("waits for a disk"), true),
+        (true, 7, local(TaskState::Rejected).status, true),
+    ] {
+        let other = AssignedTask { id: TaskId(2), service: ServiceId(3), deploy, ..own.clone() };
+        let assignments = Assignments { tasks: [own.clone(), other].into(), ..Default::default() };
+        let ready = Local { prepared: true, is_new_container, ..local(TaskState::Ready) };
+        let mut tasks = Locals::from_iter([(TASK, ready), (TaskId(2), Local { status, ..Local::default() })]);
+        let settled = &Settled::default();
+        let moment = Moment { orders: Orders::Fresh, has_session: true, session_ended_ms: 0, now_ms: NOW, settled };
+        let plan = Planner::default().plan(&assignments.into(), &mut tasks, moment);
+        assert_eq!(plan.sandboxes.contains(&TASK), starts, "{is_new_container} {deploy}");
+    }
 }
 
 #[test]
@@ -437,7 +462,7 @@ proptest! {
                 }
                 for step in plan.steps {
                     let (Step::Report(id, _) | Step::Prepare(id) | Step::Abort(id) | Step::Start(id)
-                    | Step::Revive(id) | Step::RunHooks(id, _) | Step::Answer(id) | Step::Stop(id) | Step::Kill(id) | Step::Remove(id)) = step;
+                    | Step::LeaveContainer(id) | Step::Revive(id) | Step::RunHooks(id, _) | Step::Answer(id) | Step::Stop(id) | Step::Kill(id) | Step::Remove(id)) = step;
                     tasks.entry(id).work = Some(Work::Other);
                 }
             };

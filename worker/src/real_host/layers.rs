@@ -151,7 +151,8 @@ fn version_of(mut spec: TaskSpec) -> TaskSpec {
     spec.placement = Placement::default();
     spec.container.labels.remove(COMPOSE_LABEL);
     // A sidecar names the current task of its leader.
-    spec.networks.retain(|network| !network.target.starts_with(CONTAINER_PREFIX));
+    let is_sidecar = spec.container.host.joins_network;
+    spec.networks.retain(|network| !(is_sidecar && network.target.starts_with(CONTAINER_PREFIX)));
     for file in &mut spec.container.files {
         // Docker keeps a container whose mounted file was edited.
         if matches!(file.on_update, OnUpdate::Exchange { .. }) || file.travels() {

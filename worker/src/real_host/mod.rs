@@ -60,10 +60,13 @@ use crate::volumes::VolumeHost;
 
 mod backups;
 mod cgroups;
+mod creation;
 mod disks;
+mod docker_folders;
 mod hooks;
 mod images;
 mod inner_volumes;
+mod json_logs;
 mod layers;
 mod logs;
 mod managed;
@@ -75,6 +78,8 @@ mod start;
 mod volumes;
 mod writers;
 
+pub use docker_folders::DockerFolders;
+pub use json_logs::json_log_of;
 pub(crate) use managed::copies_in;
 pub use managed::{Managed, is_empty_path};
 use sandbox::no_sandbox;
@@ -123,8 +128,7 @@ pub struct RealHost {
     /// Containers of services that will run again after their next exit.
     pub restarting: Arc<Mutex<BTreeSet<TaskId>>>,
     pub payloads: PayloadFiles,
-    /// The daemon's socket for Docker's clients.
-    pub docker_socket: PathBuf,
+    pub docker_folders: DockerFolders,
     pub facts: NodeFacts,
     pub builds: mpsc::Sender<BuildOrder>,
     /// Last known address and subnet of the containers' gateway.
@@ -171,6 +175,7 @@ impl RealHost {
             defaults,
         )?;
         self.mount_originals(task, &mut plan);
+        self.docker_folders.add_to(&mut plan);
         plan.host.inner_volumes = inner_volumes::paths(task, &image.config);
         // Unmounting a durable layer flushes its whole disk. Only layers that are used again need that, and volumes.
         let is_used_again = task.is_standalone() || self.hands_layer_on(task);
@@ -243,13 +248,29 @@ impl Host for RealHost {
                 Some(image) => image,
                 None => self.newest_image(task).await?,
             };
+            // This plan also checks the spec, so that errors are reported before the start.
+            let plan = self.plan(task, &image, &no_sandbox(task));
+            let names = plan.iter().flat_map(ContainerPlan::volumes);
+            let missing = names.filter(|name| self.volumes.stored(name).is_err()).map(str::to_owned).collect();
             self.make_volumes(task, &image).await?;
-            // Only check the spec here, so that errors are reported before the start.
-            self.plan(task, &image, &no_sandbox(task)).map_err(|error| PrepareError::Rejected(error.to_string()))?;
+            let plan = plan.map_err(|error| PrepareError::Rejected(error.to_string()))?;
+            self.fill_new_volumes(task, &plan, &missing).await.map_err(PrepareError::Failed)?;
             let tcp = |port: &String| port.strip_suffix("/tcp").unwrap_or(port).parse().ok();
             let ports: Vec<u16> = image.config.exposed_ports.iter().filter_map(tcp).collect();
             Ok(if let [only] = ports[..] { only } else { 0 })
         })
+    }
+
+    fn create<'a>(&'a self, task: &'a AssignedTask, orders: &'a Assignments) -> BoxFuture<'a, Result<bool, String>> {
+        Box::pin(self.create_task(task, orders))
+    }
+
+    fn leave_container<'a>(
+        &'a self,
+        task: &'a AssignedTask,
+        orders: &'a Assignments,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(self.leave_unstarted(task, orders))
     }
 
     fn fetch_image<'a>(&'a self, image: &'a NextImage) -> BoxFuture<'a, Result<(), FetchFailure>> {

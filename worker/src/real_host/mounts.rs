@@ -13,9 +13,7 @@ use rswarm_types::assignment::{AssignedPayload, AssignedTask, Assignments};
 use rswarm_types::errors::chain;
 use rswarm_types::limits::CONFIG_BYTES_MAX;
 use rswarm_types::payload::Content;
-use rswarm_types::spec::{
-    ANONYMOUS_LABEL, DOCKER_SOCKETS, Mount, MountKind, Original, STACK_LABEL, ServiceSpec, path_name,
-};
+use rswarm_types::spec::{ANONYMOUS_LABEL, Mount, MountKind, Original, STACK_LABEL, ServiceSpec, path_name};
 
 use super::RealHost;
 use crate::project_files;
@@ -42,23 +40,12 @@ impl RealHost {
     /// volumes of a compose project.
     pub(super) fn local_spec(&self, task: &AssignedTask, image: &ImageConfig) -> Arc<ServiceSpec> {
         let mut spec = Arc::clone(&task.spec);
-        // Earlier versions have created a folder in the socket's place.
-        let is_missing = |mount: &Mount| {
-            let path = Path::new(&mount.source);
-            mount.kind == MountKind::Bind
-                && DOCKER_SOCKETS.contains(&&*mount.source)
-                && (path.is_dir() || !path.exists())
-        };
-        while let Some(at) = spec
-            .task
-            .container
-            .mounts
-            .iter()
-            .position(is_missing)
-            .filter(|_| !DOCKER_SOCKETS.map(Path::new).contains(&&*self.docker_socket))
-        {
-            let mount = &mut Arc::make_mut(&mut spec).task.container.mounts[at];
-            (mount.source, mount.bind.create_source) = (self.docker_socket.display().to_string(), false);
+        let mounts = task.spec.task.container.mounts.iter().enumerate();
+        for (at, mount) in mounts.filter(|(_, mount)| mount.kind == MountKind::Bind) {
+            if let Some(socket) = self.docker_folders.socket_for(Path::new(&mount.source)) {
+                let own = &mut Arc::make_mut(&mut spec).task.container.mounts[at];
+                (own.source, own.bind.create_source) = (socket.display().to_string(), false);
+            }
         }
         // A script may know a folder by the volume that has stood for it. Only admins run standalone containers.
         for (at, mount) in task.spec.task.container.mounts.iter().enumerate().filter(|_| task.is_standalone()) {

@@ -66,7 +66,7 @@ impl RealHost {
     fn sharer<'a>(&self, task: &AssignedTask, assignments: &'a Assignments) -> Result<&'a AssignedTask, String> {
         let target = task.spec.task.networks.iter().find_map(|n| n.target.strip_prefix(CONTAINER_PREFIX));
         let target = target.unwrap_or_default();
-        let found = target.parse().ok().and_then(|id| assignments.tasks.get(id));
+        let found = assignments.tasks.joined_task(target);
         let found = found.ok_or_else(|| format!("cannot join the network of container {target}: no such container"))?;
         if !self.containers().get(&found.id).is_some_and(Container::is_running) {
             return Err(format!("cannot join the network of container {}: it is not running", found.spec.name));

@@ -77,6 +77,10 @@ impl RealHost {
             lock(&self.standalone).insert(task.id);
         }
         let is_again = self.containers().contains_key(&task.id);
+        self.skip_filled_volumes(task, &mut plan, is_again);
+        self.docker_folders
+            .provide(&plan)
+            .map_err(|error| failed(format!("cannot provide Docker's folders: {error}")))?;
         if is_again {
             self.overlay.restore(task.id).await.map_err(|error| failed(chain(&error)))?;
         }
@@ -90,6 +94,7 @@ impl RealHost {
         } else {
             self.runtime.start_in(slot, plan).await
         };
+        self.docker_folders.note_start(&task.spec.task.container.mounts);
         self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
         started.map(drop).map_err(|error| {
             self.payloads.remove(task.id);

@@ -40,6 +40,7 @@ impl RealHost {
         ) {
             match mount.kind {
                 MountKind::Volume => {}
+                MountKind::Bind if self.docker_folders.has_logs_for(Path::new(&mount.source)) => continue,
                 MountKind::Bind if !mount.bind.create_source && !Path::new(&mount.source).exists() => {
                     let text = format!(
                         "invalid mount config for type \"bind\": bind source path does not exist: {}",

@@ -22,8 +22,7 @@ pub fn folder() -> PathBuf {
 /// Fills [`folder`], and returns the programs' versions.
 pub fn unpack() -> Result<Vec<String>> {
     install::ensure(&[install::PEERS])?;
-    docker::unpack_clients()?;
-    docker::unpack_daemon()?;
+    docker::unpack_newest_docker()?;
     if folder().exists() {
         std::fs::remove_dir_all(folder())?;
     }

@@ -49,8 +49,7 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     }
     if is_chosen("compose") {
         test::tools::for_hosts()?;
-        docker::unpack_clients()?;
-        docker::unpack_daemon()?;
+        docker::unpack_newest_docker()?;
     }
     // A single script says so if it needs the previous release.
     let draws_scripts = is_chosen("compose") && !args.iter().any(|arg| arg.starts_with("--script"));

@@ -86,6 +86,8 @@ pub enum Need {
     HostTools,
     /// All usual images, Docker's clients and an S3 server.
     ClusterTools,
+    /// The newest dockerd and Compose. Only long tests may need them.
+    NewestDocker,
     Node,
     Browser,
     Postgres,
@@ -118,6 +120,7 @@ pub const NEEDS: &[(Need, &[&str])] = &[
         ],
     ),
     (Need::Lab, LABS),
+    (Need::NewestDocker, &["::netns takeover::the_newest_docker"]),
     (Need::Node, &["::netns dashboard::", "::netns sign_in::"]),
     (Need::Browser, &["::netns dashboard::"]),
     (Need::Postgres, &["::netns volumes::postgres::"]),

@@ -44,6 +44,7 @@ impl Tools {
                     docker::unpack_clients()?;
                     backup::unpack_s3()?;
                 }
+                Need::NewestDocker => docker::unpack_newest_docker()?,
                 Need::Node => self.node = Some(Node::prepare()?),
                 Need::Browser => browser::prepare()?,
                 Need::Postgres => {
@@ -91,9 +92,13 @@ pub fn obstacle(need: Need) -> Option<String> {
             };
             (!missing.is_empty() && !can_install).then(advice)
         }
-        Need::Lab | Need::HostTools | Need::ClusterTools | Need::Node | Need::Browser | Need::Postgres => {
-            host::obstacle().map(|why| format!("each of them {why}"))
-        }
+        Need::Lab
+        | Need::HostTools
+        | Need::ClusterTools
+        | Need::NewestDocker
+        | Need::Node
+        | Need::Browser
+        | Need::Postgres => host::obstacle().map(|why| format!("each of them {why}")),
         Need::Program | Need::Client | Need::OlderProgram | Need::Helpers | Need::Examples => None,
     }
 }

@@ -23,7 +23,12 @@ pub fn config(project: &Project, args: &Config) -> Result<()> {
     } else if args.hash.is_some() {
         hashes(&merged(project, args)?, services.iter().map(|own| &own.key).collect())?
     } else if args.images {
-        lines(services.into_iter().map(image_of).collect())
+        let hooks = project.outlined_with_hooks(&args.services)?.into_iter().filter(|own| own.hook_owner.is_some());
+        let mut names = Vec::from_iter(services.into_iter().map(image_of));
+        for name in hooks.map(image_of) {
+            names.extend((!names.contains(&name)).then_some(name));
+        }
+        lines(names)
     } else if args.volumes {
         lines(files.outline.volumes.iter().map(|own| own.key.clone()).collect())
     } else if args.networks {

@@ -22,7 +22,7 @@ const CREATED_MAX: u64 = 1_000;
 pub struct Container {
     pub service: Service,
     pub slot: Slot,
-    /// The slot's last task that has started.
+    /// The slot's last task that has had a container.
     pub task: Option<Task>,
     /// Another task is about to take the slot.
     pub has_successor: bool,
@@ -137,7 +137,7 @@ pub fn of_services(services: &[&Service], tasks: &[Task]) -> Vec<Container> {
         for (slot, tasks) in own {
             // After a change of a stopped service, Compose has a new container.
             let is_shown =
-                |task: &&&Task| task.has_started() && (task.is_active() || task.spec_version == service.spec_version);
+                |task: &&&Task| task.has_container() && (task.is_active() || task.spec_version == service.spec_version);
             let task = tasks.iter().filter(is_shown).max_by_key(|task| (task.is_active(), task.created));
             let has_successor = tasks.iter().any(|task| task.is_live());
             all.push(Container { service: Service::clone(service), slot, task: task.copied().cloned(), has_successor });

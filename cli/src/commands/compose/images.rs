@@ -20,20 +20,25 @@ use crate::json::Object;
 use crate::listing::Listing;
 use crate::output::{line, note};
 
-/// Returns the name of a service's image. One that is only built has the name of its service.
+/// Returns the name of a service's image.
 pub fn image_of(service: &OutlinedService) -> String {
-    if service.image.is_empty() { service.name.to_ascii_lowercase() } else { service.image.clone() }
+    images_of(service).swap_remove(0)
+}
+
+/// Returns all names of a service's image. One that is only built has two.
+pub fn images_of(service: &OutlinedService) -> Vec<String> {
+    if service.image.is_empty() { service.built_names.to_vec() } else { vec![service.image.clone()] }
 }
 
 /// Returns the named services, or all, and their dependencies on request.
 fn selected<'a>(project: &'a Project, keys: &[String], has_dependencies: bool) -> Result<Vec<&'a OutlinedService>> {
-    let named = project.outlined(keys)?;
+    let named = project.outlined_with_hooks(keys)?;
     if !has_dependencies {
         return Ok(named);
     }
     let specs = project.load(rswarm_stack::load)?.services;
     let names = with_dependencies(&Vec::from_iter(&specs), named.iter().map(|own| own.name.clone()).collect());
-    Ok(project.outlined(&[])?.into_iter().filter(|own| names.contains(&own.name)).collect())
+    Ok(project.outlined_with_hooks(&[])?.into_iter().filter(|own| names.contains(&own.name)).collect())
 }
 
 pub async fn pull(client: &Client, project: &Project, args: &Pull) -> Result<()> {
@@ -48,6 +53,10 @@ pub async fn pull(client: &Client, project: &Project, args: &Pull) -> Result<()>
         let (name, policy) = (&service.image, args.policy.as_deref().unwrap_or(&service.pull_policy));
         let is_present = async || client.read(reference(name), async |mut c, r| c.find_image(r).await).await.is_ok();
         let is_skipped = match policy {
+            // A built name would lead to Docker Hub, where anyone could own it.
+            _ if project.outlined(&[])?.iter().any(|own| own.image.is_empty() && own.built_names.contains(name)) => {
+                true
+            }
             _ if name.is_empty() || args.ignore_buildable && service.has_build => true,
             "never" | "build" => true,
             // Compose pulls the tag `latest` even if it has that image.

@@ -37,7 +37,7 @@ pub async fn ps(client: &Client, project: &Project, args: &Ps) -> Result<()> {
     filters.check("status", &ContainerState::ALL.map(ContainerState::as_str))?;
     let (all, tasks) = tokio::try_join!(project.services(client), stack::tasks_of(client, &project.name))?;
     let services = match args.services.is_empty() && args.orphans.unwrap_or(true) {
-        true => all.iter().collect(),
+        true => all.iter().filter(|service| service.spec.hook_owner().is_none()).collect(),
         false => project.select(&all, &args.services)?,
     };
     let containers = containers::of_services(&services, &tasks);

@@ -31,7 +31,7 @@ const LINE_BYTES_MAX: usize = 16 << 20;
 
 pub async fn logs(client: &Client, project: &Project, args: &Logs) -> Result<()> {
     let all = project.services(client).await?;
-    let mut services = project.select(&all, &args.services)?;
+    let mut services = project.select_with_hooks(&all, &args.services)?;
     services.retain(|service| !service.spec.is_one_off());
     let mut printer = Printer::new(client, services.clone(), args)?;
     hush();

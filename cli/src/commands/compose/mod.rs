@@ -8,6 +8,7 @@ mod run_state;
 mod up;
 
 mod containers;
+mod create;
 mod enter;
 mod events;
 mod images;
@@ -22,7 +23,8 @@ mod boot;
 mod config;
 mod link;
 
-pub use images::image_of;
+pub use create::until_created;
+pub use images::{image_of, images_of};
 pub use one_off::run_in_stack;
 pub use project::Project;
 pub use remove::{down, remove_owners_of_unnamed_volumes, remove_quietly, remove_volumes};

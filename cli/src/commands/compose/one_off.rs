@@ -51,10 +51,16 @@ pub async fn run(client: &Client, project: &Project, args: &Run, progress: Progr
     let specs = stack::specs_of(&change)?;
     let at =
         specs.iter().position(|spec| spec.key() == args.service()).ok_or_else(|| no_such_service(args.service()))?;
-    let job = job(client, project, &specs[at], args).await?;
+    let mut job = job(client, project, &specs[at], args).await?;
+    // As in Compose, a command runs without the service's `pre_start`.
+    let hooks = Vec::from_iter((0..specs.len()).filter(|at| specs[*at].hook_owner() == Some(args.service())));
+    job.depends_on.retain(|on| hooks.iter().all(|at| specs[*at].name != on.service));
     change.services[at].spec = Some(job.to_pb());
-    change.others.push(listed(&specs[at]).to_pb());
-    change.looked_up.retain(|name| *name != specs[at].name);
+    hooks.iter().rev().for_each(|at| drop(change.services.remove(*at)));
+    for left_out in hooks.iter().chain([&at]).map(|at| &specs[*at]) {
+        change.others.push(listed(left_out).to_pb());
+        change.looked_up.retain(|name| *name != left_out.name);
+    }
     if args.remove_orphans {
         remove_ended(client, project).await?;
     } else if !deployment.options.ignores_orphans && !args.quiet {

@@ -127,16 +127,25 @@ impl Project {
 
     /// Returns these services of the files, or all enabled ones.
     pub fn outlined(&self, keys: &[String]) -> Result<Vec<&OutlinedService>> {
+        Ok(self.outlined_with_hooks(keys)?.into_iter().filter(|own| own.hook_owner.is_none()).collect())
+    }
+
+    /// Like [`Self::outlined`], with the jobs of their `pre_start`.
+    pub fn outlined_with_hooks(&self, keys: &[String]) -> Result<Vec<&OutlinedService>> {
         let all = &self.files()?.outline.services;
         if let Some(key) = keys.iter().find(|key| all.iter().all(|own| own.key != **key)) {
             return Err(no_such_service(key));
         }
-        Ok(all.iter().filter(|own| if keys.is_empty() { own.is_enabled } else { keys.contains(&own.key) }).collect())
+        let is_named = |own: &OutlinedService| keys.contains(own.hook_owner.as_ref().unwrap_or(&own.key));
+        Ok(all.iter().filter(|own| if keys.is_empty() { own.is_enabled } else { is_named(own) }).collect())
     }
 
     /// Returns whether the files have this service, with an enabled profile. With only a name, all services count.
     pub fn enables(&self, service: &Service) -> bool {
-        let is_it = |own: &OutlinedService| own.is_enabled && own.name == service.spec.name_in_files();
+        // A hook that the files have lost still belongs to its service.
+        let is_it = |own: &OutlinedService| {
+            own.is_enabled && (own.name == service.spec.name_in_files() || service.spec.hook_owner() == Some(&own.key))
+        };
         self.is_named || self.files.as_ref().is_some_and(|files| files.outline.services.iter().any(is_it))
     }
 
@@ -176,10 +185,16 @@ impl Project {
     /// Returns the named services among `all`, or else those that the files enable. A service that is only in the files
     /// is no error.
     pub fn select<'a>(&self, all: &'a [Service], keys: &[String]) -> Result<Vec<&'a Service>> {
+        Ok(self.select_with_hooks(all, keys)?.into_iter().filter(|own| own.spec.hook_owner().is_none()).collect())
+    }
+
+    /// Like [`Self::select`], with the jobs of their `pre_start`.
+    pub fn select_with_hooks<'a>(&self, all: &'a [Service], keys: &[String]) -> Result<Vec<&'a Service>> {
         let outlined = || self.files.iter().flat_map(|files| &files.outline.services);
         let has_key = |service: &Service, key: &String| {
             // 0.5.0 has not recorded the key of a service with a dot in its name.
-            service.spec.key() == key || outlined().any(|own| own.key == *key && own.name == service.spec.name)
+            service.spec.hook_owner().unwrap_or(service.spec.key()) == key
+                || outlined().any(|own| own.key == *key && own.name == service.spec.name)
         };
         let is_known = |key: &&String| outlined().any(|own| own.key == **key) || all.iter().any(|it| has_key(it, key));
         if let Some(key) = keys.iter().find(|key| !is_known(key)) {
@@ -190,11 +205,11 @@ impl Project {
         Ok(all.iter().filter(is_meant).collect())
     }
 
-    /// Like [`Self::select`], with the orphans if the flag or its variable asks for them. Only the flag also means the
+    /// Like [`Self::select_with_hooks`], with the orphans if the flag or its variable asks for them. Only the flag also means the
     /// services of other profiles.
     pub fn select_with_orphans<'a>(&self, all: &'a [Service], keys: &[String], flag: bool) -> Result<Vec<&'a Service>> {
         if !keys.is_empty() || !self.removes_orphans(flag) {
-            return self.select(all, keys);
+            return self.select_with_hooks(all, keys);
         }
         let outlined = || self.files.iter().flat_map(|files| &files.outline.services);
         let is_orphan = |service: &Service| outlined().all(|own| own.name != service.spec.name);
@@ -260,11 +275,14 @@ impl ProjectFiles {
 fn is_copy(outlined: &[OutlinedService], deployed: &[ListedService]) -> bool {
     let entry = |own: &OutlinedService| {
         let mut spec = ServiceSpec { name: own.name.clone(), ..ServiceSpec::default() };
-        spec.task.container.image = super::image_of(own);
-        listed(&spec)
+        // The stack may have been deployed under either name of a built image.
+        super::images_of(own).into_iter().map(move |image| {
+            spec.task.container.image = image;
+            listed(&spec)
+        })
     };
-    deployed.iter().all(|known| outlined.iter().any(|own| entry(own) == *known))
-        || outlined.iter().all(|own| !own.is_enabled || deployed.contains(&entry(own)))
+    deployed.iter().all(|known| outlined.iter().flat_map(entry).any(|own| own == *known))
+        || outlined.iter().all(|own| !own.is_enabled || entry(own).any(|own| deployed.contains(&own)))
 }
 
 fn any_home() -> Home {

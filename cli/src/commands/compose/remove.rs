@@ -10,7 +10,7 @@ use rswarm_stack::OutlinedService;
 use rswarm_types::NodeId;
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
-use rswarm_types::spec::{BUILT_LABEL, IMAGE_LABEL, ServiceSpec, unnamed_volume_owner};
+use rswarm_types::spec::{BUILT_LABEL, IMAGE_LABEL, ServiceSpec, built_image_names, unnamed_volume_owner};
 use rswarm_types::stack::StackVerb;
 use rswarm_types::tag::{TagRecord, TagSource};
 
@@ -80,8 +80,8 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
         remove_volumes(client, &names, &Vec::from_iter(owners)).await?;
     }
     let Some(kind) = &args.rmi else { return Ok(()) };
-    let of_files = outlined().map(ServiceImage::of_files).filter(|image| is_own(&image.name));
-    let mut images: Vec<ServiceImage> = specs.iter().map(ServiceImage::of_spec).chain(of_files).collect();
+    let of_files = outlined().flat_map(ServiceImage::of_files).filter(|image| is_own(&image.name));
+    let mut images: Vec<ServiceImage> = specs.iter().flat_map(ServiceImage::of_spec).chain(of_files).collect();
     images.retain(|image| kind == "all" || image.is_only_built);
     remove_images(client, &project.name, &images).await
 }
@@ -108,7 +108,7 @@ pub async fn rm(client: &Client, project: &Project, args: &Rm) -> Result<()> {
         project.check_owns_stack(client).await?;
     }
     let all = project.services(client).await?;
-    let mut services = project.select(&all, &args.services)?;
+    let mut services = project.select_with_hooks(&all, &args.services)?;
     if args.stop {
         stop_services(client, project, &services, &Default::default()).await?;
     }
@@ -119,6 +119,9 @@ pub async fn rm(client: &Client, project: &Project, args: &Rm) -> Result<()> {
         let is_waiting = service.spec.schedule.is_some() || service.spec.can_sleep() || own.peek().is_none();
         (args.stop || service.is_stopped() || !is_waiting) && own.all(|task| task.status.state.is_terminal())
     });
+    // A hook goes only with its service.
+    let keys = Vec::from_iter(services.iter().map(|service| service.spec.key().to_owned()));
+    services.retain(|service| service.spec.hook_owner().is_none_or(|owner| keys.iter().any(|key| key == owner)));
     if services.is_empty() {
         note("No stopped containers\n");
         return Ok(());
@@ -244,14 +247,17 @@ struct ServiceImage {
 }
 
 impl ServiceImage {
-    fn of_files(own: &OutlinedService) -> Self {
-        Self { service: own.name.clone(), name: super::image_of(own), is_only_built: own.image.is_empty() }
+    fn of_files(own: &OutlinedService) -> Vec<Self> {
+        let image = |name| Self { service: own.name.clone(), name, is_only_built: own.image.is_empty() };
+        super::images_of(own).into_iter().map(image).collect()
     }
 
-    fn of_spec(spec: &ServiceSpec) -> Self {
-        let name = spec.labels.get(IMAGE_LABEL).unwrap_or(&spec.task.container.image).clone();
-        let is_only_built = spec.labels.contains_key(BUILT_LABEL) && name == spec.name.to_ascii_lowercase();
-        Self { service: spec.name.clone(), name, is_only_built }
+    fn of_spec(spec: &ServiceSpec) -> Vec<Self> {
+        let name = spec.labels.get(IMAGE_LABEL).unwrap_or(&spec.task.container.image);
+        let built = built_image_names(spec.stack().unwrap_or_default(), spec.key());
+        let is_only_built = spec.labels.contains_key(BUILT_LABEL) && built.contains(name);
+        let names = if is_only_built { built.to_vec() } else { vec![name.clone()] };
+        names.into_iter().map(|name| Self { service: spec.name.clone(), name, is_only_built }).collect()
     }
 }
 

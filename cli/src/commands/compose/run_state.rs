@@ -36,7 +36,9 @@ const SIGTERM: i32 = 15;
 pub async fn stop(client: &Client, project: &Project, args: &Stop) -> Result<()> {
     let all = project.services(client).await?;
     let services = members(project, &all, &args.services)?;
-    stop_within(client, project, &services, &args.timeout.order(), args.limit).await?;
+    let mut with_hooks = project.select_with_hooks(&all, &args.services)?;
+    with_hooks.retain(|service| !service.spec.is_one_off());
+    stop_within(client, project, &with_hooks, &args.timeout.order(), args.limit).await?;
     tell("Stopped", &services);
     Ok(())
 }
@@ -163,6 +165,7 @@ fn members<'a>(project: &Project, all: &'a [Service], keys: &[String]) -> Result
 }
 
 pub fn tell(verb: &str, services: &[&Service]) {
+    let services = Vec::from_iter(services.iter().filter(|service| service.spec.hook_owner().is_none()));
     if is_for_person() && !services.is_empty() {
         let name = |spec: &ServiceSpec| {
             if spec.is_one_off() { spec.container_name(Slot::Number(1)) } else { spec.key().to_owned() }

@@ -106,7 +106,7 @@ pub async fn scale(client: &Client, project: &Project, args: &Scale, progress: P
 
 /// Returns the services that `up` starts.
 fn selected<'a>(project: &Project, all: &'a [Service], flags: &DeployFlags) -> Result<Vec<&'a Service>> {
-    let mut named = project.select(all, &flags.services)?;
+    let mut named = project.select_with_hooks(all, &flags.services)?;
     named.retain(|service| !service.spec.is_one_off());
     if flags.no_deps {
         return Ok(named);
@@ -131,12 +131,7 @@ pub async fn create(
     let mut deployment = deployment(project, args, progress, WaitFlags { detach: true, ..WaitFlags::default() })?;
     (deployment.options.starting, deployment.is_dry_run) = (Starting::None, dry_run);
     deploy(client, project, &args.deploy, deployment).await?;
-    if dry_run {
-        return Ok(());
-    }
-    // The containers of changed services are gone when Compose returns.
-    let all = project.services(client).await?;
-    super::run_state::until_stopped(client, &Vec::from_iter(all.iter().filter(|service| service.is_stopped()))).await
+    if dry_run { Ok(()) } else { super::until_created(client, project).await }
 }
 
 pub async fn up(client: &Client, project: &Project, args: &Up, progress: ProgressFlag, dry_run: bool) -> Result<()> {
@@ -216,7 +211,7 @@ impl Session<'_> {
         } else {
             &create.deploy.services
         };
-        let mut outlined = self.project.outlined(named)?;
+        let mut outlined = self.project.outlined_with_hooks(named)?;
         outlined.retain(|own| (own.is_attached || attach.contains(&own.key)) && !no_attach.contains(&own.key));
         Ok(self.services.iter().copied().filter(|it| outlined.iter().any(|own| own.name == it.spec.name)).collect())
     }
@@ -301,6 +296,8 @@ impl Session<'_> {
 
     async fn tasks(&self) -> Result<Vec<Task>> {
         let mut tasks = stack::tasks_of(self.client, &self.project.name).await?;
+        // The end of a hook is no end of its service, unless it has failed.
+        tasks.retain(|task| task.spec.hook_owner().is_none() || task.status.state == TaskState::Failed);
         tasks.retain(|task| self.services.iter().any(|service| service.id == task.service));
         tasks.sort_by_key(|task| task.status.applied);
         Ok(tasks)

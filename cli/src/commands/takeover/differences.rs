@@ -36,7 +36,7 @@ pub fn differences(
 fn settings(stack: &Stack, spec: &ServiceSpec, container: &Container, of_image: &Value) -> BTreeSet<String> {
     let (own, config) = (&spec.task.container, &container.json["Config"]);
     let mut all = BTreeSet::new();
-    // Compose gives an image that it builds another name, and may record an image's id in place of its name.
+    // The names of built images differ between versions of Compose, which may also record an id in place of a name.
     let image = text(&config["Image"]);
     if !is_named_by_build(stack, spec)
         && !image.starts_with("sha256:")

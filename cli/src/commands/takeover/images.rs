@@ -6,12 +6,13 @@ use rswarm_api::pb;
 use rswarm_client::resolve::Held;
 use rswarm_types::parse::{ImageName, with_tag};
 use rswarm_types::spec::Platform;
+use serde_json::Value;
 
-use super::docker::Docker;
+use super::docker::{Container, Docker};
 use super::plan::Plan;
 use crate::client::{Client, reference};
 use crate::commands::docker_call::{download, find, get};
-use crate::commands::docker_state::text;
+use crate::commands::docker_state::{items, text};
 use crate::commands::image;
 use crate::errors::{Error, Result};
 use crate::host::Host;
@@ -21,8 +22,6 @@ use crate::output::note;
 pub struct Image {
     /// The image's name in the service's spec.
     pub name: String,
-    /// The image's name in Docker. Compose gives the images that it builds other names than rswarm.
-    pub docker_name: String,
     /// Empty if Docker does not have the image.
     pub docker_id: String,
     /// If no registry has the digest, the service may run Docker's copy.
@@ -32,10 +31,9 @@ pub struct Image {
 }
 
 impl Image {
-    /// Returns the image that Docker has under `docker_name`, for a service without a container.
-    pub async fn named(docker: &Docker, name: &str, docker_name: &str) -> Result<Self> {
-        let docker_id = id_of(&docker.host, docker_name).await?;
-        Ok(Self { name: name.into(), docker_name: docker_name.into(), docker_id, ..Self::default() })
+    /// Returns the image that Docker has under this name, for a service without a container.
+    pub async fn named(docker: &Docker, name: &str) -> Result<Self> {
+        Ok(Self { name: name.into(), docker_id: id_of(&docker.host, name).await?, ..Self::default() })
     }
 
     /// Returns the name that a copy gets.
@@ -57,13 +55,45 @@ async fn id_of(docker: &Host, name: &str) -> Result<String> {
     Ok(text(&find(docker, &format!("/images/{name}/json")).await?.unwrap_or_default()["Id"]).to_owned())
 }
 
+/// Returns Docker's description of the image that a container runs.
+///
+/// # Errors
+/// If Docker can no longer hand that image out.
+pub async fn of_container(docker: &Host, container: &Container) -> Result<Value> {
+    let name = text(&container.json["Config"]["Image"]);
+    let found = match find(docker, &format!("/images/{}/json", container.image_id())).await? {
+        Some(image) => Some(image),
+        // With the containerd store, each build gives a tag a new index, and Docker forgets the id of the old one.
+        None => find(docker, &format!("/images/{name}/json?manifests=1")).await?.filter(|tagged| {
+            let own = &container.json["ImageManifestDescriptor"]["digest"];
+            own.is_string() && items(&tagged["Manifests"]).iter().any(|manifest| manifest["ID"] == *own)
+        }),
+    };
+    found.filter(|image| is_complete(image) || registry_name(image).is_some()).ok_or_else(|| {
+        Error::Failed(format!(
+            "Docker no longer has all of the image of container {}; run docker compose up -d --force-recreate --build",
+            container.facts.name
+        ))
+    })
+}
+
+/// Returns whether Docker has an image's archive. With the containerd store, a pull may skip a layer that another image
+/// has unpacked. Docker then runs the image, but can neither describe nor save it.
+pub fn is_complete(image: &Value) -> bool {
+    !items(&image["RootFS"]["Layers"]).is_empty()
+}
+
+fn registry_name(image: &Value) -> Option<&str> {
+    items(&image["RepoDigests"]).first().map(text)
+}
+
 /// Lists the images to copy: the version of each service, and the one that has its tag.
 pub async fn complete(plan: &mut Plan, docker: &Docker) -> Result<()> {
     let spare = std::mem::take(&mut plan.images);
     for image in plan.versions.values().chain(&spare) {
         let mut versions = vec![image.clone()];
         if !image.has_digest() && plan.images.iter().all(|other| !other.has_tag || other.tag() != image.tag()) {
-            let tagged = Image::named(docker, &image.name, &image.docker_name).await?;
+            let tagged = Image::named(docker, &image.name).await?;
             // If the tag is gone, a later `up` should not need a registry for it.
             let tagged = if tagged.docker_id.is_empty() { image.clone() } else { tagged };
             versions.insert(0, Image { has_tag: true, ..tagged });
@@ -110,12 +140,13 @@ pub async fn bring(client: &Client, docker: &Host, plan: &Plan) -> Result<BTreeM
 async fn bring_one(client: &Client, docker: &Host, image: &Image, all: &[Image]) -> Result<Brought> {
     let about = get(docker, &format!("/images/{}/json", image.docker_id)).await?;
     let platform = Platform { os: text(&about["Os"]).into(), architecture: text(&about["Architecture"]).into() };
+    let platforms = Vec::from_iter(is_complete(&about).then_some(platform));
     let mut has_tag = image.has_tag;
     // An archive does not prove a registry's digest.
     if image.has_digest() {
         match image::pull(client, &image.name, true).await {
             Ok(_) => {
-                return Ok(Brought { exact: Held::built(with_tag(&image.name), vec![platform]), other_name: None });
+                return Ok(Brought { exact: Held::built(with_tag(&image.name), platforms), other_name: None });
             }
             Err(error) if !image.may_lose_digest => return Err(error),
             Err(error) => {
@@ -124,14 +155,19 @@ async fn bring_one(client: &Client, docker: &Host, image: &Image, all: &[Image])
         }
         has_tag = all.iter().all(|other| other.tag() != image.tag() || other.docker_id == image.docker_id);
     }
-    let archive = download(docker, &format!("/images/{}/get", image.docker_id)).await?;
-    let loaded = image::load_archive(client, archive).await?.pop();
-    let source = loaded.ok_or_else(|| Error::Failed(format!("Docker's archive of {} is empty", image.name)))?;
+    let source = match registry_name(&about).filter(|_| !is_complete(&about)) {
+        Some(name) => image::pull(client, name, true).await.map(|_| name.to_owned())?,
+        None => {
+            let archive = download(docker, &format!("/images/{}/get", image.docker_id)).await?;
+            let loaded = image::load_archive(client, archive).await?.pop();
+            loaded.ok_or_else(|| Error::Failed(format!("Docker's archive of {} is empty", image.name)))?
+        }
+    };
     let manifest = client.node(reference(&source), async |mut c, r| c.inspect_image(r).await).await?.manifest;
     let exact = format!("{}@{manifest}", image.tag());
     if has_tag {
         client.node(pb::TagImageRequest { source, target: image.tag() }, async |mut c, r| c.tag_image(r).await).await?;
     }
     let other_name = if has_tag { image.has_digest().then(|| image.tag()) } else { Some(exact.clone()) };
-    Ok(Brought { exact: Held::built(exact, vec![platform]), other_name })
+    Ok(Brought { exact: Held::built(exact, platforms), other_name })
 }

@@ -7,7 +7,7 @@ use rswarm_api::{Wire as _, pb};
 use rswarm_client::deploy::{Arriving, with_dependencies};
 use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::spec::{
-    DOCKER_SOCKETS, Ipam, MountKind, NetworkSpec, ServiceMode, ServiceSpec, SubnetSpec, path_name,
+    DOCKER_SOCKETS, HOOK_LABEL, Ipam, MountKind, NetworkSpec, ServiceMode, ServiceSpec, SubnetSpec, path_name,
 };
 use rswarm_types::stack::{CopiedVolume, Starting, TakeoverFacts};
 use rswarm_types::task::Slot;
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::differences::differences;
 use super::docker::{Container, Docker, Stopped};
-use super::images::Image;
+use super::images::{self, Image};
 use super::plan::Plan;
 use crate::args::build::ProgressFlag;
 use crate::args::service_flags::WaitFlags;
@@ -71,7 +71,9 @@ impl Project {
             client.change::<pb::NetworkSpec, _, _>(spec.to_pb(), async |mut c, r| c.create_network(r).await).await?;
         }
         let (project, arriving) = (self.open()?, &Arriving { is_early: true, ..arriving.clone() });
-        let (flags, deployment) = self.deployment(&project, (&self.created, Starting::None), arriving)?;
+        let (flags, mut deployment) = self.deployment(&project, (&self.created, Starting::None), arriving)?;
+        // A takeover's services get no containers, which would create their volumes before the data arrives.
+        deployment.options.takeover = Some(TakeoverFacts::default());
         compose::deploy(client, &project, &flags, deployment).await?;
         if !self.started.is_empty() {
             self.deployment(&project, (&self.started, Starting::All), arriving)?.1.check(client).await?;
@@ -147,6 +149,8 @@ impl Project {
 /// Adds Docker's project with this name to the plan.
 pub async fn add(plan: &mut Plan, docker: &Docker, name: &str) -> Result<()> {
     let all = docker.containers.iter().filter(|container| container.label(PROJECT_LABEL) == name);
+    // Compose keeps the container of a `pre_start` that has failed. It has no data of its own.
+    let all = all.filter(|container| container.label(HOOK_LABEL).is_empty());
     let (one_offs, containers): (Vec<_>, Vec<_>) = all.partition(|container| container.label(ONE_OFF_LABEL) == "True");
     if let Some(running) = one_offs.iter().find(|container| container.pid().is_some()) {
         return Err(Error::Conflict(format!("{} of docker compose run has not ended yet", running.facts.name)));
@@ -197,11 +201,10 @@ pub async fn add(plan: &mut Plan, docker: &Docker, name: &str) -> Result<()> {
         }
     }
     for service in opened.files()?.outline.services.iter().filter(|service| !parts.contains(&service.name)) {
-        let in_docker =
-            if service.image.is_empty() { format!("{name}-{}", service.key) } else { service.image.clone() };
+        let name = compose::image_of(service);
         // The image of an unused profile may lack its variables.
-        if rswarm_image::Reference::parse(&in_docker).is_ok() {
-            let image = Image::named(docker, &compose::image_of(service), &in_docker).await?;
+        if rswarm_image::Reference::parse(&name).is_ok() {
+            let image = Image::named(docker, &name).await?;
             plan.images.extend((!image.docker_id.is_empty() && !image.has_digest()).then_some(image));
         }
     }
@@ -291,10 +294,8 @@ async fn add_service(
             spec.name
         ));
     }
-    let docker_name =
-        if is_named_by_build(stack, spec) { format!("{}-{key}", stack.name).to_lowercase() } else { own.image.clone() };
     if containers.is_empty() {
-        plan.versions.insert(spec.name.clone(), Image::named(docker, &own.image, &docker_name).await?);
+        plan.versions.insert(spec.name.clone(), Image::named(docker, &own.image).await?);
         return Ok(());
     }
     if !is_started {
@@ -306,9 +307,8 @@ async fn add_service(
     }
     // Compose's numbers can have gaps, and slots have none.
     containers.sort_by_key(|it| (it.pid().is_none(), it.label(NUMBER_LABEL).parse::<u64>().ok()));
-    let docker_id = containers[0].image_id().into();
-    plan.versions
-        .insert(spec.name.clone(), Image { name: own.image.clone(), docker_name, docker_id, ..Image::default() });
+    let docker_id = text(&images::of_container(&docker.host, containers[0]).await?["Id"]).into();
+    plan.versions.insert(spec.name.clone(), Image { name: own.image.clone(), docker_id, ..Image::default() });
     for (container, number) in containers.into_iter().zip(1..) {
         add_container(plan, docker, (stack, spec), container, Slot::Number(number)).await?;
     }
@@ -342,8 +342,10 @@ async fn add_container(
     container: &Container,
     slot: Slot,
 ) -> Result<()> {
-    let image = get(&docker.host, &format!("/images/{}/json", container.image_id())).await?;
-    let differences = differences(docker, (stack, spec), container, &image["Config"]);
+    let image = images::of_container(&docker.host, container).await?;
+    // Without the image's settings, those that the files lack cannot be told from them.
+    let defaults = if images::is_complete(&image) { &image["Config"] } else { &container.json["Config"] };
+    let differences = differences(docker, (stack, spec), container, defaults);
     if !differences.is_empty() {
         plan.problems.push(format!(
             "the files do not describe container {}:\n         {}\n       \

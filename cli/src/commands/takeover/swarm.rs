@@ -102,7 +102,7 @@ impl Plan {
         if running.iter().any(|task| task.image_id() != running[0].image_id()) {
             self.problems.push(format!("service {service} runs several versions; finish or roll back its update"));
         }
-        let mut image = Image { may_lose_digest: true, ..Image::named(docker, &name, &name).await? };
+        let mut image = Image { may_lose_digest: true, ..Image::named(docker, &name).await? };
         running.first().into_iter().for_each(|task| task.image_id().clone_into(&mut image.docker_id));
         self.versions.insert(service.clone(), image);
         if spec.named_volumes().any(|mount| {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rswarm_lab::cluster::{Cluster, load, start};
-use rswarm_lab::docker::{buildx, cli, dockerd, newer_clients};
+use rswarm_lab::docker::{ImageStore, buildx, cli, dockerd, newer_clients};
 use rswarm_lab::{Host, Lab, image};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/builds");
@@ -76,7 +76,7 @@ fn docker_clients_build_tag_push_run_and_deploy() {
 fn record_what_docker_builds() {
     let lab = Lab::builder().hosts(["d1"]).binary(dockerd().unwrap()).build().unwrap();
     let host = lab.host("d1");
-    host.start_newer_docker().unwrap();
+    host.start_newest_docker(ImageStore::Classic).unwrap();
     let archive = image("busybox").unwrap().display().to_string();
     host.exec(&[&cli().unwrap(), "load", "--quiet", "--input", &archive]).unwrap().text().unwrap();
     let version = host.exec(&[&cli().unwrap(), "version", "--format", "{{.Server.Version}}"]).unwrap().text().unwrap();

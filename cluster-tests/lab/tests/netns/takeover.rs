@@ -3,14 +3,14 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster};
+use rswarm_lab::docker::ImageStore;
 use rswarm_lab::{Host, docker};
 
 use super::prepare::Project;
 
 /// Defines `compose`, which is the stock Compose on Docker's socket.
 fn stock() -> String {
-    let program = docker::newer_clients().unwrap().join("usr/libexec/docker/cli-plugins/docker-compose");
-    format!("compose() {{ {} \"$@\"; }}\n", program.display())
+    format!("compose() {{ {} \"$@\"; }}\n", docker::compose().unwrap())
 }
 
 /// Returns a script that runs `command` with a file in `/etc` that only this command sees. `content` prints that file.
@@ -191,6 +191,34 @@ fn a_takeover_names_what_stays_and_keeps_ports_closed_and_versions_apart() {
         &format!("sed -i s/8081/8083/ compose.yml; {up}; rswarm doctor"),
         "docker-copy: Docker runs a copy of old",
     );
+}
+
+#[test]
+#[ignore = "needs Debian's unstable release: cargo xtask test --long"]
+fn the_newest_docker_hands_over_built_images_from_the_containerd_store() {
+    let cluster = Cluster::new(1, 0);
+    cluster.manager().start_newest_docker(ImageStore::Containerd).unwrap();
+    let [client, compose, usr] =
+        [docker::newest_cli(), docker::newest_compose(), docker::newest_daemon()].map(Result::unwrap);
+    let newest = format!(
+        "export DOCKER_CONFIG=$PWD/../config; mkdir -p $DOCKER_CONFIG; ln -sfn {usr}/libexec/docker/cli-plugins $DOCKER_CONFIG/
+         docker() {{ {client} \"$@\"; }}; compose() {{ {compose} \"$@\"; }}\n"
+    );
+    let hooks = "pre_start: [{command: [sh, -c, 'echo hook >>/rows/a']}], post_start: [{command: touch /started}]";
+    let rest =
+        format!("  app: {{build: ., command: sleep 999, stop_signal: SIGKILL, volumes: ['rows:/rows'], {hooks}}}");
+    let shop = Project::new(&cluster, "shop", "pull_policy: never", &format!("{rest}\nvolumes: {{rows: {{}}}}"));
+    let files = format!("rswarm create --name seed {BUSYBOX}; rswarm export seed >root.tar; rswarm rm seed");
+    shop.says(&format!("{files}; printf 'FROM scratch\\nADD root.tar /\\n' >Dockerfile"), "");
+    // The second build gives the tag a new index, and Docker forgets the one that the container names.
+    shop.says(
+        &format!("{newest}rswarm save {BUSYBOX} | docker load; compose up -d --build; compose up -d --build"),
+        "",
+    );
+    shop.says("rswarm takeover --yes", "rswarm now runs project shop");
+    shop.says("rswarm compose exec -T app sh -c 'ls /started; echo moved >>/rows/a; cat /rows/a'", "hook\nhook\nmoved");
+    shop.says("rswarm compose images", "shop-app");
+    shop.says(&format!("{newest}rswarm takeover --undo --yes; compose exec -T app cat /rows/a"), "moved");
 }
 
 fn a_swarm_moves(cluster: &Cluster, shell: &Project<'_>) {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use rswarm_lab::cluster::{BUSYBOX, load, start};
+use rswarm_lab::docker::ImageStore;
 use rswarm_lab::docker::{buildx, cli};
 use rswarm_lab::{Host, Lab, image};
 
@@ -26,7 +27,7 @@ pub fn run(who: &str) -> Result<()> {
         start(host)?;
         load(host, "busybox")?;
     } else {
-        host.start_newer_docker()?;
+        host.start_newest_docker(ImageStore::Classic)?;
         host.exec(&[&cli()?, "load", "--quiet", "--input", &image("busybox")?.display().to_string()])?.text()?;
     }
     let folder = tempfile::tempdir_in("/var/tmp")?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail};
-use rswarm_lab::docker::{PROCESS, dockerd, newer_clients};
+use rswarm_lab::docker::{ImageStore, PROCESS, dockerd, newest_cli};
 use rswarm_lab::{Host, Lab, image};
 use serde_json::{Value, json};
 
@@ -68,7 +68,7 @@ impl Docker {
     }
 
     fn command_on(&self, host: &str) -> Result<Command> {
-        let mut command = Command::new(newer_clients()?.join("usr/bin/docker"));
+        let mut command = Command::new(newest_cli()?);
         command.args(["--host", &format!("unix://{}", socket(self.lab.find(host)?).display())]);
         Ok(command)
     }
@@ -122,7 +122,7 @@ impl Quorum for Docker {
     }
 
     fn start(&self, name: &str) -> Result<()> {
-        self.lab.find(name)?.start_newer_docker().map(drop)
+        self.lab.find(name)?.start_newest_docker(ImageStore::Classic).map(drop)
     }
 }
 

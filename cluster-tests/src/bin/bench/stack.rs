@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use rswarm_lab::docker::newer_clients;
+use rswarm_lab::docker::newest_compose;
 
 use crate::swarm::{NETWORK, Swarm};
 use crate::{OURS, times};
@@ -57,7 +57,7 @@ pub fn unchanged(swarm: &dyn Swarm, services: usize) -> Result<()> {
         if swarm.name() == OURS {
             command.arg("compose");
         } else {
-            command = Command::new(newer_clients()?.join("usr/libexec/docker/cli-plugins/docker-compose"));
+            command = Command::new(newest_compose()?);
             command.env("DOCKER_HOST", format!("unix://{}", swarm.docker_socket()?.display()));
         }
         let began = Instant::now();

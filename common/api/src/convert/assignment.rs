@@ -10,7 +10,7 @@ use crate::wire::{Wire, WireError, required, wire_struct};
 
 wire_struct!(LogId => pb::LogId { era, term, index });
 wire_struct!(AssignedTask => pb::AssignedTask {
-    files_version,
+    files_version, deploy, leaves_container,
     id, service, desired, state, stop_at, attachments, ingress, ports, access, is_pinned, may_resume, starts_alone, priority,
     source_files, moved_container, project_labels, exposed, registry_auth, fallback_auth, next_image, host;
     slot, spec

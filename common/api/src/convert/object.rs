@@ -121,26 +121,27 @@ impl crate::Wire for RunState {
     type Pb = Option<pb::RunState>;
 
     fn to_pb(&self) -> Self::Pb {
-        let Self { is_stopped, restarted, order, is_restart } = self;
+        let Self { is_stopped, restarted, order, is_restart, created_version } = self;
         let own = || pb::RunState {
             is_stopped: *is_stopped,
             restarted: restarted.0,
             order: Some(order.to_pb()),
             is_restart: *is_restart,
+            created_version: *created_version,
         };
         (*self != Self::default()).then(own)
     }
 
     fn from_pb(pb: Self::Pb) -> Result<Self, crate::WireError> {
-        let pb::RunState { is_stopped, restarted, order, is_restart } = pb.unwrap_or_default();
+        let pb::RunState { is_stopped, restarted, order, is_restart, created_version } = pb.unwrap_or_default();
         let order = crate::Wire::from_pb(order.unwrap_or_default())?;
-        Ok(Self { is_stopped, restarted: rswarm_types::TimestampMs(restarted), order, is_restart })
+        Ok(Self { is_stopped, restarted: rswarm_types::TimestampMs(restarted), order, is_restart, created_version })
     }
 }
 
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port,
-    image_volumes, fetch, error_kind, container, switched, shared_mounts, disk_mounts
+    image_volumes, fetch, error_kind, container, switched, shared_mounts, disk_mounts, is_only_created
 });
 wire_struct!(Attachment => pb::Attachment { network, addresses, aliases });
 

@@ -134,7 +134,7 @@ impl Daemon {
         self.held_image(&format!("{name}@{}", details.manifest), notes).await?.ok_or_else(lacks_name)
     }
 
-    /// Finds the images of services without `image:` on the nodes. Their name STACK_SERVICE must never be looked up on
+    /// Finds the images of services without `image:` on the nodes. Their names must never be looked up on
     /// Docker Hub, where anyone could own it.
     async fn built_earlier(
         &self,

@@ -28,7 +28,7 @@ impl Selection {
     /// Returns whether the user has named a service, or no service at all.
     #[must_use]
     pub fn names(&self, spec: &ServiceSpec) -> bool {
-        self.services.is_empty() || self.services.iter().any(|key| key == spec.key())
+        self.services.is_empty() || self.services.iter().any(|key| key == spec.hook_owner().unwrap_or(spec.key()))
     }
 
     /// Removes the other services from a stack, with the builds, files and networks that only they need, and returns them.
@@ -61,6 +61,9 @@ impl Selection {
 
     fn scale(&self, stack: &mut Stack) -> Result<(), Status> {
         for (key, count) in &self.scales {
+            for hook in stack.services.iter_mut().filter(|spec| spec.hook_owner() == Some(key)) {
+                hook.mode = ServiceMode::ReplicatedJob { completions: u64::from(*count > 0), max_concurrent: 0 };
+            }
             let spec = stack.services.iter_mut().find(|spec| spec.key() == key);
             match &mut spec.ok_or_else(|| Status::not_found(format!("no such service: {key}")))?.mode {
                 ServiceMode::Replicated { replicas } => *replicas = *count,

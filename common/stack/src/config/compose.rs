@@ -59,8 +59,10 @@ fn lengthen(context: &Context<'_>, service: &mut Node, report: &mut Report<'_>) 
         let mut mounts = Vec::new();
         report.apart(|report| mounts.extend(node.items().iter().filter_map(|item| volumes::mount("", item, report))));
         node.value = list(mounts, |each| match each.kind {
-            MountKind::Bind => mount(Mount { source: context.absolute(&each.source).display().to_string(), ..each }),
-            _ => mount(each),
+            MountKind::Bind => {
+                mount(Mount { source: context.absolute(&each.source).display().to_string(), ..each }, true)
+            }
+            _ => mount(each, true),
         });
     }
 }

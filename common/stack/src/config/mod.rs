@@ -108,9 +108,9 @@ fn service(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) 
                 let mounts: Vec<Mount> = items.iter().filter_map(|item| volumes::mount(&path, item, report)).collect();
                 list(mounts, |each| match each.kind {
                     MountKind::Bind => {
-                        mount(Mount { source: context.absolute(&each.source).display().to_string(), ..each })
+                        mount(Mount { source: context.absolute(&each.source).display().to_string(), ..each }, false)
                     }
-                    _ => mount(each),
+                    _ => mount(each, false),
                 })
             }
             ("networks", Value::List(_)) => {
@@ -179,7 +179,8 @@ pub fn port(port: PortConfig) -> Value {
     map(all.into_iter().flatten().chain([("protocol", text_value(port.protocol))]))
 }
 
-pub fn mount(mount: Mount) -> Value {
+/// Returns the long form of a mount. `creates_by_default` is the meaning of a bind mount without `create_host_path`.
+pub fn mount(mount: Mount, creates_by_default: bool) -> Value {
     let (kind, source) = match mount.kind {
         MountKind::Bind => ("bind", mount.source),
         MountKind::Volume => ("volume", mount.source),
@@ -193,7 +194,8 @@ pub fn mount(mount: Mount) -> Value {
     };
     let (bind, volume, tmpfs) = (&mount.bind, &mount.volume, &mount.tmpfs);
     option(!bind.propagation.is_empty(), "propagation", text_value(&bind.propagation));
-    option(bind.create_source, "create_host_path", Value::Bool(true));
+    let is_unusual = mount.kind == MountKind::Bind && bind.create_source != creates_by_default;
+    option(is_unusual, "create_host_path", Value::Bool(bind.create_source));
     option(bind.non_recursive, "recursive", text_value("disabled"));
     option(bind.writable_below, "recursive", text_value("writable"));
     option(volume.no_copy, "nocopy", Value::Bool(true));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rswarm_types::command::NewPayload;
 use rswarm_types::parse::ImageName;
 use rswarm_types::payload::{Content, PayloadKind};
-use rswarm_types::spec::{HostEntry, Ulimit};
+use rswarm_types::spec::{HostEntry, Ulimit, built_image_names};
 use rswarm_types::units::Bytes;
 use rswarm_types::validate;
 
@@ -19,7 +19,7 @@ use crate::tree::{Entry, Node, Value};
 /// Prefix of a context that is the image of another service.
 pub const SERVICE_CONTEXT: &str = "service:";
 
-const KEYS: [&str; 24] = [
+const KEYS: [&str; 25] = [
     "additional_contexts",
     "args",
     "cache_from",
@@ -33,6 +33,7 @@ const KEYS: [&str; 24] = [
     "labels",
     "network",
     "no_cache",
+    "no_cache_filter",
     "platforms",
     "privileged",
     "provenance",
@@ -79,6 +80,8 @@ pub struct Build {
     pub extra_hosts: Vec<HostEntry>,
     pub entitlements: Vec<String>,
     pub no_cache: bool,
+    /// The stages that ignore the cache.
+    pub no_cache_stages: Vec<String>,
     pub pull: bool,
     pub cache_from: Vec<String>,
     pub cache_to: Vec<String>,
@@ -93,9 +96,10 @@ pub struct Surroundings<'a> {
     pub names: &'a Names,
 }
 
-/// Returns the name of a built image if its service does not name it: STACK_SERVICE in lower case.
+/// Returns the name of a built image if its service does not name it: Compose's, or else STACK_SERVICE in lower case.
 pub fn default_image(context: &Context<'_>, service: &str) -> String {
-    context.scoped(service).to_ascii_lowercase()
+    let [of_project, of_stack] = built_image_names(context.name, service);
+    if context.compose.is_some() { of_project } else { of_stack }
 }
 
 /// Converts the section of a service, if it has one.
@@ -138,7 +142,9 @@ pub fn build(
         read(report);
         Vec::new()
     };
-    Some(Build { errors, ..build })
+    let other_names = built_image_names(context.name, &service.key).into_iter().filter(|name| *name != build.image);
+    let older_name = other_names.filter(|_| context.compose.is_some() && !has_own_image);
+    Some(Build { errors, tags: build.tags.iter().cloned().chain(older_name).collect(), ..build })
 }
 
 /// Returns a context with its path made absolute.
@@ -198,6 +204,9 @@ fn key(
         "extra_hosts" => build.extra_hosts = container::hosts(path, node, report),
         "entitlements" => build.entitlements = texts(report),
         "no_cache" => build.no_cache = report.boolean(path, node).unwrap_or_default(),
+        "no_cache_filter" => {
+            build.no_cache_stages = report.one_or_more(path, node).into_iter().map(|(_, stage)| stage).collect();
+        }
         "pull" => build.pull = report.boolean(path, node).unwrap_or_default(),
         "cache_from" => build.cache_from = texts(report),
         "cache_to" => build.cache_to = texts(report),

@@ -60,9 +60,12 @@ fn dependencies(context: &Context<'_>, service: &Entry, all: &Node, report: &mut
         return dependencies;
     };
     let path = format!("services.{}.depends_on", service.key);
-    for entry in node.entries().iter().filter(|entry| entry.value.value != Value::Null) {
+    // A list that was merged with a mapping has left keys without a value.
+    for entry in node.entries().iter().filter(|entry| context.compose.is_some() || entry.value.value != Value::Null) {
         let path = format!("{path}.{}", entry.key);
-        report.map(&path, &entry.value, &["condition", "required", "restart"]);
+        if entry.value.value != Value::Null {
+            report.map(&path, &entry.value, &["condition", "required", "restart"]);
+        }
         let condition = match entry.value.get("condition") {
             Some(node) => report.choice(&format!("{path}.condition"), node),
             None => Some(DependencyCondition::default()),

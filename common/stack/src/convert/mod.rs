@@ -54,7 +54,8 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     fn needs(&self, service: &Entry) -> bool {
-        self.needed.is_none_or(|needed| needed.contains(&service.key))
+        let owner = rswarm_types::spec::owner_of_hook(&service.key);
+        self.needed.is_none_or(|needed| needed.contains(&service.key) || owner.is_some_and(|key| needed.contains(key)))
     }
 
     /// Returns whether a top-level object must be valid. Compose checks only those that its services use.
@@ -109,6 +110,8 @@ impl Context<'_> {
 
 /// Converts the tree. Problems are added to the report. If there are errors, the returned stack must not be used.
 pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Stack {
+    let expanded = compose::pre_start::expand(context, tree, report);
+    let tree = expanded.as_ref().unwrap_or(tree);
     for entry in report.map("", tree, &keys::TOP) {
         match entry.key.as_str() {
             "version" if context.compose.is_none() => version(&entry.value, report),

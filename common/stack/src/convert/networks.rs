@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use rswarm_types::network::Addresses;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Ipam, NetworkAttachment, NetworkDriver, NetworkSpec, SubnetSpec};
-use rswarm_types::standalone::ADDRESS_OPTION;
+use rswarm_types::standalone::{ADDRESS_OPTION, INTERFACE_OPTION, PRIORITY_OPTION};
 use rswarm_types::validate;
 
 use super::{Context, labels};
@@ -337,7 +337,7 @@ fn wanted(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) ->
     for entry in report.any_map(path, node) {
         let mut wanted =
             Wanted { place: entry.place, name: entry.key.clone(), aliases: Vec::new(), driver_opts: BTreeMap::new() };
-        let mut fixed = Vec::new();
+        let (mut fixed, mut chosen) = (Vec::new(), Vec::new());
         if entry.value.value != Value::Null {
             let path = format!("{path}.{}", entry.key);
             for Entry { key, value, place } in report.map(&path, &entry.value, &ATTACHMENT_KEYS) {
@@ -355,7 +355,14 @@ fn wanted(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) ->
                         fixed.extend(text.and_then(|text| report.address(&path, value.place, &text)));
                     }
                     "ipv4_address" | "ipv6_address" => report.needs_compose(&path, *place),
-                    "gw_priority" | "interface_name" | "link_local_ips" | "mac_address" if is_compose => {
+                    "gw_priority" if is_compose => {
+                        let priority = report.integer(&path, value).filter(|priority| *priority != 0);
+                        chosen.extend(priority.map(|priority| (PRIORITY_OPTION.to_owned(), priority.to_string())));
+                    }
+                    "interface_name" if is_compose => {
+                        chosen.extend(own_name(&path, value, report).map(|name| (INTERFACE_OPTION.to_owned(), name)));
+                    }
+                    "link_local_ips" | "mac_address" if is_compose => {
                         report.error(
                             *place,
                             format!(
@@ -369,6 +376,7 @@ fn wanted(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) ->
                 }
             }
         }
+        wanted.driver_opts.extend(chosen);
         if !fixed.is_empty() {
             wanted.driver_opts.insert(ADDRESS_OPTION.into(), fixed.into_iter().collect::<Addresses>().to_string());
         }

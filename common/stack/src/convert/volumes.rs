@@ -133,8 +133,6 @@ pub fn mounts(
                 );
             }
             origins.add("mount", &mount.target, item.place);
-            mount.bind.create_source |=
-                context.compose.is_some() && mount.kind == MountKind::Bind && item.scalar().is_some();
             // If there was an error, leave out the mount, so that it causes no further errors.
             if resolve(context, &path, item.place, volumes, &mut mount, report) {
                 mounts.push(mount);
@@ -192,10 +190,14 @@ fn resolve(
 
 /// Reads one item of `volumes`.
 pub fn mount(path: &str, node: &Node, report: &mut Report<'_>) -> Option<Mount> {
-    match &node.value {
+    let mut mount = match &node.value {
         Value::Map(_) => long(path, node, report),
         _ => short(path, node, report),
-    }
+    }?;
+    // Compose creates a missing folder unless the file says otherwise.
+    let is_said = node.get("bind").is_some_and(|bind| bind.get("create_host_path").is_some());
+    mount.bind.create_source |= report.is_compose && mount.kind == MountKind::Bind && !is_said;
+    Some(mount)
 }
 
 fn short(path: &str, node: &Node, report: &mut Report<'_>) -> Option<Mount> {

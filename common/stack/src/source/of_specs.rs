@@ -125,7 +125,7 @@ impl File<'_> {
             own.volume.labels.retain(|key, _| key != STACK_LABEL || settings.is_none());
             own.source = self.declare("volumes", &own.source, settings, extension);
         }
-        mount(own)
+        mount(own, false)
     }
 
     fn settings(

@@ -129,7 +129,8 @@ fn a_key_that_cannot_work_is_refused_with_its_line() {
     for (lines, advice) in [
         ("mac_address: 02:00:00:00:00:01", "use network_mode: host"),
         ("network_mode: service:vpn", "missing service"),
-        ("network_mode: container:vpn", "no service of this project"),
+        ("pre_start: [{command: a, per_replica: true}]", "per_replica is not supported"),
+        ("pre_start: [{command: a, ports: [80]}]", "a hook has no ports"),
         ("pull_policy: sometimes", "must be always"),
     ] {
         let error = up(&web(lines), home(true)).unwrap_err();
@@ -195,7 +196,44 @@ fn a_container_of_the_project_stands_for_its_service() {
         );
     }
     assert_eq!(with("volumes_from: ['container:app-db-1:ro']").unwrap(), with("volumes_from: ['db:ro']").unwrap());
-    assert!(with("network_mode: 'container:app-vpn-1'").unwrap_err().contains("no service of this project has"));
+    let guest = with("network_mode: 'container:other-vpn-1'").unwrap().remove(0);
+    assert!(guest.joined_container() == Some("other-vpn-1") && guest.is_at_home());
+}
+
+#[test]
+fn each_pre_start_is_a_job_between_its_service_and_the_dependencies() {
+    let services = |word: &str| {
+        let hooks = format!("[{{command: {word}}}, {{image: b, user: root, environment: {{B: 2}}}}]");
+        let keys = "build: ., user: '7', ports: ['80:80'], environment: {A: 1}, volumes: ['v:/v'], depends_on: [db]";
+        let text =
+            format!("services:\n  web: {{{keys}, pre_start: {hooks}}}\n  db: {{image: a}}\nvolumes: {{v: {{}}}}");
+        up(&text, home(true)).unwrap().services
+    };
+    let [web, _, first, second] = &services("migrate")[..] else { panic!("expected four services") };
+    let needs = |spec: &ServiceSpec| Vec::from_iter(spec.depends_on.iter().map(|on| on.service.clone())).join(" ");
+    assert_eq!(needs(web), "app_db app_web-pre_start-0 app_web-pre_start-1");
+    assert_eq!([needs(first), needs(second)], ["app_db", "app_db app_web-pre_start-0"]);
+    for (job, image, user, env) in [(first, "app-web", "7", "A=1"), (second, "b", "root", "A=1 B=2")] {
+        let own = &job.task.container;
+        assert_eq!([&*own.image, &own.user, &own.env.join(" "), &own.mounts[0].source], [image, user, env, "app_v"]);
+        assert!(job.mode.is_job() && job.hook_owner() == Some("web") && job.endpoint.ports.is_empty());
+    }
+    assert_ne!(services("other")[0].task, web.task, "a changed hook recreates its service");
+}
+
+#[test]
+fn a_long_bind_creates_its_folder_unless_the_file_says_otherwise() {
+    for (options, creates) in [("", true), (", bind: {}", true), (", bind: {create_host_path: false}", false)] {
+        let spec = only(&format!("volumes: [{{type: bind, source: /srv/a, target: /a{options}}}]"), home(true));
+        assert_eq!(spec.task.container.mounts[0].bind.create_source, creates, "{options}");
+    }
+}
+
+#[test]
+fn a_dependency_in_a_list_survives_a_merge_with_a_mapping() {
+    let base = "  base: {image: a, depends_on: [db]}\n  db: {image: a}\n  queue: {image: a}\n";
+    let web = "  web: {extends: base, depends_on: {queue: {condition: service_healthy}}}\n";
+    assert_eq!(up(&format!("services:\n{web}{base}"), home(true)).unwrap().services[0].depends_on.len(), 2);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::spec::{
     BindOptions, ClusterSpec, ContainerSpec, EndpointSpec, Mount, Placement, PortConfig, Privileges, Resources,
     ServiceSpec, TaskSpec, TmpfsOptions, UpdateConfig, VolumeOptions,
 };
+use crate::standalone::INTERFACE_OPTION;
 
 /// The level of everything that the previous release knows. It is not the floor, because a raise starts below that.
 const ANY_LEVEL: u32 = 1;
@@ -58,7 +59,7 @@ impl ServiceSpec {
         } = self;
         #[rustfmt::skip]
         let TaskSpec {
-            container, resources, generic_resources: _, restart: _, placement, networks: _, log_driver: _,
+            container, resources, generic_resources: _, restart: _, placement, networks, log_driver: _,
             force_update: _,
         } = task;
         #[rustfmt::skip]
@@ -105,6 +106,8 @@ impl ServiceSpec {
         level_if(
             compose.as_ref().is_some_and(|own| own.is_single || own.runs_once)
                 || !hooks.is_empty()
+                || self.joined_container().is_some()
+                || networks.iter().any(|network| network.driver_opts.contains_key(INTERFACE_OPTION))
                 || ports.iter().any(has_one_family)
                 || files.iter().any(|file| file.updated_path().is_some()),
         )

@@ -16,6 +16,9 @@ use crate::task::Slot;
 pub const COMPOSE_LABEL: &str = "rswarm.stack.compose";
 /// Label with a container's own id, which a node shows where that is not the id of the container's task.
 pub const CONTAINER_LABEL: &str = "rswarm.container.id";
+/// Label of a container that runs an item of `pre_start`. Its value is [`PRE_START`].
+pub const HOOK_LABEL: &str = "com.docker.compose.hook";
+pub const PRE_START: &str = "pre_start";
 /// The release of Compose whose commands and labels rswarm has. Install scripts compare it with their minimum.
 pub const COMPOSE_VERSION: &str = "2.40.0";
 /// Maximum number of ports that `expose` shows for a container.
@@ -82,6 +85,23 @@ impl ServiceSpec {
         self.compose.as_ref().map(|own| own.key.as_str()).filter(|key| !key.is_empty()).unwrap_or(self.name_in_stack())
     }
 
+    /// Returns the key of the service whose `pre_start` this job runs.
+    #[must_use]
+    pub fn hook_owner(&self) -> Option<&str> {
+        let is_hook = self.is_compose() && self.task.container.labels.contains_key(HOOK_LABEL);
+        is_hook.then(|| owner_of_hook(self.key()))?
+    }
+
+    /// Returns whether a stopped service can have containers that have never started.
+    #[must_use]
+    pub fn can_be_created(&self) -> bool {
+        self.is_compose()
+            && !self.mode.is_global()
+            && !self.is_stateful
+            && self.schedule.is_none()
+            && !self.is_one_off()
+    }
+
     /// Returns the ports of `expose`.
     #[must_use]
     pub fn exposed(&self) -> &[String] {
@@ -140,6 +160,12 @@ impl ServiceSpec {
         self.task.networks.iter().filter_map(|network| network.target.strip_prefix(crate::network::HOME_BRIDGE_PREFIX))
     }
 
+    /// Returns the container outside the project whose network the tasks join.
+    #[must_use]
+    pub fn joined_container(&self) -> Option<&str> {
+        self.task.networks.iter().find_map(|network| crate::host_access::joined_container(&network.target))
+    }
+
     /// Names something that the tasks use of one particular host. `host_network` is the name or id of that network.
     #[must_use]
     pub fn host_need(&self, host_network: &str) -> Option<String> {
@@ -159,6 +185,7 @@ impl ServiceSpec {
         path.cloned()
             .or_else(|| is_on_host.then(|| "the host's network".to_owned()))
             .or_else(|| self.home_bridges().next().map(|name| format!("the bridge network {name}")))
+            .or_else(|| self.joined_container().map(|name| format!("the network of container {name}")))
             .or_else(|| port.map(|port| format!("the port {port}")))
             .or_else(|| has_access.then(|| "the host's devices or processes".to_owned()))
     }
@@ -220,6 +247,26 @@ impl ServiceSpec {
     pub fn has_fixed_address(&self) -> bool {
         self.task.networks.iter().any(|network| !self.fixed_addresses(network).is_empty())
     }
+}
+
+/// Returns the key of the job that runs an item of a service's `pre_start`.
+#[must_use]
+pub fn hook_key(owner: &str, index: usize) -> String {
+    format!("{owner}-{PRE_START}-{index}")
+}
+
+/// Reads a [`hook_key`].
+#[must_use]
+pub fn owner_of_hook(key: &str) -> Option<&str> {
+    let (start, index) = key.rsplit_once('-')?;
+    start.strip_suffix(PRE_START)?.strip_suffix('-').filter(|_| index.parse::<usize>().is_ok())
+}
+
+/// Returns the names of the image that a project's service builds if it has no `image`: Compose's, and that of Compose's
+/// first version.
+#[must_use]
+pub fn built_image_names(project: &str, key: &str) -> [String; 2] {
+    ['-', '_'].map(|separator| format!("{project}{separator}{key}").to_ascii_lowercase())
 }
 
 /// Returns Compose's labels for a container of this project and service.

@@ -20,8 +20,8 @@ pub use canary::{Canary, CanaryTasks};
 pub use cluster::ClusterSpec;
 pub use compose::{
     ARCHIVE_ROOT, COMPOSE_LABEL, COMPOSE_VERSION, CONTAINER_LABEL, ComposeService, DOCKER_SOCKETS, EXPOSED_MAX,
-    add_compose_labels, compose_labels, file_volume, folder_labels, folder_volume, is_project_volume, path_name,
-    short_hash, unnamed_volume_owner,
+    HOOK_LABEL, PRE_START, add_compose_labels, built_image_names, compose_labels, file_volume, folder_labels,
+    folder_volume, hook_key, is_project_volume, owner_of_hook, path_name, short_hash, unnamed_volume_owner,
 };
 pub use container::{
     ANONYMOUS_LABEL, BindOptions, ContainerSpec, Healthcheck, HostAddress, HostEntry, Mount, MountKind, Privileges,

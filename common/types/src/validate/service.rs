@@ -14,6 +14,7 @@ use crate::spec::{
     UpdateOrder,
 };
 use crate::standalone::DRIVER_OPTIONS;
+use crate::standalone::INTERFACE_OPTION;
 use crate::template;
 
 /// Prefixes of the properties that [`Constraint`] and [`check_spread`] know.
@@ -130,10 +131,25 @@ fn attachments(found: &mut Found, networks: &[NetworkAttachment]) {
             found.add_some(&field, alias_problem(alias));
         }
         // Docker ignores options with other prefixes, so they are not errors here either.
-        for option in network.driver_opts.keys().filter(|option| option.starts_with(DRIVER_OPTIONS)) {
-            found.add(field.clone(), format!("driver-opt {option} is not supported"));
+        for (option, value) in network.driver_opts.iter().filter(|(option, _)| option.starts_with(DRIVER_OPTIONS)) {
+            match option == INTERFACE_OPTION {
+                true => found.add_some(&field, interface_problem(value)),
+                false => found.add(field.clone(), format!("driver-opt {option} is not supported")),
+            }
         }
     }
+    for name in duplicates(networks.iter().filter_map(|network| network.driver_opts.get(INTERFACE_OPTION))) {
+        found.add("network", format!("several networks have the interface name \"{name}\"; give each its own"));
+    }
+}
+
+/// Returns why a container's interface cannot have this name.
+fn interface_problem(name: &str) -> Option<String> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let is_free = !["lo", ".", "..", "all", "default", "edge0"].contains(&name);
+    (!(is_free && (1..=15).contains(&name.len()) && name.bytes().all(is_plain))).then(|| {
+        format!("interface name is \"{name}\"; must be a free name of up to 15 letters, digits, \"-\", \"_\" and \".\"")
+    })
 }
 
 /// Returns the problem with a network alias, if any.

@@ -10,7 +10,9 @@ use rswarm_types::assignment::*;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
 use rswarm_types::host_access::OF_LEADER;
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::limits::OVERLAY_MTU;
+use rswarm_types::message::StopReason;
 use rswarm_types::network::Network;
 use rswarm_types::node::{Node, NodeState};
 use rswarm_types::parse::network::CONTAINER_PREFIX;
@@ -21,7 +23,7 @@ use rswarm_types::spec::{EXPOSED_MAX, folder_labels};
 use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, PublishMode, Role, ServiceSpec};
 use rswarm_types::task::Slot;
 use rswarm_types::task::{EndpointState, Task};
-use rswarm_types::task_state::TaskState;
+use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::template::{self, Subject};
 use rswarm_types::volume::{Phase, VolumeGroup, VolumeLocation, VolumeOrders, Writers};
 use rswarm_types::{NetworkId, NodeId, ServiceId, Table, TaskId};
@@ -109,7 +111,11 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
             Arc::make_mut(&mut spec).task.networks = vec![NetworkAttachment { target, ..Default::default() }];
         }
     }
+    let is_of_project = task.spec.is_compose() && state.level() >= SAFE_DEFAULTS_LEVEL;
+    let is_stopped = task.desired == DesiredState::Shutdown && task.stop_reason() == StopReason::StoppedByUser;
     Some(AssignedTask {
+        deploy: if is_of_project { task.spec_version } else { 0 },
+        leaves_container: is_of_project && is_stopped && !task.has_started(),
         files_version: if spec.task.container.files.iter().any(|file| file.updated_path().is_some()) {
             task.spec_version
         } else {

@@ -8,7 +8,7 @@ use rswarm_store::{State, makes_same_tasks};
 use rswarm_types::image_fetch::{FetchState, ImageFetch};
 use rswarm_types::limits::UPDATE_STALL_MS;
 use rswarm_types::message::{Reason, StopReason};
-use rswarm_types::network::bridge_name;
+use rswarm_types::network::is_known_to_node;
 use rswarm_types::service::{Revision, Service, UpdateState};
 use rswarm_types::spec::{FileRef, NetworkAttachment, ServiceSpec};
 use rswarm_types::task::Task;
@@ -115,7 +115,7 @@ pub(super) fn former(p: &Proposal<'_>, service: &Service, slot: &SlotView<'_>) -
 /// Returns whether the networks, secrets and configs of an earlier spec still exist.
 fn is_usable(state: &State, spec: &ServiceSpec) -> bool {
     let has_network = |network: &NetworkAttachment| {
-        bridge_name(&network.target).is_some() || state.find_network(&network.target).is_ok_and(|found| !found.removing)
+        is_known_to_node(&network.target) || state.find_network(&network.target).is_ok_and(|found| !found.removing)
     };
     let has_file = |file: &FileRef| {
         state.payload(file.id).is_some_and(|payload| payload.versions.iter().any(|kept| kept.number == file.version))

@@ -177,7 +177,10 @@ impl<'a> Proposal<'a> {
         }
         let Birth { start_after, replaces, is_restart, is_start_first, spec_of, cause } = birth;
         let is_occupied = slot.is_stopping() || slot.live().any(|view| view.task.is_stand_in());
-        let waits = start_after > self.now || is_occupied || self.waits_for.is_some() && spec_of.is_none();
+        let waits = start_after > self.now
+            || is_occupied
+            || service.is_stopped()
+            || self.waits_for.is_some() && spec_of.is_none();
         let desired = if waits && !is_start_first { DesiredState::Ready } else { DesiredState::Running };
         let node = match slot.slot {
             Slot::Node(node) => Some(node),

@@ -41,6 +41,7 @@ pub(super) fn reconcile(
     stop::remove_one_off(p, service, slots);
     if service.is_stopped() {
         stop::stop_all(p, service, slots);
+        stop::create_containers(p, service, slots);
         reap::reap_history(p, service, slots);
         return false;
     }

@@ -1,4 +1,4 @@
-//! Carries out the commands `stop` and `restart`, and ends one-off jobs. Dependents stop before their dependencies.
+//! Carries out the commands `create`, `stop` and `restart`, and ends one-off jobs. Dependents stop before their dependencies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,14 +9,18 @@ use rswarm_types::command::Change;
 use rswarm_types::limits::{DETACHED_ONE_OFF_KEPT_MS, ONE_OFF_KEPT_MS};
 use rswarm_types::message::{RESTARTED_BY_USER, Reason, STOPPED_BY_USER, StopReason};
 use rswarm_types::service::Service;
+use rswarm_types::spec::ServiceMode;
 use rswarm_types::task::Task;
-use rswarm_types::task_state::DesiredState;
+use rswarm_types::task_state::{DesiredState, TaskState};
 
-use super::proposal::Proposal;
-use super::slots::SlotView;
+use super::proposal::{Birth, Proposal};
+use super::slots::{SlotView, TaskView};
+use super::{job, replicated};
 
 /// Time between two checks whether the dependents have ended.
 const LOOK_PERIOD: Duration = Duration::from_millis(25);
+/// Time between two checks whether the sidecars of a created container have a node.
+const SIDECAR_LOOK_PERIOD: Duration = Duration::from_millis(200);
 
 /// Stops the tasks of a stopped service, as soon as those of its stopped dependents have ended.
 pub(super) fn stop_all(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotView<'_>]) {
@@ -25,10 +29,47 @@ pub(super) fn stop_all(p: &mut Proposal<'_>, service: &Service, slots: &mut [Slo
     for view in slots.iter_mut().flat_map(|slot| &mut slot.views).filter(|view| view.desired <= DesiredState::Running) {
         if view.is_finished() {
             p.set_desired(view, DesiredState::Shutdown, &Reason::default());
-        } else if !is_needed || !view.task.is_active() {
+        } else if (!is_needed || !view.task.is_active()) && !is_being_created(p, service, view) {
             p.stop(view, DesiredState::Shutdown, &StopReason::StoppedByUser.with(STOPPED_BY_USER));
         }
     }
+}
+
+/// Gives each slot of a stopped service a container of the present version, if a user has asked for that. Its task is only
+/// prepared, and then stopped like any other. The slot's next task continues with the container that it leaves.
+pub(super) fn create_containers(p: &mut Proposal<'_>, service: &Service, slots: &mut Vec<SlotView<'_>>) {
+    match service.spec.mode {
+        _ if !service.wants_created_containers() => return,
+        ServiceMode::Replicated { replicas } => replicated::scale(p, service, replicas, slots),
+        ServiceMode::ReplicatedJob { completions, max_concurrent } => {
+            job::open(p, service, completions, max_concurrent, slots);
+        }
+        ServiceMode::Global | ServiceMode::GlobalJob => return,
+    }
+    for slot in slots.iter_mut().filter(|slot| slot.is_wanted && slot.can_fill) {
+        // The new container takes the journals of its predecessor, so that one must have ended.
+        let is_quiet = !slot.is_live() && !slot.is_stopping();
+        if is_quiet && slot.version() != Some(service.spec_version) {
+            p.create(service, slot, Birth::default());
+        }
+    }
+}
+
+/// Returns whether a task of [`create_containers`] still has work: its own container, or a node for those of its sidecars.
+fn is_being_created(p: &mut Proposal<'_>, service: &Service, view: &TaskView<'_>) -> bool {
+    let (state, task) = (p.state, view.task);
+    if !service.wants_created_containers() || task.spec_version != service.spec_version || view.is_lost {
+        return false;
+    }
+    let lacks_node = |sidecar: &Service| {
+        let mut tasks = state.tasks_of_service(sidecar.id).filter(|own| own.spec_version == sidecar.spec_version);
+        sidecar.wants_created_containers() && sidecar.spec.tasks_at_most() > 0 && !tasks.any(|own| own.node.is_some())
+    };
+    let is_awaited = state.sidecars_of(&service.spec).into_iter().any(|sidecar| lacks_node(sidecar));
+    if is_awaited {
+        p.wake(p.now.after(SIDECAR_LOOK_PERIOD));
+    }
+    view.desired == DesiredState::Ready && (task.status.state < TaskState::Ready || is_awaited)
 }
 
 /// Stops the tasks from before a restart. Like those of an update, they keep running while their successors would wait.

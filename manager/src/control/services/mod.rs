@@ -17,7 +17,7 @@ use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body, NewPayload};
 use rswarm_types::constraint::Constraint;
-use rswarm_types::network::{HOME_BRIDGE_PREFIX, bridge_name};
+use rswarm_types::network::{HOME_BRIDGE_PREFIX, is_known_to_node};
 use rswarm_types::node::Node;
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::sort::CollectExt;
@@ -81,7 +81,7 @@ pub(super) fn prepare(
         if home_bridges.contains(&attachment.target.as_str()) && state.find_network(&attachment.target).is_err() {
             attachment.target.insert_str(0, HOME_BRIDGE_PREFIX);
         }
-        if bridge_name(&attachment.target).is_some() {
+        if is_known_to_node(&attachment.target) {
             continue;
         }
         match state.find_network(&attachment.target) {
@@ -102,6 +102,10 @@ pub(super) fn prepare(
                 ),
             }),
         }
+    }
+    if let Some(name) = spec.joined_container().filter(|_| !spec.is_compose()) {
+        let message = format!("a service cannot join the network of container {name}; use a file for rswarm up");
+        violations.push(validate::Violation { field: "--network".into(), message });
     }
     if spec.home_bridges().next().is_some() && !spec.is_at_home() {
         let constraint = spec.home_constraint();

@@ -191,13 +191,16 @@ pub(in crate::control) fn restart_ended(state: &State, change: &mut StackChange,
             return false;
         };
         let tasks = state.tasks_of_service(old.id).filter(|task| task.desired < DesiredState::Remove);
-        let Some(last) = tasks.max_by_key(|task| task.created) else { return false };
+        let Some(last) = tasks.max_by_key(|task| task.created).filter(|_| !old.wants_created_containers()) else {
+            return false;
+        };
         let waits = |other: &ServiceSpec| {
             other.depends_on.iter().any(|on| on.service == spec.name && on.condition == DependencyCondition::Completed)
         };
         let is_done = spec.mode.is_job() && (last.status.state == TaskState::Complete || old.skips_run);
+        let precedes_start = resumes && spec.hook_owner().is_some() && !state.is_hook_of_live_service(spec);
         !is_changed(&spec.name)
-            && (!is_done && !is_unattended
+            && ((!is_done || precedes_start) && !is_unattended
                 || change.services.iter().any(|other| waits(&other.spec) && is_changed(&other.spec.name)))
     };
     let again: Vec<usize> = (0..change.services.len()).filter(|at| starts_again(&change.services[*at].spec)).collect();

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use rswarm_types::ipam::{Family, check_wanted, families, lowest_gap, next_fit};
-use rswarm_types::network::{Addresses, Network, bridge_name};
+use rswarm_types::network::{Addresses, Network, is_known_to_node};
 use rswarm_types::service::VirtualIp;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{EndpointMode, NetworkDriver, PublishMode, ServiceSpec};
@@ -120,7 +120,7 @@ impl Draft {
     pub(crate) fn task_addresses(&mut self, task: &Task) -> Result<TaskAddresses, Refusal> {
         let mut attachments = Vec::new();
         // Each node has its own bridge network, and assigns the addresses itself.
-        let of_cluster = task.spec.task.networks.iter().filter(|wanted| bridge_name(&wanted.target).is_none());
+        let of_cluster = task.spec.task.networks.iter().filter(|wanted| !is_known_to_node(&wanted.target));
         for wanted in of_cluster {
             let network = self.state.find_network(&wanted.target)?;
             let id = network.id;

@@ -20,7 +20,8 @@ impl Draft {
             let network = self.state.find_network(&wanted.target);
             network.is_ok_and(|network| matches!(network.spec.driver, NetworkDriver::Host | NetworkDriver::Null))
         };
-        if !self.is_routed(task.service) || task.spec.task.networks.iter().any(has_no_interfaces) {
+        let is_guest = task.spec.joined_container().is_some();
+        if !self.is_routed(task.service) || is_guest || task.spec.task.networks.iter().any(has_no_interfaces) {
             return Ok(None);
         }
         self.create_edge_network()?;

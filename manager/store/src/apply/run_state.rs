@@ -1,8 +1,10 @@
 //! Stops, starts and restarts the services of a stack.
 
 use rswarm_types::command::{RestartHistory, StackChange, StackOutcome};
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::level::stored::HOME_LEVEL;
 use rswarm_types::service::{RunState, Service};
+use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{StackEdit, StackVerb, Starting};
 use rswarm_types::standalone::StopOrder;
 use rswarm_types::task::Switch;
@@ -10,6 +12,17 @@ use rswarm_types::task_state::TaskState;
 use rswarm_types::{Refusal, ServiceId, signal};
 
 use super::Draft;
+use crate::State;
+
+impl State {
+    /// Returns whether a job is a `pre_start` of a service that has a live task. As in Compose, a start then skips it.
+    pub fn is_hook_of_live_service(&self, job: &ServiceSpec) -> bool {
+        let Some((stack, key)) = job.stack().zip(job.hook_owner()) else { return false };
+        let mut owners = self.members(stack).into_iter().filter(|own| own.spec.key() == key && !own.is_stopped());
+        self.level() >= SAFE_DEFAULTS_LEVEL
+            && owners.any(|own| self.tasks_of_service(own.id).any(|task| task.is_live()))
+    }
+}
 
 impl Draft {
     /// Carries out a verb that [`StackVerb::switches_services`].
@@ -43,6 +56,7 @@ impl Draft {
         let is_live = self.state.tasks_of_service(id).any(|task| task.is_live());
         match verb {
             StackVerb::Stop => self.stop_service(id, order),
+            StackVerb::Start if self.state.is_hook_of_live_service(&self.service(id)?.spec) => Ok(()),
             StackVerb::Start if is_live && !self.service(id)?.is_stopped() => Ok(()),
             _ => {
                 self.restart_service(id, order)?;
@@ -84,6 +98,10 @@ impl Draft {
                 Starting::None if has_new_tasks => self.stop_service(*id, &StopOrder::default())?,
                 _ => {}
             }
+            // Containers would create the volumes that a takeover is about to bring.
+            if change.starting == Starting::None && change.takeover.is_none() {
+                self.ask_for_containers(*id)?;
+            }
             if has_new_tasks
                 && matches!(outcome, StackOutcome::ServiceUpdated { .. })
                 && !self.service(*id)?.is_stopped()
@@ -98,6 +116,22 @@ impl Draft {
             if follows && service.spec_version != self.index && !service.is_stopped() && is_live() {
                 self.resume_service(service, &StopOrder::default())?;
             }
+        }
+        Ok(())
+    }
+
+    /// Lets a project's stopped service get the containers that it lacks.
+    fn ask_for_containers(&mut self, id: ServiceId) -> Result<(), Refusal> {
+        let mut service = self.service(id)?;
+        if self.state.level() >= SAFE_DEFAULTS_LEVEL && service.is_stopped() && service.spec.can_be_created() {
+            let own = self.state.tasks_of_service(id).filter(|task| task.spec_version == service.spec_version);
+            let own = Vec::from_iter(own);
+            // Each version gets one attempt, so another one after a failure needs a new version.
+            if !own.is_empty() && own.iter().all(|task| task.status.state.is_terminal() && !task.has_container()) {
+                service.spec_version = self.index;
+            }
+            service.run_state.created_version = service.spec_version;
+            self.put_service(service);
         }
         Ok(())
     }
@@ -146,7 +180,11 @@ impl Draft {
     pub(super) fn resume_service(&mut self, mut service: Service, order: &StopOrder) -> Result<(), Refusal> {
         let (id, freed) = (service.id, service.has_freed_ports(self.state.level()).then(|| service.ports.clone()));
         let restarted = if service.spec.mode.is_job() { service.run_state.restarted } else { self.at };
-        service.run_state = RunState { is_stopped: false, restarted, order: order.clone(), is_restart: false };
+        // The tasks that have created a job's containers must not count as its run.
+        if service.spec.mode.is_job() && service.wants_created_containers() {
+            service.spec_version = self.index;
+        }
+        service.run_state = RunState { restarted, order: order.clone(), ..RunState::default() };
         let histories: Vec<RestartHistory> =
             self.state.restarts_of_service(service.id).map(|history| RestartHistory::clone(history)).collect();
         for history in histories {

@@ -15,7 +15,7 @@ use rswarm_types::level::{
 };
 use rswarm_types::limits::SCALINGS_KEPT;
 use rswarm_types::message::UpdateResult;
-use rswarm_types::network::bridge_name;
+use rswarm_types::network::is_known_to_node;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{Rebalance, RegistryAuth, Scaling, Service, UpdateState, UpdateStatus};
 use rswarm_types::spec::{
@@ -529,7 +529,7 @@ impl Draft {
     fn resolved(&self, spec: &Arc<ServiceSpec>) -> Result<Arc<ServiceSpec>, Refusal> {
         let mut targets: Vec<String> = Vec::new();
         for wanted in &spec.task.networks {
-            if bridge_name(&wanted.target).is_some() {
+            if is_known_to_node(&wanted.target) {
                 // A bridge has no id in the cluster, because each node has its own.
                 targets.push(wanted.target.clone());
                 continue;

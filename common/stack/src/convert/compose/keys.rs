@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::convert::EXTENSION;
-use rswarm_types::host_access::{HostAccess, OF_LEADER};
+use rswarm_types::host_access::{HostAccess, OF_LEADER, joined_container};
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::parse::parse_publish;
 use rswarm_types::seccomp;
@@ -39,7 +39,7 @@ const FLAGS: [(&str, &str); 16] = [
     ("storage_opt", "storage-opt"),
     ("uts", "uts"),
 ];
-const OTHERS: [&str; 14] = [
+const OTHERS: [&str; 15] = [
     "blkio_config",
     "container_name",
     "cpu_period",
@@ -51,6 +51,7 @@ const OTHERS: [&str; 14] = [
     "memswap_limit",
     "network_mode",
     "post_start",
+    "pre_start",
     "pre_stop",
     "pull_policy",
     "volumes_from",
@@ -58,12 +59,11 @@ const OTHERS: [&str; 14] = [
 /// Keys that change nothing in a container on Linux.
 pub const HARMLESS: [&str; 5] = ["attach", "cpu_count", "cpu_percent", "develop", "pull_refresh_after"];
 /// Keys that cannot work, with their alternative.
-pub const REFUSED: [(&[&str], &str); 7] = [
+pub const REFUSED: [(&[&str], &str); 6] = [
     (&["cpu_rt_period", "cpu_rt_runtime"], "use cpus or cpu_shares"),
     (&["credential_spec", "isolation"], "remove it, because it is for Windows"),
     (&["mac_address"], "use network_mode: host, or a standalone container: rswarm run --mac-address"),
     (&["models", "provider"], "run the program as a service with an image"),
-    (&["pre_start"], "use a one-off service, and depends_on with service_completed_successfully"),
     (&["runtime"], "for a GPU, use gpus: all; the runtime is set for the whole node"),
     (&["use_api_socket"], "mount /var/run/docker.sock"),
 ];
@@ -126,6 +126,10 @@ pub fn apply(
         runs_once: is_single(service) && !has(service, &["restart"]) && !has(service, &["deploy", "restart_policy"]),
     };
     spec.compose = (own != ComposeService::default()).then_some(own);
+    // A hook borrows the volumes of its service, but runs before it.
+    if let Some(owner) = spec.hook_owner().map(|key| context.service_name(key)) {
+        spec.depends_on.retain(|on| on.service != owner);
+    }
     let name = given.map_or_else(|| format!("{}-{}-1", context.name, service.key), str::to_owned);
     let fits = given.is_some() || name.len() <= rswarm_types::limits::NAME_LENGTH_MAX;
     for network in spec
@@ -305,13 +309,12 @@ impl Keys<'_, '_> {
                 "none".to_owned()
             }
             (Some(mode), _) if ["host", "none", "bridge"].contains(&mode.as_str()) => mode,
+            // The home looks for this container at each start.
+            (Some(mode), _) if joined_container(&mode).is_some() => mode,
             (mode, _) => {
-                let mode = mode.unwrap_or_default();
-                let advice = match mode.starts_with(CONTAINER_PREFIX) {
-                    true => "no service of this project has that container; move both services into one project",
-                    false => "use host, none, bridge, service:NAME, or the key networks",
-                };
-                return self.report.error(node.place, format!("{path} is \"{mode}\"; {advice}"));
+                let (mode, advice) =
+                    (mode.unwrap_or_default(), "use host, none, bridge, service:NAME or container:NAME");
+                return self.report.error(node.place, format!("{path} is \"{mode}\"; {advice}, or the key networks"));
             }
         };
         if service.value.get("networks").is_some_and(|all| !all.items().is_empty() || !all.entries().is_empty()) {
@@ -319,10 +322,11 @@ impl Keys<'_, '_> {
         }
         if target != "bridge" && !std::mem::take(&mut self.spec.endpoint.ports).is_empty() {
             let place = service.value.key_place("ports").unwrap_or(node.place);
-            match leader {
-                Some(leader) => self
-                    .report
-                    .error(place, format!("services.{}.ports: publish these ports in service {leader}", service.key)),
+            let other = joined_container(&target).map(|name| format!("container {name}"));
+            match leader.map(|key| format!("service {key}")).or(other) {
+                Some(other) => {
+                    self.report.error(place, format!("services.{}.ports: publish these ports in {other}", service.key));
+                }
                 None => self
                     .report
                     .warn_at(place, &format!("ports have no effect with network_mode: {target}, as in Docker")),

@@ -3,6 +3,7 @@
 mod hooks;
 pub mod keys;
 mod paths;
+pub mod pre_start;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

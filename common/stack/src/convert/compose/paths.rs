@@ -178,13 +178,11 @@ impl Paths<'_> {
             Err(_) if home.is_here => Found::Foreign,
             Err(error) => return report.error(item.place, format!("{key}: cannot read {source}: {error}")),
         };
-        if found == Found::Nothing
-            && item.scalar().is_none()
-            && !mount.bind.create_source
-            && self.known(&path).is_none()
-        {
-            report
-                .error(item.place, format!("{key}: {source} does not exist; create it, or set bind.create_host_path"));
+        if found == Found::Nothing && !mount.bind.create_source && self.known(&path).is_none() {
+            report.error(
+                item.place,
+                format!("{key}: {source} does not exist; create it, or remove create_host_path: false"),
+            );
         }
         let used = self.uses.entry(path).or_insert(Use { place: item.place, found, is_data: false, is_needed });
         used.is_needed |= is_needed;
