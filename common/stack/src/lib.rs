@@ -31,6 +31,7 @@ mod report;
 mod scalar;
 mod selection;
 pub mod source;
+mod spellings;
 mod text;
 mod tree;
 mod yaml;

@@ -85,6 +85,9 @@ pub fn load(input: &Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -
         return None;
     }
     merge::settle(&mut tree);
+    if input.compose.is_some() && is_interpolated {
+        crate::spellings::settle(&mut tree);
+    }
     let services = tree.get("services").filter(|_| input.compose.is_some() && !input.selected.is_empty());
     let needed = services.map(|services| crate::selection::needed(services, input.selected));
     let build_secrets = crate::selection::build_secrets(&tree);

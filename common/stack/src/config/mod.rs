@@ -61,7 +61,9 @@ fn lengthen(context: &Context<'_>, tree: &mut Node, report: &mut Report<'_>) {
     for section in sections {
         match (section.key.as_str(), &mut section.value.value) {
             ("services", Value::Map(services)) => {
-                services.iter_mut().for_each(|entry| service(context, entry, report));
+                for entry in services {
+                    report.only_if(context.needs(entry), |report| service(context, entry, report));
+                }
             }
             ("secrets" | "configs", _) => context.folder.anchor_files(&mut section.value),
             _ => {}

@@ -53,7 +53,7 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn needs(&self, service: &Entry) -> bool {
+    pub fn needs(&self, service: &Entry) -> bool {
         let owner = rswarm_types::spec::owner_of_hook(&service.key);
         self.needed.is_none_or(|needed| needed.contains(&service.key) || owner.is_some_and(|key| needed.contains(key)))
     }

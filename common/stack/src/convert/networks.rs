@@ -157,7 +157,7 @@ pub fn external_name(path: &str, entry: &Entry, report: &mut Report<'_>) -> Opti
             let path = format!("{path}.external");
             report.map(&path, external, &["name"]);
             let inner = external.get("name").and_then(|name| own_name(&format!("{path}.name"), name, report));
-            if inner.is_some() && given.is_some() {
+            if inner.is_some() && given.is_some() && inner != given {
                 report.error(external.place, format!("{path}.name and name are both set; use name"));
             }
             inner.or(given)
@@ -188,7 +188,10 @@ pub fn external_name(path: &str, entry: &Entry, report: &mut Report<'_>) -> Opti
 fn is_of_bridge(path: &str, pair: &Pair, report: &mut Report<'_>) -> bool {
     let Some(option) = pair.key.strip_prefix("com.docker.network.bridge.") else { return false };
     match (option, pair.value.as_deref().unwrap_or_default()) {
-        ("enable_icc" | "enable_ip_masquerade", "true") | ("host_binding_ipv4", "0.0.0.0") => {}
+        ("enable_icc" | "enable_ip_masquerade", "true" | "True" | "TRUE" | "1")
+        | ("default_bridge", "false" | "False" | "FALSE" | "0")
+        | ("gateway_mode_ipv4" | "gateway_mode_ipv6", "nat")
+        | ("host_binding_ipv4", "0.0.0.0") => {}
         ("name", _) => report.warn_at(pair.place, "this network spans nodes, so the host gets no bridge with this name"),
         _ => report.error(
             pair.place,

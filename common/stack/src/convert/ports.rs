@@ -1,5 +1,7 @@
 //! Converts the published ports of a service.
 
+use std::collections::BTreeSet;
+
 use rswarm_types::parse::parse_publish;
 use rswarm_types::parse::port::{parse_host_address, parse_protocol};
 use rswarm_types::sort::SortExt;
@@ -15,9 +17,10 @@ const PORT_KEYS: [&str; 7] = ["app_protocol", "host_ip", "mode", "name", "protoc
 
 /// Reads `ports`. Sorts them by published port, as Docker does.
 pub fn ports(path: &str, node: &Node, origins: &mut Origins, report: &mut Report<'_>) -> Vec<PortConfig> {
-    let mut ports = Vec::new();
+    let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for item in report.list(path, node) {
-        let more = item_of(path, item, report);
+        let mut more = item_of(path, item, report);
+        more.retain(|port| !report.is_compose || seen.insert(format!("{port} {}", port.mode)));
         for port in &more {
             // The space prevents an error about 80:80 from being attributed to 8080:80.
             origins.add("publish", &format!(" {port}"), item.place);

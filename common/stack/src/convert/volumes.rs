@@ -135,6 +135,8 @@ pub fn mounts(
             origins.add("mount", &mount.target, item.place);
             // If there was an error, leave out the mount, so that it causes no further errors.
             if resolve(context, &path, item.place, volumes, &mut mount, report) {
+                // In Compose, the last mount of a target wins.
+                mounts.retain(|other: &Mount| !report.is_compose || other.target != mount.target);
                 mounts.push(mount);
             }
         }

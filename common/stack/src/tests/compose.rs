@@ -268,3 +268,33 @@ fn values_that_docker_accepts_are_accepted() {
     let limits = service("deploy: {resources: {limits: {cpus: '0.5'}, reservations: {cpus: '1'}}}").task.resources;
     assert!(limits.reserve_cpu > limits.limit_cpu);
 }
+
+#[test]
+fn other_spellings_give_the_same_project() {
+    let network = |keys: &str| web("networks: [n]") + &format!("networks: {{n: {{{keys}}}}}");
+    let policy = |condition: &str| web(&format!("deploy: {{restart_policy: {{condition: {condition}}}}}"));
+    for (odd, plain) in [
+        (web("cpu_rt_period: 0\nmac_address: ''\nmem_limit: -1\nuse_api_socket: false\ninit: true"), web("init: true")),
+        (web("dns: [1.1.1.1, '']\ngroup_add: ['']"), web("dns: 1.1.1.1")),
+        (
+            web("environment: {A: 2024-01-01}\nplatform: amd64"),
+            web("environment: [A=2024-01-01]\nplatform: linux/amd64"),
+        ),
+        (web("volumes: ['/a:/x', '/b:/x']\nports: ['80:80', '80:80']"), web("volumes: ['/b:/x']\nports: ['80:80']")),
+        (web("volumes: [{type: tmpfs, source: tmpfs, target: /a}]"), web("volumes: [{type: tmpfs, target: /a}]")),
+        (policy("unless-stopped"), policy("any")),
+        (network("ipam: {driver: '', config: [{subnet: ''}]}"), network("")),
+        (network("external: true, driver: bridge"), network("external: true")),
+        (web("network_mode: proxy"), network("external: true, name: proxy")),
+    ] {
+        let [odd, plain] = [odd, plain].map(|text| up(&text, home(true)).unwrap());
+        assert_eq!((odd.services, odd.networks), (plain.services, plain.networks));
+    }
+}
+
+#[test]
+fn services_with_one_container_name_cannot_start_together() {
+    let text = "services: {a: {image: a, container_name: one}, b: {image: b, container_name: one}}";
+    assert!(up(text, home(true)).unwrap_err().contains("\"one\" is already in use"));
+    assert!(up_of(text, home(true), &["b"]).is_ok());
+}

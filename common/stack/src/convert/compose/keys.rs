@@ -131,7 +131,7 @@ pub fn apply(
         spec.depends_on.retain(|on| on.service != owner);
     }
     let name = given.map_or_else(|| format!("{}-{}-1", context.name, service.key), str::to_owned);
-    let fits = given.is_some() || name.len() <= rswarm_types::limits::NAME_LENGTH_MAX;
+    let fits = given.is_some_and(|name| name.contains('.')) || name.len() <= rswarm_types::limits::NAME_LENGTH_MAX;
     for network in spec
         .task
         .networks
@@ -145,7 +145,9 @@ pub fn apply(
         port.mode = PublishMode::Host;
     }
     // The name must lead to the fixed address, so there is no virtual one, and without that no routing mesh.
-    if spec.has_fixed_address() {
+    if spec.has_fixed_address()
+        || has(service, &["deploy", "endpoint_mode"]) && spec.endpoint.mode == EndpointMode::DnsRr
+    {
         spec.endpoint.mode = EndpointMode::DnsRr;
         spec.endpoint.ports.iter_mut().for_each(|port| port.mode = PublishMode::Host);
     }
@@ -312,9 +314,13 @@ impl Keys<'_, '_> {
             // The home looks for this container at each start.
             (Some(mode), _) if joined_container(&mode).is_some() => mode,
             (mode, _) => {
-                let (mode, advice) =
-                    (mode.unwrap_or_default(), "use host, none, bridge, service:NAME or container:NAME");
-                return self.report.error(node.place, format!("{path} is \"{mode}\"; {advice}, or the key networks"));
+                let (mode, advice) = (
+                    mode.unwrap_or_default(),
+                    "use host, none, bridge, a network's name, service:NAME or container:NAME",
+                );
+                return self
+                    .report
+                    .error(node.place, format!("{path} is \"{mode}\"; {advice}, without the key networks"));
             }
         };
         if service.value.get("networks").is_some_and(|all| !all.items().is_empty() || !all.entries().is_empty()) {

@@ -91,6 +91,10 @@ fn find(specs: &[ServiceSpec], name: &str) -> Option<usize> {
     specs.iter().position(|spec| spec.name == link_parts(name).0)
 }
 
+fn given_name(spec: &ServiceSpec) -> Option<&String> {
+    spec.compose.as_ref().map(|own| &own.container_name).filter(|name| !name.is_empty())
+}
+
 /// Reports the conflicts between services.
 fn check(context: &Context<'_>, entries: &[&Entry], specs: &[ServiceSpec], report: &mut Report<'_>) {
     let is_started = !report.is_only_printed;
@@ -111,15 +115,20 @@ fn check(context: &Context<'_>, entries: &[&Entry], specs: &[ServiceSpec], repor
                 format!("it names the missing service {}; define that, or enable its profile", other.service),
             );
         }
+        let is_needed = |at: usize| is_started && context.needs(entries[at]);
+        let earlier = || (0..at).filter(|other| is_needed(at) && is_needed(*other)).map(|other| &specs[other]);
+        if let Some(name) = given_name(spec)
+            && let Some(other) = earlier().find(|other| given_name(other) == Some(name))
+        {
+            refuse(&["container_name"], format!("the container name \"{name}\" is already in use by {}", other.name));
+        }
         for port in &spec.endpoint.ports {
             let meets = |other: &&ServiceSpec| {
                 let may_be_apart = other.task.placement.constraints != spec.task.placement.constraints
                     && port.mode == PublishMode::Host;
                 !may_be_apart && other.endpoint.ports.iter().any(|theirs| theirs.meets(port))
             };
-            let is_needed = |at: usize| is_started && context.needs(entries[at]);
-            let mut earlier = (0..at).filter(|other| is_needed(at) && is_needed(*other)).map(|other| &specs[other]);
-            if let Some(other) = earlier.find(meets) {
+            if let Some(other) = earlier().find(meets) {
                 refuse(
                     &["ports"],
                     format!("{} publishes port {} too; change one of the ports", other.name, port.published),
