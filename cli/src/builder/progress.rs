@@ -28,6 +28,8 @@ const CANCELLED: &str = "context canceled";
 pub enum Style {
     /// A line for each event.
     Plain,
+    /// Like `Plain`, on stdout, where scripts expect it from Compose.
+    PlainOnStdout,
     /// A list of steps that is drawn over itself.
     Terminal,
     /// Like `Terminal`, and the list disappears after a success.
@@ -53,6 +55,14 @@ impl Style {
             }
         };
         Ok(if is_quiet { Self::Quiet } else { style })
+    }
+
+    pub fn as_in_compose(self) -> Self {
+        if self == Self::Plain { Self::PlainOnStdout } else { self }
+    }
+
+    fn is_plain(self) -> bool {
+        matches!(self, Self::Plain | Self::PlainOnStdout)
     }
 
     /// Like [`Self::of`], for the builds of a deploy, whose summary says which images have changed.
@@ -122,7 +132,7 @@ impl Progress {
         })
     }
 
-    /// Shows the progress on stderr while `builds` runs, and then the details of a failure.
+    /// Shows the progress while `builds` runs, and then the details of a failure.
     pub async fn show<T>(progress: &RefCell<Self>, builds: impl Future<Output = Result<T>>) -> Result<T> {
         let (mut builds, mut screen) = (std::pin::pin!(builds), Screen::new());
         let mut ticks = tokio::time::interval(REFRESH_PERIOD);
@@ -140,6 +150,7 @@ impl Progress {
                 Style::Terminal | Style::Fleeting => {
                     output::draw(&screen.draw(&this.steps, result.as_ref().map(Result::is_ok)))
                 }
+                Style::PlainOnStdout => output::out(&std::mem::take(&mut this.plain))?,
                 Style::Plain | Style::Quiet => output::draw(&std::mem::take(&mut this.plain)),
             }
             // A step may be silent for long, and its title already says what the command waits for.
@@ -226,7 +237,7 @@ impl Progress {
 
     pub(super) fn warn(&mut self, label: &str, warning: pb::BuildWarning) {
         // The logs of CI jobs are read from the top, and a missing cache explains why the following steps run.
-        if self.style == Style::Plain && warning.position.is_none() {
+        if self.style.is_plain() && warning.position.is_none() {
             self.plain += &format!("WARNING: {}\n", visible(&warning.message));
         }
         self.warnings.push((label.to_owned(), warning));
@@ -274,7 +285,7 @@ impl Progress {
     }
 
     fn print(&mut self, at: usize, text: &str) {
-        if self.style == Style::Plain {
+        if self.style.is_plain() {
             // Writing to a String cannot fail.
             let _ = writeln!(self.plain, "#{} {text}", at + 1);
         }

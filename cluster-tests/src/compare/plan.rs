@@ -134,11 +134,11 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns the plan of a seed. Without `has_releases`, it needs no earlier program.
-    pub fn of(seed: u64, has_releases: bool) -> Self {
+    /// Returns the plan of a seed. Without `is_long_run`, it needs neither an earlier program nor the newest Docker.
+    pub fn of(seed: u64, is_long_run: bool) -> Self {
         let dice = Dice::new(seed);
         let mut variants = [Variant::ALL.to_vec(), vec![Variant::OneNode; 4]].concat();
-        variants.retain(|one| has_releases || !matches!(one, Variant::BesidePrevious | Variant::Upgrade));
+        variants.retain(|one| is_long_run || !matches!(one, Variant::BesidePrevious | Variant::Upgrade));
         let variant = dice.pick(&variants).copied().unwrap_or(Variant::OneNode);
         let mut opening = vec![
             Edit::WebData(dice.pick(&["./data", "./data", "files", "/srv/disk/data"]).copied()),
@@ -152,7 +152,8 @@ impl Plan {
         dice.shuffle(&mut themes);
         // The previous release has neither hooks nor a real `create`.
         let is_known = |theme: &&[Action]| variant != Variant::BesidePrevious || ![CREATION, HOOKS].contains(theme);
-        let choices = Vec::from_iter(themes.into_iter().filter(is_known).take(3)).concat();
+        let themes = themes.into_iter().filter(is_known).filter(|theme| is_long_run || *theme != HOOKS);
+        let choices = Vec::from_iter(themes.take(3)).concat();
 
         let mut actions: Vec<Action> = (0..ACTIONS).filter_map(|_| dice.pick(&choices).copied()).collect();
         actions.extend(dice.pick(ENDINGS).filter(|_| dice.chance(40)));

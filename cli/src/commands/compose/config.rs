@@ -42,6 +42,9 @@ pub fn config(project: &Project, args: &Config) -> Result<()> {
     } else if args.environment {
         lines(files.variables.iter().map(|(name, value)| format!("{name}={value}")).collect())
     } else if args.variables {
+        if !args.services.is_empty() {
+            note("warning: with --variables, the variables of all services are printed\n");
+        }
         variables(&project.load(rswarm_stack::used_variables)?, args.format.as_deref())
     } else {
         merged(project, args)?

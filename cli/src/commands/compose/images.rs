@@ -14,6 +14,7 @@ use crate::args::compose::{Build, Images, Pull, Push};
 use crate::builder::{Building, Style, build_services};
 use crate::client::{Client, reference};
 use crate::commands::image;
+use crate::enter::Signals;
 use crate::errors::{Error, Result};
 use crate::human::{ago, now, service_image, size};
 use crate::json::Object;
@@ -127,18 +128,26 @@ pub async fn build(client: &Client, project: &Project, args: &Build, progress: P
     }
     let progress = if args.progress.progress.is_some() { &args.progress } else { &progress };
     let building = Building {
-        style: Style::of(&project.progress(progress), args.quiet)?,
+        style: Style::of(&project.progress(progress), args.quiet)?.as_in_compose(),
         is_trial: false,
         is_checkout: false,
         is_asked: true,
     };
-    build_services(client, &builds, |_| false, building).await?;
-    for build in builds.iter().filter(|build| args.push && build.has_own_image) {
-        for name in [&build.image].into_iter().chain(&build.tags) {
-            image::push_one(client, name.clone(), args.quiet).await?;
+    // Docker's client reports a plugin that a signal has killed with code 255.
+    let mut signals = Signals::ends()?;
+    let all = async {
+        build_services(client, &builds, |_| false, building).await?;
+        for build in builds.iter().filter(|build| args.push && build.has_own_image) {
+            for name in [&build.image].into_iter().chain(&build.tags) {
+                image::push_one(client, name.clone(), args.quiet).await?;
+            }
         }
+        Ok(())
+    };
+    tokio::select! {
+        result = all => result,
+        number = signals.next() => Err(Error::Ended { code: 128 + number, why: String::new() }),
     }
-    Ok(())
 }
 
 pub async fn list(client: &Client, project: &Project, args: &Images) -> Result<()> {

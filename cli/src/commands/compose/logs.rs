@@ -24,15 +24,13 @@ use crate::logs::{moment, tail};
 use crate::output::{note, write, write_errors};
 use crate::patience::hush;
 
-/// Time between two checks whether followed containers have ended.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+/// Time between two checks for new services, and for the end of the followed ones.
+const LOOK_PERIOD: Duration = Duration::from_millis(500);
 /// Length in bytes after which a line is broken.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
 pub async fn logs(client: &Client, project: &Project, args: &Logs) -> Result<()> {
-    let all = project.services(client).await?;
-    let mut services = project.select_with_hooks(&all, &args.services)?;
-    services.retain(|service| !service.spec.is_one_off());
+    let mut services = selected(client, project, args).await?;
     let mut printer = Printer::new(client, services.clone(), args)?;
     hush();
     printer.skip_beyond_tail().await?;
@@ -40,20 +38,34 @@ pub async fn logs(client: &Client, project: &Project, args: &Logs) -> Result<()>
         return printer.print(false).await;
     }
     let (mut signals, began_ns) = (Signals::ends()?, now().0 * 1_000_000);
-    tokio::select! {
-        printed = printer.print(true) => return printed,
-        number = signals.next() => return Err(Error::Ended { code: 128 + number, why: String::new() }),
-        () = until_ended(client, project, &services) => {}
+    loop {
+        let more = tokio::select! {
+            printed = printer.print(true) => return printed,
+            number = signals.next() => return Err(Error::Ended { code: 128 + number, why: String::new() }),
+            more = next_services(client, project, args, &services) => more,
+        };
+        // The next read gets the lines that the stream had not delivered yet. `--tail` limits only older lines.
+        if printer.request.tail.take().is_some() {
+            printer.request.since_ns = printer.request.since_ns.max(began_ns);
+        }
+        let Some(more) = more else { return printer.print(false).await };
+        printer.services.clone_from(&more);
+        services = more;
     }
-    // A second read gets the lines that the stream had not delivered yet. `--tail` limits only older lines.
-    if printer.request.tail.take().is_some() {
-        printer.request.since_ns = printer.request.since_ns.max(began_ns);
-    }
-    printer.print(false).await
+}
+
+async fn selected(client: &Client, project: &Project, args: &Logs) -> Result<Vec<Service>> {
+    let all = project.services(client).await?;
+    Ok(project
+        .select_with_hooks(&all, &args.services)?
+        .into_iter()
+        .filter(|it| !it.spec.is_one_off())
+        .cloned()
+        .collect())
 }
 
 /// Returns whether all containers of these services have ended, and none will start by itself.
-async fn have_ended(client: &Client, project: &Project, services: &[&Service]) -> Result<bool> {
+async fn have_ended(client: &Client, project: &Project, services: &[Service]) -> Result<bool> {
     if services.iter().any(|own| own.spec.schedule.is_some() || own.spec.can_sleep() || !own.spec.is_compose()) {
         return Ok(false);
     }
@@ -69,9 +81,17 @@ async fn have_ended(client: &Client, project: &Project, services: &[&Service]) -
     are_over().await
 }
 
-async fn until_ended(client: &Client, project: &Project, services: &[&Service]) {
-    // The stream of lines reports a lost connection, and may outlive a leader.
-    while !have_ended(client, project, services).await.unwrap_or(false) {
+/// Returns the selected services once the project has a further one, or `None` once all have ended.
+async fn next_services(client: &Client, project: &Project, args: &Logs, known: &[Service]) -> Option<Vec<Service>> {
+    loop {
+        // The stream of lines reports a lost connection, and may outlive a leader.
+        let present = selected(client, project, args).await.unwrap_or_default();
+        if present.iter().any(|service| known.iter().all(|other| other.id != service.id)) {
+            return Some(present);
+        }
+        if have_ended(client, project, known).await.unwrap_or(false) {
+            return None;
+        }
         tokio::time::sleep(LOOK_PERIOD).await;
     }
 }
@@ -98,7 +118,7 @@ pub async fn replay(client: &Client, task: TaskId) -> Result<()> {
 /// Prints the lines of several services, each after its container's name.
 pub struct Printer<'a> {
     client: &'a Client,
-    services: Vec<&'a Service>,
+    services: Vec<Service>,
     args: &'a Logs,
     request: pb::LogsRequest,
     /// The text before each line of a task. `None` hides the task.
@@ -128,7 +148,7 @@ impl Position {
 }
 
 impl<'a> Printer<'a> {
-    pub fn new(client: &'a Client, services: Vec<&'a Service>, args: &'a Logs) -> Result<Self> {
+    pub fn new(client: &'a Client, services: Vec<Service>, args: &'a Logs) -> Result<Self> {
         let now = jiff::Timestamp::now();
         let request = pb::LogsRequest {
             tail: tail(&args.tail)?,

@@ -45,6 +45,10 @@ pub async fn run(client: &Client, project: &Project, args: &Run, progress: Progr
     let mut deployment =
         project.deployment(&flags, &progress, WaitFlags { quiet: args.quiet, ..WaitFlags::default() })?;
     deployment.options.is_run = true;
+    // A build that the user has not asked for must not get into the command's output, which may be a dump.
+    if args.build {
+        deployment.style = deployment.style.as_in_compose();
+    }
     let mut change = stack::prepare::folder(client, &deployment).await?.change;
 
     // The job takes its service's place in the deploy, and the service stays as it is.

@@ -24,7 +24,7 @@ use crate::commands::service::change::act;
 use crate::commands::stack::{self, Deployment};
 use crate::enter::Signals;
 use crate::errors::{Error, Result};
-use crate::output::note;
+use crate::output::{line, note};
 use crate::patience::{hush, waiting_for};
 use crate::watch::{self, Look};
 
@@ -118,7 +118,8 @@ fn selected<'a>(project: &Project, all: &'a [Service], flags: &DeployFlags) -> R
 
 fn deployment(project: &Project, args: &Create, progress: ProgressFlag, wait: WaitFlags) -> Result<Deployment> {
     let progress = if args.quiet_build { ProgressFlag { progress: Some("quiet".into()) } } else { progress };
-    project.deployment(&args.deploy, &progress, wait)
+    let deployment = project.deployment(&args.deploy, &progress, wait)?;
+    Ok(Deployment { style: deployment.style.as_in_compose(), ..deployment })
 }
 
 pub async fn create(
@@ -202,7 +203,7 @@ impl Session<'_> {
         result
     }
 
-    fn shown(&self) -> Result<Vec<&Service>> {
+    fn shown(&self) -> Result<Vec<Service>> {
         let Up { attach, no_attach, attach_dependencies, create, .. } = self.args;
         let named = if !attach.is_empty() {
             attach
@@ -213,7 +214,13 @@ impl Session<'_> {
         };
         let mut outlined = self.project.outlined_with_hooks(named)?;
         outlined.retain(|own| (own.is_attached || attach.contains(&own.key)) && !no_attach.contains(&own.key));
-        Ok(self.services.iter().copied().filter(|it| outlined.iter().any(|own| own.name == it.spec.name)).collect())
+        Ok(self
+            .services
+            .iter()
+            .copied()
+            .filter(|it| outlined.iter().any(|own| own.name == it.spec.name))
+            .cloned()
+            .collect())
     }
 
     async fn supervise(&self, signals: &mut Signals) -> Result<()> {
@@ -275,10 +282,10 @@ impl Session<'_> {
             {
                 let code = task.status.exit_code.unwrap_or(1);
                 let why = if task.has_started() { String::new() } else { format!(": {}", task.status.error) };
-                note(&format!(
-                    "{} exited with code {code}{why}\n",
+                line(&format!(
+                    "{} exited with code {code}{why}",
                     super::containers::short_name(&task.spec, task.slot)
-                ));
+                ))?;
                 if self.aborts() && (code != 0 || !self.args.abort_on_container_failure) {
                     note("Aborting on container exit...\n");
                     return Ok(Look::Done(Some(code)));

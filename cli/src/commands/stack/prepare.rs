@@ -12,6 +12,7 @@ use tonic::Status;
 use super::deploy::{Builds, Deployment};
 use super::{build, home};
 use crate::builder::Building;
+use crate::builder::Style;
 use crate::client::{Client, NO_ANSWER};
 use crate::commands::docker_project::Arrival;
 use crate::commands::{docker_project, services_of_stack};
@@ -168,7 +169,8 @@ impl Caller for CommandLine<'_> {
     async fn pull(&self, request: pb::PullImageRequest) -> Option<String> {
         let name = request.reference.split('@').next().unwrap_or_default().to_owned();
         let may_download = request.project.is_some_and(|own| own.may_download);
-        let pulled = pull(self.client, request, self.local.is_some_and(|local| local.wait.quiet)).await;
+        let is_quiet = self.local.is_some_and(|local| local.wait.quiet || local.style == Style::Quiet);
+        let pulled = pull(self.client, request, is_quiet).await;
         if let Some(status) = pulled.as_ref().err().filter(|_| may_download) {
             note(&format!(
                 "warning: cannot pull {name} with your login, so its tasks try that: {}\n",

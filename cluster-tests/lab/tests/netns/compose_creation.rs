@@ -13,16 +13,17 @@ fn containers_are_created_before_they_start() {
     a_start_leaves_the_owner_of_an_empty_volume(&cluster);
     pre_start_runs_once_before_its_service(&cluster);
     a_service_joins_the_network_of_another_project(&cluster);
+    followed_logs_include_a_later_service(&cluster);
 }
 
 fn create_makes_containers(cluster: &Cluster) {
     let rest = "  side: {<<: *base, network_mode: 'service:web'}\nvolumes: {tools: {}}";
-    let shop = Project::new(cluster, "shop", "volumes: ['tools:/bin']", rest);
+    let shop = Project::new(cluster, "shop", "volumes: ['tools:/usr/bin']", rest);
     let states = "rswarm compose ps -a --format '{{.Service}} {{.State}}'";
     shop.says(&format!("rswarm compose create; {states}"), "side created\nweb created\n");
     shop.says(&format!("{DOCKER} inspect -f '{{{{.State.Status}}}}' shop-side-1 shop-web-1"), "created\ncreated\n");
     shop.says(&format!("rswarm run --rm -v shop_tools:/found {BUSYBOX} ls /found"), "busybox");
-    shop.says(&format!("{DOCKER} run --rm --volumes-from shop-web-1 {BUSYBOX} grep ' /bin ' /proc/mounts"), "/bin");
+    shop.says(&format!("{DOCKER} run --rm --volumes-from shop-web-1 {BUSYBOX} grep bin /proc/mounts"), "/usr/bin");
     let id =
         shop.says("echo copied >note; rswarm compose cp note web:/ >/dev/null 2>&1; rswarm compose ps -aq web", "");
     shop.says(
@@ -84,4 +85,13 @@ fn a_service_joins_the_network_of_another_project(cluster: &Cluster) {
     let routes = vpn.says("rswarm compose up -d >/dev/null 2>&1; rswarm compose exec -T web ip route", "dev out0");
     assert!(routes.lines().any(|route| route.starts_with("default") && route.contains("out0")), "{routes}");
     guest.says("rswarm compose up -d; rswarm compose exec -T web ip route", &routes);
+}
+
+fn followed_logs_include_a_later_service(cluster: &Cluster) {
+    let talks = |word: &str| format!("command: sh -c 'echo {word}; exec sleep 999'");
+    let chat = Project::new(cluster, "chat", &talks("first"), &format!("  late: {{<<: *base, {}}}", talks("second")));
+    let script = "rswarm compose up -d web; rswarm compose logs -f >log & trap \"kill $!\" EXIT
+        until grep -qs first log; do sleep 0.1; done; rswarm compose up -d
+        until grep -q second log; do sleep 0.1; done; echo lines $(wc -l <log).";
+    chat.says(script, "lines 2.");
 }

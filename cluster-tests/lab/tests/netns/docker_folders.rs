@@ -31,8 +31,10 @@ fn monitors_find_the_socket_and_the_logs() {
     cluster.until("the collector has the earlier line", || lines().len() == 1);
     let line = &lines()[0];
     assert_eq!([&line["log"], &line["stream"], &line["attrs"]["tag"]], ["a \"b\"\n", "stderr", "mine"]);
-    cluster.manager().stop_daemon(Duration::from_secs(30)).unwrap();
-    cluster.manager().start_daemon(&[]).unwrap();
+    let host = cluster.manager();
+    host.stop_daemon(Duration::from_secs(30)).unwrap();
+    host.start_daemon(&[]).unwrap();
+    host.await_socket(Duration::from_secs(30)).unwrap();
     cluster.until("the container has run again", || watch.try_sh("rswarm start -a talk").is_ok());
     cluster.until("each line is there once", || lines().len() == 2 && lines()[0] != lines()[1]);
 
