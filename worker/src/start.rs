@@ -299,12 +299,12 @@ impl Worker {
         worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(hooks).boxed());
         let watching = crate::pressure::watch(Arc::clone(&host), worker.clone(), config.data_dir.clone());
         worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(watching).boxed());
+        let copying = Arc::clone(&host).keep_json_logs(worker.clone());
+        worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(copying).boxed());
         if config.place.is_some() {
             let sampling =
                 samples.keep(worker.clone(), config.runtime.clone(), Arc::clone(&edge), config.run_dir.clone());
             worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(sampling).boxed());
-            let copying = Arc::clone(&host).keep_json_logs(worker.clone());
-            worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(copying).boxed());
             let sweeping = host.sweep_layers(worker.clone());
             worker.inner.tasks.spawn(worker.inner.stop.clone().run_until_cancelled_owned(sweeping).boxed());
             let waking = crate::wake::keep(worker.clone(), edge.holders());

@@ -84,14 +84,17 @@ pub struct AssignedTask {
 }
 
 impl Table<AssignedTask> {
-    /// Returns the container that `container:TARGET` means: the one with this id, or the wanted one with this name.
+    /// Returns the container that `container:TARGET` means: the one with this id, or the only wanted one with this name.
     pub fn joined_task(&self, target: &str) -> Option<&AssignedTask> {
         let has_name = |task: &&AssignedTask| match task.is_standalone() {
             true => task.spec.name == target,
             false => task.spec.is_compose() && task.spec.container_name(task.slot) == target,
         };
         let is_wanted = |task: &&AssignedTask| task.desired == DesiredState::Running && !task.state.is_terminal();
-        target.parse().ok().and_then(|id| self.get(id)).or_else(|| self.iter().filter(is_wanted).find(has_name))
+        target.parse().ok().and_then(|id| self.get(id)).or_else(|| {
+            let mut named = self.iter().filter(is_wanted).filter(has_name);
+            named.next().filter(|first| named.all(|other| other.spec.name == first.spec.name))
+        })
     }
 }
 

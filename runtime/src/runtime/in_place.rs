@@ -85,7 +85,11 @@ impl Runtime {
             {
                 // A container that ends meanwhile shows nothing at all.
                 if !bind.shows(&bind.source, Some(&root))
-                    && examine(&root, &bind.target)?.is_some_and(|seen| bind.may_lack(&seen))
+                    && examine(&root, &bind.target)?.is_some_and(|seen| {
+                        bind.may_lack(&seen)
+                            || seen.is_dir()
+                                && writes_deleted_file(&self.processes(&id).unwrap_or_default(), seen.dev())
+                    })
                 {
                     return Err(io::Error::other(format!(
                         "{} was replaced, and container {id} still writes the earlier one; move that back",
@@ -253,7 +257,7 @@ impl Binds {
 
 impl Bind {
     /// Returns whether what is at the source now may lack writes to what a container has. Editors replace single files,
-    /// and builds delete their folder, in which nothing can be written afterwards.
+    /// and builds delete their folder, in which no file can be created afterwards.
     fn may_lack(&self, seen: &fs::Metadata) -> bool {
         let is_later = |own: fs::Metadata| (own.ctime(), own.ctime_nsec()) >= (seen.mtime(), seen.mtime_nsec());
         let has_entries = || fs::read_dir(&self.source).is_ok_and(|mut all| all.next().is_some());
@@ -268,6 +272,16 @@ impl Bind {
             _ => false,
         }
     }
+}
+
+/// Returns whether one of these processes has a deleted file of this device open for writing.
+fn writes_deleted_file(pids: &[u32], device: u64) -> bool {
+    let mut open = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).flatten().flatten();
+    open.any(|link| {
+        // The mode of such a link says how its file was opened.
+        link.metadata().is_ok_and(|link| !link.permissions().readonly())
+            && fs::metadata(link.path()).is_ok_and(|file| file.nlink() == 0 && file.dev() == device)
+    })
 }
 
 /// Returns the mount points of a single file that has become a real volume.
@@ -335,5 +349,23 @@ mod tests {
             assert!(uses(source, false) && !uses(source, true), "{source}");
         }
         assert!(!uses("shop/data2", false) && !uses("/", false));
+    }
+
+    #[test]
+    fn a_deleted_file_counts_only_while_it_is_open_for_writing() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, device) = (folder.path().join("rows"), folder.path().metadata().unwrap().dev());
+        for is_written in [true, false] {
+            let writer = File::create(&path).unwrap();
+            let file = if is_written { writer } else { File::open(&path).unwrap() };
+            let mut command = std::process::Command::new("sleep");
+            command.arg("99").stdin(file).stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null());
+            let mut child = command.spawn().unwrap();
+            let before = writes_deleted_file(&[child.id()], device);
+            fs::remove_file(&path).unwrap();
+            let after = writes_deleted_file(&[child.id()], device);
+            child.kill().and_then(|()| child.wait()).unwrap();
+            assert_eq!((before, after), (false, is_written));
+        }
     }
 }

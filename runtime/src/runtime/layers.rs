@@ -139,15 +139,15 @@ impl Runtime {
         Ok(Identity { run, restarts: if has_crashed(&task) { old.restarts + 1 } else { 0 }, ..old })
     }
 
-    /// Returns whether a slot has a layer of its present image and spec, so that its next run is no new container.
+    /// Returns whether a slot has a layer for this very container, or `None` if it has no layer at all.
     ///
     /// # Errors
     /// If a record cannot be read.
-    pub async fn has_layer(&self, slot: LayerSlot) -> io::Result<bool> {
+    pub async fn has_same_layer(&self, slot: LayerSlot) -> io::Result<Option<bool>> {
         let inner = Arc::clone(&self.inner);
         let find = move || {
             let (running, stopped) = layers_of(&inner, "", &slot)?;
-            Ok(running.iter().chain(&stopped).any(|(.., is_same)| *is_same))
+            Ok(running.iter().chain(&stopped).map(|(.., is_same)| *is_same).max())
         };
         crate::blocking(find).await?
     }

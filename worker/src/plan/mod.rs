@@ -327,9 +327,11 @@ fn is_data_in_use(task: &AssignedTask, assignments: &Assignments, tasks: &Locals
         || tasks.iter().any(|task| is_leaving(task) || is_ending(task))
 }
 
-/// Returns whether a project's new container must wait for the others of its deploy, because Compose creates all of them
-/// first. A task that waits for a disk or a volume keeps nobody waiting.
+/// Returns whether a project's new container must wait for the others of its deploy that fill its volumes, because Compose
+/// creates all of them first. A task that waits for a disk or a volume keeps nobody waiting.
 fn awaits_creations(task: &AssignedTask, local: &Local, assignments: &Assignments, tasks: &Locals) -> bool {
+    let has_volume = |name: &String| task.spec.named_volumes().any(|mount| mount.source == *name);
+    let shares = |other: &AssignedTask| other.spec.named_volumes().any(|mount| has_volume(&mount.source));
     let is_on_its_way = |(id, other): (TaskId, &Local)| {
         other.status.state < TaskState::Ready
             && !(other.prepared || other.is_held)
@@ -337,7 +339,7 @@ fn awaits_creations(task: &AssignedTask, local: &Local, assignments: &Assignment
             && assignments
                 .tasks
                 .get(id)
-                .is_some_and(|own| own.deploy == task.deploy && own.desired <= DesiredState::Running)
+                .is_some_and(|own| own.deploy == task.deploy && own.desired <= DesiredState::Running && shares(own))
     };
     local.is_new_container
         && task.deploy > 0

@@ -69,6 +69,7 @@ fn words(plan: &Plan) -> String {
 fn a_new_container_waits_until_the_others_of_its_deploy_are_created() {
     let mut spec = ServiceSpec::default();
     spec.labels.insert(rswarm_types::spec::COMPOSE_LABEL.into(), String::new());
+    spec.task.container.mounts.push(rswarm_types::parse::parse_compose_volume("rows:/rows").unwrap().mount);
     let own = AssignedTask { deploy: 7, spec: spec.into(), ..task(DesiredState::Running) };
     let waiting = |error: &str| TaskStatus { state: TaskState::Preparing, error: error.into(), ..Default::default() };
     for (is_new_container, deploy, status, starts) in [

@@ -2,11 +2,12 @@
 //! Another container may thus change the owner in between.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 
 use rswarm_runtime::{ContainerPlan, Filling, MountSource};
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::errors::chain;
-use rswarm_types::spec::ANONYMOUS_LABEL;
+use rswarm_types::spec::{ANONYMOUS_LABEL, DependencyCondition};
 
 use super::sandbox::no_sandbox;
 use super::{RealHost, logs};
@@ -22,17 +23,27 @@ impl RealHost {
         let expanded = self.expanded(task)?;
         let image = self.bring_image(&expanded).await.map_err(|error| error.to_string())?;
         // The services in `volumes_from` are missing only before the first start.
-        if let Ok(Some(slot)) = self.layer_slot(task, &image, orders)
-            && self
-                .runtime
-                .has_layer(slot)
-                .await
-                .map_err(|error| format!("cannot keep the container's files: {error}"))?
-        {
+        let is_same = match self.layer_slot(task, &image, orders) {
+            Ok(Some(slot)) => self.runtime.has_same_layer(slot).await,
+            _ => Ok(None),
+        };
+        let is_same = is_same.map_err(|error| format!("cannot keep the container's files: {error}"))?;
+        if is_same == Some(true) {
             return Ok(false);
         }
+        // In an update, the new task comes after the jobs that it waits for. Compose would have created it before them.
+        let is_late =
+            is_same.is_some() && task.spec.depends_on.iter().any(|on| on.condition == DependencyCondition::Completed);
         let plan = self.plan(&expanded, &image, &no_sandbox(task)).map_err(|error| error.to_string())?;
-        self.fill_shared(&plan, |_| Some(false)).await.map(|()| true)
+        let has_owner = |name: &str| {
+            plan.mounts.iter().any(|mount| match &mount.source {
+                MountSource::Volume { name: own, path, .. } if own == name => {
+                    path.metadata().is_ok_and(|folder| (folder.uid(), folder.gid()) != (0, 0))
+                }
+                _ => false,
+            })
+        };
+        self.fill_shared(&plan, |name| Some(is_late && has_owner(name))).await.map(|()| true)
     }
 
     /// Fills the volumes that a task's preparation has just created, which were `missing` before.

@@ -67,7 +67,8 @@ impl RealHost {
         let target = task.spec.task.networks.iter().find_map(|n| n.target.strip_prefix(CONTAINER_PREFIX));
         let target = target.unwrap_or_default();
         let found = assignments.tasks.joined_task(target);
-        let found = found.ok_or_else(|| format!("cannot join the network of container {target}: no such container"))?;
+        let found = found
+            .ok_or_else(|| format!("cannot join the network of container {target}: no such container, or several"))?;
         if !self.containers().get(&found.id).is_some_and(Container::is_running) {
             return Err(format!("cannot join the network of container {}: it is not running", found.spec.name));
         }

@@ -9,16 +9,21 @@ use rswarm_types::task_state::DesiredState;
 
 use super::project::Project;
 use super::run_state::until_stopped;
+use super::up::selected;
+use crate::args::up::DeployFlags;
 use crate::client::Client;
 use crate::commands::stack;
 use crate::errors::{Error, Result};
 use crate::watch::{self, Look};
 
-/// Waits until the stopped services have their new containers, and no longer their old ones.
-pub async fn until_created(client: &Client, project: &Project) -> Result<()> {
+/// Waits until the selected services that are stopped have their new containers, and no longer their old ones.
+pub async fn until_created(client: &Client, project: &Project, flags: &DeployFlags) -> Result<()> {
     let look = async || {
         let (all, tasks) = tokio::try_join!(project.services(client), stack::tasks_of(client, &project.name))?;
-        for service in all.iter().filter(|service| service.wants_created_containers() && !service.is_idle_job()) {
+        for service in selected(project, &all, flags)?
+            .into_iter()
+            .filter(|service| service.wants_created_containers() && !service.is_idle_job())
+        {
             if let Some(what) = pending(service, &tasks)? {
                 return Ok(Look::Pending(what));
             }

@@ -105,7 +105,7 @@ pub async fn scale(client: &Client, project: &Project, args: &Scale, progress: P
 }
 
 /// Returns the services that `up` starts.
-fn selected<'a>(project: &Project, all: &'a [Service], flags: &DeployFlags) -> Result<Vec<&'a Service>> {
+pub(super) fn selected<'a>(project: &Project, all: &'a [Service], flags: &DeployFlags) -> Result<Vec<&'a Service>> {
     let mut named = project.select_with_hooks(all, &flags.services)?;
     named.retain(|service| !service.spec.is_one_off());
     if flags.no_deps {
@@ -132,7 +132,7 @@ pub async fn create(
     let mut deployment = deployment(project, args, progress, WaitFlags { detach: true, ..WaitFlags::default() })?;
     (deployment.options.starting, deployment.is_dry_run) = (Starting::None, dry_run);
     deploy(client, project, &args.deploy, deployment).await?;
-    if dry_run { Ok(()) } else { super::until_created(client, project).await }
+    if dry_run { Ok(()) } else { super::until_created(client, project, &args.deploy).await }
 }
 
 pub async fn up(client: &Client, project: &Project, args: &Up, progress: ProgressFlag, dry_run: bool) -> Result<()> {

@@ -41,7 +41,7 @@ pub async fn up(client: &Client, args: Up) -> Result<()> {
     let prints_addresses = !args.dry_run && !args.no_wait && !super::summary::is_wanted(&deployment.wait);
     compose::deploy(client, &project, flags, Deployment { is_dry_run: args.dry_run, ..deployment }).await?;
     if args.no_start && !args.dry_run && !args.no_wait {
-        compose::until_created(client, &project).await?;
+        compose::until_created(client, &project, flags).await?;
     }
     if prints_addresses { super::addresses::print(client, &project.name).await } else { Ok(()) }
 }

@@ -345,6 +345,11 @@ async fn add_container(
     let image = images::of_container(&docker.host, container).await?;
     // Without the image's settings, those that the files lack cannot be told from them.
     let defaults = if images::is_complete(&image) { &image["Config"] } else { &container.json["Config"] };
+    if !images::is_complete(&image) {
+        let name = &container.facts.name;
+        plan.notes
+            .push(format!("Docker cannot describe the image of {name}; check that the files set all its variables"));
+    }
     let differences = differences(docker, (stack, spec), container, defaults);
     if !differences.is_empty() {
         plan.problems.push(format!(

@@ -14,6 +14,7 @@ fn containers_are_created_before_they_start() {
     pre_start_runs_once_before_its_service(&cluster);
     a_service_joins_the_network_of_another_project(&cluster);
     followed_logs_include_a_later_service(&cluster);
+    an_update_adds_a_volume_that_its_hook_prepares(&cluster);
 }
 
 fn create_makes_containers(cluster: &Cluster) {
@@ -94,4 +95,11 @@ fn followed_logs_include_a_later_service(cluster: &Cluster) {
         until grep -qs first log; do sleep 0.1; done; rswarm compose up -d
         until grep -q second log; do sleep 0.1; done; echo lines $(wc -l <log).";
     chat.says(script, "lines 2.");
+}
+
+fn an_update_adds_a_volume_that_its_hook_prepares(cluster: &Cluster) {
+    Project::new(cluster, "mail", "init: true", "").says("rswarm compose up -d", "");
+    let keys = "volumes: ['spool:/tmp'], pre_start: [{command: chown 1234 /tmp}]";
+    let mail = Project::new(cluster, "mail", keys, "volumes: {spool: {}}");
+    mail.says("rswarm compose up -d; rswarm compose exec -T web stat -c 'owner %u.' /tmp", "owner 1234.");
 }

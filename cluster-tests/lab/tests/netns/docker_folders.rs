@@ -1,7 +1,5 @@
 //! Containers that mount Docker's folders on a host without Docker.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 use std::time::Duration;
 
 use rswarm_lab::cluster::{BUSYBOX, Cluster};

@@ -147,7 +147,11 @@ impl Daemon {
         let mut images = BTreeMap::new();
         for build in builds {
             let Build { service, image, has_own_image: false, .. } = build else { continue };
-            let held = match (self.held_image(image, notes).await?, deployed(build, settling.present)) {
+            let found = match (self.held_image(image, notes).await?, second_name(build)) {
+                (None, Some(name)) => self.held_image(name, notes).await?,
+                (found, _) => found,
+            };
+            let held = match (found, deployed(build, settling.present)) {
                 (Some(held), old) if old.is_none() || takes_newest => Held::built(held.reference, held.platforms),
                 (_, Some(old)) => Held::built(old.task.container.image.clone(), old.task.placement.platforms.clone()),
                 _ => {
@@ -168,9 +172,16 @@ fn is_image_id(text: &str) -> bool {
     digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
+/// Returns `PROJECT_SERVICE` for a project's build without `image`. Older images and services have only that name.
+fn second_name(build: &Build) -> Option<&String> {
+    build.tags.last().filter(|name| !build.has_own_image && name.eq_ignore_ascii_case(&build.service))
+}
+
 /// Returns the current spec of a build's service, if the service was deployed with this build's image name.
 pub fn deployed<'a>(build: &Build, present: &'a [ServiceView]) -> Option<&'a ServiceSpec> {
-    spec_named(present, &build.service).filter(|spec| spec.labels.get(IMAGE_LABEL) == Some(&build.image))
+    spec_named(present, &build.service).filter(|spec| {
+        spec.labels.get(IMAGE_LABEL).is_some_and(|name| *name == build.image || Some(name) == second_name(build))
+    })
 }
 
 fn spec_named<'a>(present: &'a [ServiceView], name: &str) -> Option<&'a ServiceSpec> {

@@ -106,6 +106,7 @@ impl ServiceSpec {
         level_if(
             compose.as_ref().is_some_and(|own| own.is_single || own.runs_once)
                 || !hooks.is_empty()
+                || self.hook_owner().is_some()
                 || self.joined_container().is_some()
                 || networks.iter().any(|network| network.driver_opts.contains_key(INTERFACE_OPTION))
                 || ports.iter().any(has_one_family)

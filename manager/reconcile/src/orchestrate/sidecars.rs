@@ -17,7 +17,9 @@ pub(super) fn node(
     bond: &Bond,
 ) -> Option<Result<NodeId, String>> {
     let leader = Some(&spec.task.container.host.leader).filter(|name| !name.is_empty())?;
-    let leading = state.leading_task(service, slot, spec).filter(|task| !lacks_shared_data(state, task, spec));
+    // The leader's next task waits for its hook, so the hook cannot wait for that task.
+    let is_fit = |task: &Task| spec.hook_owner().is_some() || !lacks_shared_data(state, task, spec);
+    let leading = state.leading_task(service, slot, spec).filter(|task| is_fit(task));
     Some(match (leading.and_then(|task| task.node), bond) {
         (None, _) => Err(format!("waits for a task of {leader}, beside which it runs")),
         (Some(node), Bond::Waits { home, why, .. }) if node != *home => {

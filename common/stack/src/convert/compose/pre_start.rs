@@ -59,8 +59,7 @@ fn jobs(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) -> 
     let Some(hooks) = service.value.take(PRE_START).map(|entry| entry.value) else { return Vec::new() };
     let mut all = Vec::new();
     for (index, item) in report.list(&path, &hooks).iter().enumerate() {
-        let mut own =
-            Node { place: item.place, value: Value::Map(report.any_map(&path, item).into_iter().cloned().collect()) };
+        let mut own = Node { place: item.place, value: Value::Map(report.any_map(&path, item).to_vec()) };
         if let Some(entry) = own.take("per_replica")
             && report.boolean(&format!("{path}.per_replica"), &entry.value) == Some(true)
         {
