@@ -141,10 +141,12 @@ fn failures_in_a_row<'a>(spec: &ServiceSpec, history: &[&'a Task], now: Now) -> 
     });
     let long_run = RECOVERY.max(spec.update.unwrap_or_default().monitor);
     let mut failures = Vec::new();
-    for &task in history.iter().skip_while(|task| task.is_live()) {
+    for (at, &task) in history.iter().enumerate().skip_while(|(_, task)| task.is_live()) {
         let has_ended = task.status.state.is_terminal();
-        // The managers try another node if one lacks disk space, so that is no failure of the task.
-        let has_failed = has_ended && task.ended_by_itself() && task.has_failed(spec) && !task.status.lacks_space;
+        // The managers try another node if one lacks disk space, so only a repeat on that node is a failure.
+        let is_earlier_try = |other: &&Task| other.status.lacks_space && other.node == task.node;
+        let is_excused = task.status.lacks_space && !history[at + 1..].iter().any(is_earlier_try);
+        let has_failed = has_ended && task.ended_by_itself() && task.has_failed(spec) && !is_excused;
         if is_done(task) || has_ended && !is_retrying && is_old(task) {
             return (failures, false);
         }

@@ -67,3 +67,15 @@ fn an_update_ends_the_failures_of_a_slot_only_when_it_reaches_that_slot() {
     tasks[0].spec_version = 8;
     assert_eq!(slot_condition(&new, &tasks, Now::Wall(NOW)).unwrap().condition, Condition::Starting);
 }
+
+#[test]
+fn a_lack_of_disk_space_is_a_failure_only_if_it_repeats_on_one_node() {
+    let web = service(|_| {});
+    for (nodes, expected) in [([1, 2, 3, 4, 5], Condition::Starting), ([1; 5], Condition::Failing)] {
+        let mut tasks = histories::tasks(&web, "failed failed failed failed starts", NOW);
+        for (task, node) in tasks.iter_mut().zip(nodes) {
+            (task.node, task.status.lacks_space) = (Some(crate::NodeId(node)), !task.is_live());
+        }
+        assert_eq!(slot_condition(&web, &tasks, Now::Wall(NOW)).unwrap().condition, expected);
+    }
+}
