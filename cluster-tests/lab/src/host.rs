@@ -213,7 +213,7 @@ impl Host {
     }
 
     /// Returns the processes called `name` in the containers on this host. After a restart, a process is a different
-    /// one.
+    /// one. Forks do not count, because a server's fork for a request may outlive the answer.
     #[must_use]
     pub fn container_processes(&self, name: &str) -> BTreeSet<Identity> {
         let parent = self.cgroup_parent();
@@ -225,7 +225,7 @@ impl Host {
         };
         let named = |pid: u32| process::called(pid).as_deref() == Some(name);
         let found = cgroup::processes(&parent).into_iter().filter(|pid| is_contained(*pid) && named(*pid));
-        found.filter_map(Identity::of).collect()
+        found.filter(|pid| !process::is_fork(*pid)).filter_map(Identity::of).collect()
     }
 
     /// Waits until the programs in the containers of all the lab's hosts have finished starting.

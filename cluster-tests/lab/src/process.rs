@@ -67,6 +67,14 @@ pub fn called(pid: u32) -> Option<String> {
     first.rsplit('/').next().map(str::to_owned)
 }
 
+/// Returns whether a process has the command line of its parent.
+pub fn is_fork(pid: u32) -> bool {
+    let line_of = |pid: &str| std::fs::read(format!("/proc/{pid}/cmdline")).ok();
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
+    parent.is_some_and(|parent| line_of(parent.trim()) == line_of(&pid.to_string()))
+}
+
 /// Parses the state and the start time. The name between them may contain any character, so the columns are counted
 /// from the last parenthesis.
 fn state_and_start(stat: &str) -> Option<(char, u64)> {

@@ -58,8 +58,6 @@ fn a_published_port_works_on_five_nodes_over_ipv4_and_ipv6_with_the_client_addre
     // container.
     for at in addresses(&cluster, "w3") {
         for _ in 0..4 {
-            // The server forks for each request, and `answer` needs exactly one process.
-            cluster.until("the last request has ended", || cluster.host("w3").container_processes("httpd").len() == 1);
             let line = format!("timeout 3 wget -q -O - http://{at}:8080/cgi-bin/hostname");
             assert!(cluster.answer("w3", "httpd", &line).is_some(), "w3's container to {at}");
         }
