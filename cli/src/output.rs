@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind, IsTerminal as _, Write};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::errors::{Error, Result};
 use crate::patience;
@@ -9,6 +10,7 @@ use crate::visible::visible_lines;
 
 /// The choice of `compose --ansi`, unless it is `auto`.
 static USES_ANSI: OnceLock<bool> = OnceLock::new();
+static IS_STATUS_ON_STDERR: AtomicBool = AtomicBool::new(false);
 
 /// Writes data to stdout, without changes.
 ///
@@ -24,6 +26,23 @@ pub fn out(text: &str) -> Result<()> {
 /// See [`out`].
 pub fn line(text: &str) -> Result<()> {
     write(format!("{}\n", visible_lines(text)).as_bytes())
+}
+
+/// Sends the lines of [`status`] to stderr for the rest of the process, as Compose does.
+pub fn send_status_to_stderr() {
+    IS_STATUS_ON_STDERR.store(true, Ordering::Relaxed);
+}
+
+/// Writes a line that says what a command does, such as `Creating service web`. Docker's commands write it to stdout.
+///
+/// # Errors
+/// See [`out`].
+pub fn status(text: &str) -> Result<()> {
+    if !IS_STATUS_ON_STDERR.load(Ordering::Relaxed) {
+        return line(text);
+    }
+    note(&format!("{text}\n"));
+    Ok(())
 }
 
 /// Writes bytes to stdout.

@@ -22,7 +22,7 @@ pub const PLUGIN_QUESTION: &str = "docker-cli-plugin-metadata";
 later!(LaterUp { "watch" });
 later!(LaterBuild { "builder" = VALUE, "check", "print", "provenance" = VALUE, "sbom" = VALUE });
 later!(LaterConfig {
-    "lock-image-digests", "no-env-resolution", "no-path-resolution", "resolve-image-digests"
+    "lock-image-digests", "no-path-resolution", "resolve-image-digests"
 });
 
 /// Returns whether a command line's first word has Compose's name.
@@ -579,6 +579,9 @@ pub struct Config {
     /// Do not add defaults
     #[arg(long)]
     pub no_normalize: bool,
+    /// Do not read the files of `env_file`
+    #[arg(long)]
+    pub no_env_resolution: bool,
     /// Do not replace variables
     #[arg(long)]
     pub no_interpolate: bool,

@@ -19,8 +19,9 @@ pub struct Process {
     pub interactive: Option<bool>,
     /// Do not allocate a terminal [default: only if input and output are one]
     #[arg(long = "no-tty", alias = "no-TTY", short = 'T')]
-    pub no_tty: bool,
-    /// No effect: a terminal is the default (accepted for compatibility with Compose)
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub no_tty: Option<bool>,
+    /// Always allocate a terminal for run. As in Compose, exec ignores this flag
     #[arg(long, short, hide = true)]
     pub tty: bool,
     /// User that runs the command [default: the service's user]
@@ -38,7 +39,7 @@ impl Process {
 
     /// A terminal would change the line ends of a dump that goes into a file.
     pub fn has_terminal(&self) -> bool {
-        !self.no_tty && std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
+        self.no_tty.map_or_else(|| std::io::stdin().is_terminal() && std::io::stdout().is_terminal(), |is_off| !is_off)
     }
 }
 

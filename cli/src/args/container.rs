@@ -134,7 +134,7 @@ pub struct Run {
     /// How readily the kernel swaps out the container's memory, 0 to 100; -1 = the host's setting [default: -1]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub memory_swappiness: Option<String>,
-    /// Mount a volume, a host directory or a tmpfs, e.g. type=bind,src=/srv,dst=/data,readonly
+    /// Mount a volume, a host directory, a tmpfs or an image, e.g. type=bind,src=/srv,dst=/data,readonly
     #[arg(long, value_name = "MOUNT")]
     pub mount: Vec<String>,
     /// Name of the container [default: random]

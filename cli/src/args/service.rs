@@ -77,7 +77,7 @@ pub struct Create {
     /// Service mode: replicated, global (a task on each node), replicated-job or global-job
     #[arg(long, value_name = "MODE", default_value = "replicated")]
     pub mode: String,
-    /// Mount a volume, a host directory or a tmpfs, e.g. type=bind,src=/srv,dst=/data,readonly
+    /// Mount a volume, a host directory, a tmpfs or an image, e.g. type=bind,src=/srv,dst=/data,readonly
     #[arg(long, value_name = "MOUNT")]
     pub mount: Vec<String>,
     /// Service name [default: random]

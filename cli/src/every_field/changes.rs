@@ -168,7 +168,8 @@ fn of_files() -> Vec<Change> {
     changes! {
         spec = service();
         Mount(spec.task.container.mounts[0]) {
-            kind: MountKind::Tmpfs, source: "shop_files".into(), target: "/files".into(), read_only: true;
+            kind: MountKind::Tmpfs, source: "shop_files".into(), target: "/files".into(), read_only: true,
+            image_subpath: "inner".into();
             bind, volume, tmpfs
         }
         VolumeOptions(spec.task.container.mounts[0].volume) {

@@ -7,8 +7,7 @@ use rswarm_types::payload::PayloadKind;
 use rswarm_types::service::{Revision, Service};
 use rswarm_types::spec::FOREVER;
 use rswarm_types::spec::{
-    ContainerSpec, FileRef, Healthcheck, MountKind, Schedule, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
-    format_wait,
+    ContainerSpec, FileRef, Healthcheck, Schedule, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig, format_wait,
 };
 use rswarm_types::{Bytes, NanoCpus, settings};
 
@@ -248,15 +247,10 @@ fn container(page: &mut Page, container: &ContainerSpec) {
         page.line("Mounts:", "");
     }
     for mount in &container.mounts {
-        let kind = match mount.kind {
-            MountKind::Volume => "volume",
-            MountKind::Bind => "bind",
-            MountKind::Tmpfs => "tmpfs",
-        };
         page.line(" Target:", &mount.target);
         page.some("  Source:", &mount.source);
         page.line("  ReadOnly:", mount.read_only);
-        page.line("  Type:", kind);
+        page.line("  Type:", mount.kind);
     }
     files(page, "Configs:", &container.files, PayloadKind::Config);
     files(page, "Secrets:", &container.files, PayloadKind::Secret);

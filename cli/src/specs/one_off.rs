@@ -56,7 +56,8 @@ pub fn one_off_spec(service: &ServiceSpec, suffix: &str, args: &Run, around: &Su
     container.labels.extend(problems.labels("--label", &args.label));
     container.user = process.user.clone().unwrap_or(std::mem::take(&mut container.user));
     container.dir = process.workdir.clone().unwrap_or(std::mem::take(&mut container.dir));
-    (container.tty, container.open_stdin) = (process.has_terminal(), process.has_input());
+    container.tty = process.has_terminal() || process.tty && process.no_tty.is_none();
+    container.open_stdin = process.has_input();
     let [added, dropped] =
         [&args.cap_add, &args.cap_drop].map(|names| names.iter().map(capability).collect::<Vec<_>>());
     container.cap_add.retain(|name| !dropped.contains(name) && !added.contains(name));

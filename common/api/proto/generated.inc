@@ -2741,6 +2741,9 @@ pub struct Mount {
     pub volume: ::core::option::Option<VolumeOptions>,
     #[prost(message, optional, tag = "7")]
     pub tmpfs: ::core::option::Option<TmpfsOptions>,
+    /// Since 0.8.0.
+    #[prost(string, tag = "8000")]
+    pub image_subpath: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerSpec {
@@ -6792,6 +6795,7 @@ pub enum MountKind {
     Volume = 0,
     Bind = 1,
     Tmpfs = 2,
+    Image = 3,
 }
 impl MountKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -6803,6 +6807,7 @@ impl MountKind {
             Self::Volume => "MOUNT_KIND_VOLUME",
             Self::Bind => "MOUNT_KIND_BIND",
             Self::Tmpfs => "MOUNT_KIND_TMPFS",
+            Self::Image => "MOUNT_KIND_IMAGE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6811,6 +6816,7 @@ impl MountKind {
             "MOUNT_KIND_VOLUME" => Some(Self::Volume),
             "MOUNT_KIND_BIND" => Some(Self::Bind),
             "MOUNT_KIND_TMPFS" => Some(Self::Tmpfs),
+            "MOUNT_KIND_IMAGE" => Some(Self::Image),
             _ => None,
         }
     }
@@ -7381,6 +7387,7 @@ pub enum TaskFailure {
     HostRestarted = 2,
     Unhealthy = 3,
     Held = 4,
+    StopHook = 5,
 }
 impl TaskFailure {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -7394,6 +7401,7 @@ impl TaskFailure {
             Self::HostRestarted => "TASK_FAILURE_HOST_RESTARTED",
             Self::Unhealthy => "TASK_FAILURE_UNHEALTHY",
             Self::Held => "TASK_FAILURE_HELD",
+            Self::StopHook => "TASK_FAILURE_STOP_HOOK",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -7404,6 +7412,7 @@ impl TaskFailure {
             "TASK_FAILURE_HOST_RESTARTED" => Some(Self::HostRestarted),
             "TASK_FAILURE_UNHEALTHY" => Some(Self::Unhealthy),
             "TASK_FAILURE_HELD" => Some(Self::Held),
+            "TASK_FAILURE_STOP_HOOK" => Some(Self::StopHook),
             _ => None,
         }
     }

@@ -7,7 +7,7 @@ use rswarm_types::message::TaskFailure;
 use rswarm_types::network::{Addresses, SubnetBlock};
 use rswarm_types::parse::network::is_exclusive;
 use rswarm_types::parse::parse_publish;
-use rswarm_types::spec::{ContainerSpec, Mount, PortConfig, PublishMode};
+use rswarm_types::spec::{ContainerSpec, Mount, MountKind, PortConfig, PublishMode};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NetworkId, ServiceId, TaskId, TimestampMs};
@@ -158,7 +158,8 @@ impl ContainerView {
 
     /// Returns the names of the mounted volumes and the mounted paths of the host.
     pub fn mount_sources(&self) -> impl Iterator<Item = &str> {
-        self.mounts.iter().map(|point| point.mount.source.as_str()).filter(|source| !source.is_empty())
+        let mounts = self.mounts.iter().map(|point| &point.mount).filter(|mount| mount.kind != MountKind::Image);
+        mounts.map(|mount| mount.source.as_str()).filter(|source| !source.is_empty())
     }
 
     /// Orders the runs of a slot: the latest one has the highest key.

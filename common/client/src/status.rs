@@ -1,6 +1,7 @@
 //! Describes the state and the problems of nodes and services.
 
 use rswarm_api::pb;
+use rswarm_types::message::TaskFailure;
 use rswarm_types::message::{StopReason, bare_error};
 use rswarm_types::node::NodeState;
 use rswarm_types::service::UpdateState;
@@ -34,7 +35,8 @@ pub fn reason(tasks: &[Task]) -> Option<String> {
     let Some(next) = live().filter(|task| task.status.state != TaskState::Running).max_by_key(|task| task.created)
     else {
         let is_empty = |task: &&Task| live().all(|other| other.slot != task.slot);
-        let failed = tasks.iter().filter(|task| !task.status.error.is_empty()).filter(is_empty);
+        let has_failed = |task: &&Task| !task.status.error.is_empty() && task.status.failure() != TaskFailure::StopHook;
+        let failed = tasks.iter().filter(has_failed).filter(is_empty);
         return failed.max_by_key(|task| task.created).map(|last| bare_error(&last.status.error).to_owned());
     };
     let is_before =

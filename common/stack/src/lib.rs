@@ -148,6 +148,8 @@ pub const SKIPPED_PROFILES: &str = "Skipping services whose profiles are not ena
 pub enum StackNetwork {
     /// A network that belongs to the stack. It is created if it does not exist.
     Own(NetworkSpec),
+    /// A project's macvlan network, which only its home has.
+    OfHome(NetworkSpec),
     /// A network that must exist already.
     External { name: String },
 }
@@ -156,7 +158,7 @@ impl StackNetwork {
     /// Returns the network's name in the cluster.
     pub fn name(&self) -> &str {
         match self {
-            Self::Own(spec) => &spec.name,
+            Self::Own(spec) | Self::OfHome(spec) => &spec.name,
             Self::External { name } => name,
         }
     }
@@ -247,6 +249,8 @@ pub struct ConfigForm<'a> {
     pub is_checked: bool,
     /// The output gets the defaults and long forms that Compose prints.
     pub is_normalised: bool,
+    /// The variables in the files of `env_file` replace that key.
+    pub reads_env_files: bool,
     /// The keys of the services to print, with their dependencies; empty = all.
     pub services: &'a [String],
 }

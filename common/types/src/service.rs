@@ -278,6 +278,28 @@ impl ServiceSpec {
         };
         name.split_once('/').map(|(first, _)| first).filter(is_host).unwrap_or_default().to_owned()
     }
+
+    /// Returns the name of the service, also for a result of [`Self::for_image_of`].
+    #[must_use]
+    pub fn name_without_mount(&self) -> &str {
+        self.name.split_once(' ').map_or(&self.name, |(service, _)| service)
+    }
+
+    /// Returns [`Self::for_image_of`] for each mounted image.
+    pub fn for_mounted_images(&self) -> impl Iterator<Item = Self> {
+        self.task.container.image_mounts().map(|mount| self.for_image_of(mount))
+    }
+
+    /// Returns a spec that runs the image of a mount and mounts nothing, for the code that finds a service's image.
+    #[must_use]
+    pub fn for_image_of(&self, mount: &crate::spec::Mount) -> Self {
+        let mut spec = self.clone();
+        spec.name = format!("{} at {}", self.name, mount.target);
+        spec.labels.insert(crate::spec::IMAGE_LABEL.into(), crate::parse::ImageName::of(&mount.source).name);
+        spec.task.container.image.clone_from(&mount.source);
+        spec.task.container.mounts.clear();
+        spec
+    }
 }
 
 impl Service {

@@ -124,7 +124,7 @@ impl DataKind {
     pub fn of(spec: &ServiceSpec, mount: &Mount) -> Option<Self> {
         match mount.kind {
             _ if mount.read_only => None,
-            MountKind::Tmpfs => None,
+            MountKind::Tmpfs | MountKind::Image => None,
             MountKind::Bind if spec.written_folders().all(|path| path != mount.source) => None,
             MountKind::Bind if mount.bind.project_path.is_empty() => Some(Self::Host),
             MountKind::Bind => Some(Self::Project),

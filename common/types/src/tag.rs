@@ -49,7 +49,7 @@ impl TagRecord {
             digest: digest?,
             platforms: spec.task.placement.platforms.clone(),
             stack: spec.stack()?.to_owned(),
-            service: spec.name.clone(),
+            service: spec.name_without_mount().to_owned(),
             ..Self::default()
         })
     }

@@ -1,5 +1,6 @@
 //! Reads what tags have meant, and whether the nodes have the images that updates need.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_types::image_fetch::{FetchState, ImageFetch, NextImage};
@@ -44,7 +45,7 @@ impl State {
         let runs = task.is_live() && task.status.state == TaskState::Running;
         // That includes `start-first`, which stops the old task first if no node has room.
         let is_updated = !service.removing && !spec.mode.is_job();
-        let is_other = spec.task.container.image != task.spec.task.container.image;
+        let is_other = !new_images(service, task).is_empty();
         (self.level() >= FETCH_LEVEL && runs && is_updated && is_other).then_some(service)
     }
 
@@ -56,11 +57,14 @@ impl State {
     /// Returns the image that a task's node must get before an update stops the task.
     pub fn next_image(&self, task: &Task) -> Option<NextImage> {
         let service = self.replacing_service(task).filter(|service| self.has_platform(task, &service.spec))?;
+        let image = awaited_image(service, task)?;
+        let mounted = service.spec.for_mounted_images().find(|own| own.task.container.image == *image);
+        let spec = mounted.as_ref().unwrap_or(&service.spec);
         Some(NextImage {
-            image: service.spec.task.container.image.clone(),
+            image: image.clone(),
             since: service.update.as_ref().map(|status| status.started).unwrap_or_default(),
-            registry_auth: self.login_for(service, &service.spec),
-            fallback_auth: self.fallback_login(service, &service.spec),
+            registry_auth: self.login_for(service, spec),
+            fallback_auth: self.fallback_login(service, spec),
         })
     }
 
@@ -79,7 +83,8 @@ impl State {
             let why = format!("the new image is not for the platform of node {node}");
             return (!can_move()).then_some(ImageWait::Failed(why));
         }
-        let Some(fetch) = reported(service, task) else { return Some(ImageWait::Downloads(String::new())) };
+        let fetch = reported(service, task).filter(|fetch| Some(&fetch.image) == awaited_image(service, task));
+        let Some(fetch) = fetch else { return Some(ImageWait::Downloads(String::new())) };
         match fetch.state {
             FetchState::Present => None,
             FetchState::Retrying => Some(ImageWait::Downloads(fetch.error.clone())),
@@ -95,9 +100,10 @@ impl State {
     pub fn lacked_images<'a>(&self, specs: impl Iterator<Item = &'a Arc<ServiceSpec>>) -> bool {
         let mut is_lacking = false;
         for spec in specs {
-            let (Some(service), image) = (self.service_named(&spec.name), &spec.task.container.image) else { continue };
+            let Some(service) = self.service_named(&spec.name) else { continue };
+            let is_needed = |image: &String| spec.task.container.images().any(|own| own == image);
             for task in self.tasks_of_service(service.id) {
-                let fetch = task.status.fetch.as_ref().filter(|fetch| fetch.image == *image);
+                let fetch = task.status.fetch.as_ref().filter(|fetch| is_needed(&fetch.image));
                 let (is_own, state) = (crate::makes_same_tasks(&task.spec, spec), task.status.state);
                 let is_done = state == TaskState::Complete && spec.runs_to_an_end();
                 let has_failed = is_own && task.ended_by_itself() && !is_done;
@@ -108,7 +114,7 @@ impl State {
                     Some(_) => {}
                     // The download is still running.
                     None if is_own => is_lacking |= state == TaskState::Preparing,
-                    None => is_lacking |= self.next_image(task).is_some_and(|next| next.image == *image),
+                    None => is_lacking |= self.next_image(task).is_some_and(|next| is_needed(&next.image)),
                 }
             }
         }
@@ -116,11 +122,25 @@ impl State {
     }
 }
 
-/// Returns the report of a task's node about the image for the service's present update.
+/// Returns the images of a service that one of its tasks lacks.
+fn new_images<'a>(service: &'a Service, task: &Task) -> BTreeSet<&'a String> {
+    let is_new = |image: &&String| task.spec.task.container.images().all(|own| own != *image);
+    service.spec.task.container.images().filter(is_new).collect()
+}
+
+/// Returns the new image that a task's node must get now, or the last one. It gets them one after another.
+fn awaited_image<'a>(service: &'a Service, task: &Task) -> Option<&'a String> {
+    let images = new_images(service, task);
+    let fetch = reported(service, task).filter(|fetch| images.contains(&fetch.image));
+    let is_open = |image: &&&String| {
+        fetch
+            .is_none_or(|fetch| ***image > fetch.image || ***image == fetch.image && fetch.state != FetchState::Present)
+    };
+    images.iter().find(is_open).or(images.last()).copied()
+}
+
+/// Returns the last report of a task's node about an image for the service's present update.
 fn reported<'a>(service: &Service, task: &'a Task) -> Option<&'a ImageFetch> {
     let since = service.update.as_ref().map(|status| status.started).unwrap_or_default();
-    task.status
-        .fetch
-        .as_deref()
-        .filter(|fetch| fetch.since == since && fetch.image == service.spec.task.container.image)
+    task.status.fetch.as_deref().filter(|fetch| fetch.since == since)
 }

@@ -258,6 +258,7 @@ impl LocalApi {
             let task = tasks.get(container.task).filter(|task| !task.is_standalone());
             let is_replaced =
                 task.is_some_and(|task| !slots.insert((task.service, task.slot)) && task.state.is_terminal());
+            used.extend(self.mounted_images(&container));
             match self.image_of(&container) {
                 Some(image) if is_replaced && container.pid == 0 => replaced.push((container.task, image)),
                 image => used.extend(image),

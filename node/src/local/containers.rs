@@ -235,6 +235,11 @@ impl LocalApi {
         }
         // Store the id, because the name may refer to another image when the container restarts.
         spec.task.container.image = image.id.to_string();
+        for mount in spec.task.container.mounts.iter_mut().filter(|mount| mount.kind == MountKind::Image) {
+            self.follow_name(&mount.source).await?;
+            let missing = || Status::not_found(format!("No such image: {}; pull it, to mount it", mount.source));
+            mount.source = self.daemon.images.get(&mount.source).ok_or_else(missing)?.id.to_string();
+        }
         let restart = request.restart.map(Wire::from_pb).transpose().map_err(status::from_wire)?;
         let mut record = Standalone {
             id: TaskId(self.daemon.environment.random()),

@@ -11,6 +11,7 @@ use rswarm_image::{
     Digest, ImageError, ImageId, ImageStore, ImageSummary, PullProgress, PullStep, Reference, RegistryAuth,
     RegistryError, Removed,
 };
+use rswarm_types::spec::MountKind;
 use rswarm_types::spec::Platform;
 use rswarm_types::tag::TagRecord;
 use tokio::io::AsyncWriteExt;
@@ -424,7 +425,22 @@ impl LocalApi {
             Some(worker) => worker.containers().await,
             None => Vec::new(),
         };
-        Ok(containers.iter().filter_map(|container| self.image_of(container)).collect())
+        let images = |container| self.image_of(container).into_iter().chain(self.mounted_images(container));
+        Ok(containers.iter().flat_map(images).collect())
+    }
+
+    /// Returns the images that a container has mounted, even if their names have moved, and those of its next start.
+    pub(super) fn mounted_images(&self, container: &rswarm_api::container::ContainerView) -> Vec<ImageId> {
+        let store = &self.daemon.images;
+        let mounts = container.mounts.iter().map(|point| &point.mount).filter(|mount| mount.kind == MountKind::Image);
+        let named = Vec::from_iter(mounts.map(|mount| store.get(&mount.source)));
+        if named.is_empty() {
+            return Vec::new();
+        }
+        let mounted = self.daemon.runtime.mounted_layers(&container.task.to_string());
+        let all = store.list().into_iter().filter_map(|image| store.get(&image.id.to_string()));
+        let held = all.filter(|image| mounted.contains(&image.layers));
+        held.chain(named.into_iter().flatten()).map(|image| image.id).collect()
     }
 
     pub(super) fn image_of(&self, container: &rswarm_api::container::ContainerView) -> Option<ImageId> {

@@ -30,7 +30,7 @@ impl LocalApi {
         let all = all_mounts(&view.task.to_string(), image, &ContainerSpec { mounts, ..ContainerSpec::default() });
         let point = |mut mount: Mount| {
             let path = match (mount.kind, volumes.get(&mount.source)) {
-                (MountKind::Tmpfs, _) => String::new(),
+                (MountKind::Tmpfs | MountKind::Image, _) => String::new(),
                 (MountKind::Bind, _) => mount.source.clone(),
                 (MountKind::Volume, Some(volume)) => {
                     mount.volume.driver.clone_from(&volume.wish.driver);

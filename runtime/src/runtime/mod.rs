@@ -359,6 +359,15 @@ impl Runtime {
         own.into_iter().chain([("LowerDir".to_owned(), layers.join(":"))]).collect()
     }
 
+    /// Returns the layers of each image that a container has mounted.
+    pub fn mounted_layers(&self, id: &str) -> Vec<Vec<PathBuf>> {
+        let layers = |mount: crate::PlannedMount| match mount.source {
+            MountSource::Layers { layers, .. } => Some(layers),
+            _ => None,
+        };
+        self.inner.dir(id).order().into_iter().flat_map(|order| order.plan.mounts).filter_map(layers).collect()
+    }
+
     /// Returns the environment variables of a container's program, or none if the container is unknown.
     pub fn env(&self, id: &str) -> Vec<String> {
         self.inner.dir(id).order().map(|order| order.plan.env).unwrap_or_default()

@@ -322,6 +322,8 @@ fn source(mount: &Mount, volumes: &Path) -> MountSource {
             mode: mount.tmpfs.mode,
             options: mount.tmpfs.options.clone(),
         },
+        // The caller has the images, and adds the layers.
+        MountKind::Image => MountSource::Layers { layers: Vec::new(), path: format!("/{}", mount.image_subpath) },
     }
 }
 

@@ -46,7 +46,8 @@ impl Agent {
         for wanted in &task.spec.task.networks {
             let part = self.ensure_part(networks, &wanted.target)?.then_some(wanted.target.as_str());
             let Some(name) = part.or(bridge_name(&wanted.target)) else { continue };
-            places.push(networks.attach(name, &self.applicant(task), wanted.aliases.clone())?);
+            let applicant = Applicant { wanted: task.spec.fixed_addresses(wanted), ..self.applicant(task) };
+            places.push(networks.attach(name, &applicant, wanted.aliases.clone())?);
         }
         // This node may have a new part of a cluster network now. Read the networks again, so that the merged orders
         // contain its subnet.

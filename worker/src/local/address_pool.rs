@@ -139,13 +139,14 @@ pub fn addresses(local: &LocalNetwork, applicant: &Applicant) -> Result<Addresse
     let network = &local.network;
     let held: BTreeSet<IpAddr> =
         local.users.values().flat_map(|addresses| addresses.iter()).chain(network.kept_addresses()).collect_tree();
-    for address in applicant.wanted.iter() {
-        ipam::check_wanted(network, address, held.contains(&address))?;
-    }
     let is_free = |address: &IpAddr| {
         let mut holders = local.users.iter().filter(|(_, addresses)| addresses.iter().any(|own| own == *address));
         holders.all(|(task, _)| applicant.predecessors.contains(task))
     };
+    for address in applicant.wanted.iter() {
+        let is_kept = network.kept_addresses().into_iter().any(|kept| kept == address);
+        ipam::check_wanted(network, address, is_kept || !is_free(&address))?;
+    }
     let lease = local.leases.iter().find(|lease| lease.name == applicant.name);
     let leased = lease.into_iter().flat_map(|lease| lease.addresses.iter()).filter(is_free);
     let known: Vec<IpAddr> = applicant.wanted.iter().chain(leased).collect();

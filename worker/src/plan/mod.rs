@@ -537,8 +537,8 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
 }
 
 fn stop_after_hooks(task: &AssignedTask, local: &Local, moment: Moment<'_>, outlook: &mut Outlook) {
-    // `kill` leaves a container no time, so it does not wait for hooks either.
-    let is_urgent = grace(task).is_zero() || local.stop_sent_ms.is_some() || local.stopped_by_hand.is_some();
+    let is_killed = grace(task).is_zero() && task.spec.task.container.stop_signal == "SIGKILL";
+    let is_urgent = is_killed || local.stop_sent_ms.is_some() || local.stopped_by_hand.is_some();
     if is_urgent || !awaits_hooks(task, HookPoint::PreStop, &local.pre_stop, outlook) {
         stop(task.id, local, grace(task), moment, outlook);
     }
@@ -641,7 +641,11 @@ fn ended(task: &AssignedTask, local: &Local, code: i32, oom: bool) -> TaskStatus
 }
 
 fn shut_down(local: &Local) -> TaskStatus {
-    TaskStatus { state: TaskState::Shutdown, message: "shutdown".into(), error: String::new(), ..final_status(local) }
+    let status = TaskStatus { state: TaskState::Shutdown, message: "shutdown".into(), ..final_status(local) };
+    match &local.pre_stop {
+        HookState::Failed(error) => status.with_error(TaskFailure::StopHook, error.clone()),
+        _ => TaskStatus { error: String::new(), ..status },
+    }
 }
 
 fn failed(local: &Local, kind: TaskFailure, error: String) -> TaskStatus {

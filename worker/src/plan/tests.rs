@@ -93,7 +93,7 @@ fn a_new_container_waits_until_the_others_of_its_deploy_are_created() {
 #[test]
 fn hooks_delay_the_report_of_a_start_and_the_stop_signal() {
     use DesiredState::{Running, Shutdown};
-    let failure = || HookState::Failed("post_start failed".into());
+    let failure = || HookState::Failed("the hook failed".into());
     let starting = |post_start| Local { post_start, ..up(TaskState::Starting) };
     let stopping = |pre_stop| Local { pre_stop, ..up(TaskState::Running) };
     for (desired, grace, local, expected) in [
@@ -101,19 +101,20 @@ fn hooks_delay_the_report_of_a_start_and_the_stop_signal() {
         (Running, 10, starting(HookState::Running(9)), ""),
         (Running, 10, starting(HookState::Done), "running"),
         (Running, 10, starting(failure()), "Stop"),
-        (Running, 10, Local { post_start: failure(), ..exited(0) }, "failed code 0 (post_start failed)"),
+        (Running, 10, Local { post_start: failure(), ..exited(0) }, "failed code 0 (the hook failed)"),
         // A restarted daemon has forgotten the hooks.
         (Running, 10, up(TaskState::Running), ""),
         (Shutdown, 10, stopping(HookState::NotRun), "pre_stop"),
         (Shutdown, 10, stopping(HookState::Running(9)), ""),
         (Shutdown, 0, stopping(HookState::Running(9)), "Stop"),
+        (Shutdown, 10, Local { pre_stop: failure(), ..exited(0) }, "shutdown code 0 (the hook failed)"),
         (Shutdown, 10, stopping(failure()), "Stop"),
     ] {
         let mut task = task(desired);
         let container = &mut Arc::make_mut(&mut task.spec).task.container;
         let hook = |point| LifecycleHook { point, ..LifecycleHook::default() };
         container.hooks = [HookPoint::PostStart, HookPoint::PreStop].map(hook).into();
-        container.stop_grace = Some(Duration::from_secs(grace));
+        (container.stop_grace, container.stop_signal) = (Some(Duration::from_secs(grace)), "SIGKILL".into());
         assert_eq!(words(&decide(Some(task), local.clone(), Orders::Fresh, 0)), expected, "{local:?}");
     }
 }

@@ -147,7 +147,7 @@ impl RealHost {
     fn host_folder(&self, mount: &Mount) -> Result<Option<PathBuf>, String> {
         let options = match mount.kind {
             MountKind::Bind => return Ok(on_host(&mount.source)),
-            MountKind::Tmpfs => return Ok(None),
+            MountKind::Tmpfs | MountKind::Image => return Ok(None),
             MountKind::Volume => match self.stored_volume(&mount.source)? {
                 Some(volume) => volume.wish.options,
                 None => mount.volume.options.clone(),

@@ -8,7 +8,7 @@ use rswarm_types::ServiceId;
 use rswarm_types::assignment::AssignedTask;
 use rswarm_types::errors::chain;
 use rswarm_types::image_fetch::{FetchState, NextImage};
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{Mount, ServiceSpec};
 use tokio::time::{Instant, sleep};
 
 use super::{RealHost, lock};
@@ -43,8 +43,16 @@ impl RealHost {
         self.newest_image(&task).await.map(drop)
     }
 
+    /// A container that starts again keeps its image, and needs no manager and no registry for it.
+    pub(super) async fn image_for_start(&self, task: &AssignedTask) -> Result<Image, FetchFailure> {
+        match self.images.get(&task.spec.task.container.image).filter(|_| self.is_again(task)) {
+            Some(image) => Ok(image),
+            None => self.newest_image(task).await,
+        }
+    }
+
     /// Returns the image with which a new task starts.
-    pub(super) async fn newest_image(&self, task: &AssignedTask) -> Result<Image, FetchFailure> {
+    async fn newest_image(&self, task: &AssignedTask) -> Result<Image, FetchFailure> {
         self.follow_cluster(task).await?;
         let image = self.bring_image(task).await?;
         if !task.is_standalone() {
@@ -174,6 +182,15 @@ impl RealHost {
         self.tell_pull(reference);
         Ok(image)
     }
+}
+
+/// Returns a task that runs the image of a mount. Its logins go only to the registry for which they are.
+pub(super) fn for_image_of(task: &AssignedTask, mount: &Mount) -> AssignedTask {
+    let mut own = AssignedTask { spec: Arc::new(task.spec.for_image_of(mount)), ..task.clone() };
+    if own.spec.registry() != task.spec.registry() {
+        (own.registry_auth, own.fallback_auth) = Default::default();
+    }
+    own
 }
 
 /// Asks a registry with a task's login, and with the cluster's if the registry refuses that.

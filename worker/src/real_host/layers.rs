@@ -166,13 +166,21 @@ fn version_of(mut spec: TaskSpec) -> TaskSpec {
 
 /// Keeps what a mount shows where. The options for creating its source change after the first start.
 fn without_options(mount: Mount) -> Mount {
-    let Mount { kind, mut source, target, read_only, volume, .. } = mount;
+    let Mount { kind, mut source, target, read_only, volume, image_subpath, .. } = mount;
     // The node chooses between Docker's socket and its own at each start.
     if source.ends_with("/docker.sock") {
         source.clear();
     }
     let volume = VolumeOptions { subpath: volume.subpath, ..VolumeOptions::default() };
-    Mount { kind, source, target: target.trim_end_matches('/').to_owned(), read_only, volume, ..Mount::default() }
+    Mount {
+        kind,
+        source,
+        target: target.trim_end_matches('/').to_owned(),
+        read_only,
+        volume,
+        image_subpath,
+        ..Mount::default()
+    }
 }
 
 #[cfg(test)]

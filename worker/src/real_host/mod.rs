@@ -175,6 +175,7 @@ impl RealHost {
             defaults,
         )?;
         self.mount_originals(task, &mut plan);
+        self.mount_images(task, &mut plan)?;
         self.docker_folders.add_to(&mut plan);
         plan.host.inner_volumes = inner_volumes::paths(task, &image.config);
         // Unmounting a durable layer flushes its whole disk. Only layers that are used again need that, and volumes.
@@ -242,12 +243,10 @@ impl Host for RealHost {
             let task = &*expanded;
             self.await_disks(task).await?;
             outdated::check(task).await?;
-            // A container that starts again keeps its image, and needs no manager and no registry for it.
-            let own = self.images.get(&task.spec.task.container.image).filter(|_| self.is_again(task));
-            let image = match own {
-                Some(image) => image,
-                None => self.newest_image(task).await?,
-            };
+            let image = self.image_for_start(task).await?;
+            for mount in task.spec.task.container.image_mounts() {
+                self.image_for_start(&images::for_image_of(task, mount)).await?;
+            }
             // This plan also checks the spec, so that errors are reported before the start.
             let plan = self.plan(task, &image, &no_sandbox(task));
             let names = plan.iter().flat_map(ContainerPlan::volumes);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rswarm_image::{Image, ImageConfig};
 use rswarm_runtime::all_mounts;
-use rswarm_runtime::{ContainerPlan, HostPaths, MountSource};
+use rswarm_runtime::{ContainerPlan, HostPaths, MountSource, PlanError};
 use rswarm_types::assignment::{AssignedPayload, AssignedTask, Assignments};
 use rswarm_types::errors::chain;
 use rswarm_types::limits::CONFIG_BYTES_MAX;
@@ -84,6 +84,18 @@ impl RealHost {
                 mount.read_only = !original.is_writable;
             }
         }
+    }
+
+    /// Gives the mounts of images their layers.
+    pub(super) fn mount_images(&self, task: &AssignedTask, plan: &mut ContainerPlan) -> Result<(), PlanError> {
+        for Mount { source, target, .. } in task.spec.task.container.image_mounts() {
+            let missing = || PlanError { violations: vec![format!("mount {target}: No such image: {source}")] };
+            let planned = plan.mounts.iter_mut().find(|own| Path::new(&own.target) == Path::new(target));
+            if let Some(MountSource::Layers { layers, .. }) = planned.map(|own| &mut own.source) {
+                *layers = self.images.get(source).ok_or_else(missing)?.layers;
+            }
+        }
+        Ok(())
     }
 
     /// Adds the secrets and configs that the ledger's orders lack, as far as this node has their files. An archive whose

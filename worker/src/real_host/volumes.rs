@@ -48,7 +48,7 @@ impl RealHost {
                     );
                     return Err(PrepareError::Rejected(text));
                 }
-                MountKind::Bind | MountKind::Tmpfs => continue,
+                MountKind::Bind | MountKind::Tmpfs | MountKind::Image => continue,
             }
             let VolumeOptions { driver, options, labels, .. } = mount.volume;
             let told = if driver.is_empty() { LOCAL_DRIVER.to_owned() } else { driver.clone() };

@@ -63,6 +63,7 @@ fn merged(project: &Project, args: &Config) -> Result<String> {
         is_json: args.format.as_deref() == Some("json") || args.hash.is_some(),
         is_checked: !args.no_consistency,
         is_normalised: !args.no_normalize,
+        reads_env_files: !args.no_env_resolution,
         services: &args.services,
     };
     let mut config = project.load(|input| rswarm_stack::project_config(input, form))?;

@@ -31,10 +31,12 @@ pub use remove::{down, remove_owners_of_unnamed_volumes, remove_quietly, remove_
 pub use run_state::{awaited_by, start, stop, stop_services, switch};
 pub use up::deploy;
 
+use rswarm_types::parse::parse_go_bool;
+
 use crate::args::Addressee;
 use crate::args::compose::{Compose, Verb, Version};
 use crate::errors::{Error, Result};
-use crate::output::{choose_ansi, note, out};
+use crate::output::{choose_ansi, note, out, send_status_to_stderr};
 
 pub async fn run(to: &Addressee, args: Compose) -> Result<()> {
     dispatch(to, args).await.map_err(|error| match error {
@@ -53,15 +55,18 @@ async fn dispatch(to: &Addressee, args: Compose) -> Result<()> {
     if dry_run && !matches!(verb, Some(Verb::Up(_) | Verb::Create(_))) {
         return Err(Error::Usage("--dry-run is supported only for up and create".into()));
     }
-    let set_ansi = |project: &Project| {
+    let set_output = |project: &Project| {
         if let Some(when @ ("always" | "never")) = ansi.clone().or_else(|| project.variable("COMPOSE_ANSI")).as_deref()
         {
             choose_ansi(when == "always");
         }
+        if project.variable("COMPOSE_STATUS_STDOUT").and_then(|text| parse_go_bool(&text)) != Some(true) {
+            send_status_to_stderr();
+        }
     };
-    let with_files = |services: &[String]| Project::open(&flags, services).inspect(set_ansi);
-    let with_any_files = |services: &[String]| Project::open_or_named(&flags, services).inspect(set_ansi);
-    let running = |services: &[String]| Project::running(&flags, services).inspect(set_ansi);
+    let with_files = |services: &[String]| Project::open(&flags, services).inspect(set_output);
+    let with_any_files = |services: &[String]| Project::open_or_named(&flags, services).inspect(set_output);
+    let running = |services: &[String]| Project::running(&flags, services).inspect(set_output);
     let connect = async || boot::connect(&to.host()?).await;
     match verb {
         None if args.shows_version => link::version(&Version::default()),

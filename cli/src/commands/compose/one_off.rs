@@ -123,6 +123,7 @@ async fn job(client: &Client, project: &Project, service: &ServiceSpec, args: &R
         rswarm_client::new_request_id().map_err(|error| Error::Failed(format!("no random numbers: {error}")))?;
     let around = Surroundings { env: &|name| project.variable(name), read: &files::read_text };
     let mut job = one_off_spec(service, &format!("{:012x}", random.0 & 0xffff_ffff_ffff), args, &around)?;
+    crate::enter::check_terminal(args.process.has_input() && !args.process.detach, job.task.container.tty)?;
     let mounts = &mut job.task.container.mounts;
     let given = mounts.len().saturating_sub(args.volume.len());
     let mut uses_host = false;

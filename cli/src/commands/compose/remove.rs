@@ -8,23 +8,24 @@ use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_api::{Wire, pb};
 use rswarm_stack::OutlinedService;
 use rswarm_types::NodeId;
+use rswarm_types::network::LocalNetwork;
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
-use rswarm_types::spec::{BUILT_LABEL, IMAGE_LABEL, ServiceSpec, built_image_names, unnamed_volume_owner};
+use rswarm_types::spec::{BUILT_LABEL, IMAGE_LABEL, STACK_LABEL, ServiceSpec, built_image_names, unnamed_volume_owner};
 use rswarm_types::stack::StackVerb;
 use rswarm_types::tag::{TagRecord, TagSource};
 
 use super::project::Project;
-use super::run_state::{stop_services, switch, until_stopped};
+use super::run_state::{StopHooks, stop_services, switch, until_stopped};
 use super::volumes;
 use crate::args::compose::Rm;
 use crate::args::up::DownFlags;
 use crate::client::{Client, reference};
 use crate::commands::volume::cluster_volume;
-use crate::commands::{access, stack};
+use crate::commands::{access, network, stack};
 use crate::confirm::is_confirmed;
 use crate::errors::{Error, Result};
-use crate::output::{line, note};
+use crate::output::{note, status};
 use crate::render::cluster_volume::ClusterVolume;
 use crate::watch::{self, Look};
 
@@ -50,6 +51,7 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
     if is_whole {
         stack::rm(client, crate::args::stack::Rm { detach: false, forget: false, stacks: vec![project.name.clone()] })
             .await?;
+        remove_home_networks(client, &project.name).await?;
     } else {
         remove_services(client, &services).await?;
     }
@@ -86,21 +88,44 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
     remove_images(client, &project.name, &images).await
 }
 
+/// Removes the networks that `up` has created on this node for a project.
+async fn remove_home_networks(client: &Client, stack: &str) -> Result<()> {
+    let all = match network::local::all(client).await {
+        // Only admins can create such networks.
+        Err(Error::Denied(_)) => return Ok(()),
+        all => all?,
+    };
+    for LocalNetwork { network, .. } in all {
+        if network.spec.labels.get(STACK_LABEL).is_some_and(|owner| owner == stack) {
+            status(&format!("Removing network {}", network.spec.name))?;
+            match client.node(reference(&network.id.to_string()), async |mut c, r| c.remove_network(r).await).await {
+                Err(Error::Conflict(why) | Error::Denied(why)) => {
+                    note(&format!("warning: network {} stays: {why}\n", network.spec.name))
+                }
+                removed => drop(removed?),
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Stops dependents first, while their dependencies still have their names and secrets.
 ///
 /// The time limit covers only this step, so a command that has given up has removed nothing, and can be repeated.
 async fn stop_in_order(client: &Client, project: &Project, services: &[&Service], args: &DownFlags) -> Result<()> {
     let order = args.timeout.order();
     let has_order = services.iter().any(|service| !service.spec.depends_on.is_empty());
-    if !has_order && order.grace.is_none() && args.limit.wait_timeout.is_none() {
+    let hooks = StopHooks::of(client, project, services).await?;
+    if !has_order && hooks.is_empty() && order.grace.is_none() && args.limit.wait_timeout.is_none() {
         return Ok(());
     }
     switch(client, project, StackVerb::Stop, services, &order).await?;
     match watch::within(args.limit.wait_timeout, until_stopped(client, services)).await {
         // The removal reports the tasks on nodes that are down.
-        Err(Error::Conflict(_) | Error::Several(_)) => Ok(()),
-        stopped => stopped,
+        Err(Error::Conflict(_) | Error::Several(_)) => {}
+        stopped => stopped?,
     }
+    hooks.check(client, project).await.inspect_err(|_| note("nothing is removed; repeat this command to go on\n"))
 }
 
 pub async fn rm(client: &Client, project: &Project, args: &Rm) -> Result<()> {
@@ -110,7 +135,9 @@ pub async fn rm(client: &Client, project: &Project, args: &Rm) -> Result<()> {
     let all = project.services(client).await?;
     let mut services = project.select_with_hooks(&all, &args.services)?;
     if args.stop {
+        let hooks = StopHooks::of(client, project, &services).await?;
         stop_services(client, project, &services, &Default::default()).await?;
+        hooks.check(client, project).await?;
     }
     let tasks = stack::tasks_of(client, &project.name).await?;
     services.retain(|service| {
@@ -136,7 +163,7 @@ pub async fn rm(client: &Client, project: &Project, args: &Rm) -> Result<()> {
 
 async fn remove_services(client: &Client, services: &[&Service]) -> Result<()> {
     for service in services {
-        line(&format!("Removing service {}", service.spec.name))?;
+        status(&format!("Removing service {}", service.spec.name))?;
     }
     remove_quietly(client, &services.iter().map(|own| (own.id, own.spec.name.clone())).collect::<Vec<_>>()).await
 }
@@ -198,7 +225,7 @@ pub async fn remove_volumes(client: &Client, names: &BTreeSet<String>, services:
             continue;
         }
         let ClusterVolume { view, group, .. } = volume;
-        line(&format!("Removing volume {}", view.name))?;
+        status(&format!("Removing volume {}", view.name))?;
         if group.is_some() && !gone.contains(&view.name) {
             match cluster_volume::remove(client, &view.name, &named).await {
                 Ok(removed) => gone.extend(removed),
@@ -273,7 +300,7 @@ async fn remove_images(client: &Client, stack: &str, images: &[ServiceImage]) ->
     for image in names.collect::<BTreeSet<_>>() {
         let request = pb::RemoveImageRequest { reference: image.clone(), force: false };
         match client.node(request, async |mut c, r| c.remove_image(r).await).await {
-            Ok(_) => line(&format!("Removing image {image}"))?,
+            Ok(_) => status(&format!("Removing image {image}"))?,
             Err(Error::NotFound(_)) => {}
             Err(Error::Conflict(why)) => note(&format!("warning: image {image} stays: {why}\n")),
             Err(error) => return Err(error),

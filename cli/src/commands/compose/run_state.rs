@@ -8,10 +8,12 @@ use rswarm_api::pb::enter_message::{Message, Nothing};
 use rswarm_api::pb::enter_order::What;
 use rswarm_client::deploy::with_dependencies;
 use rswarm_client::message;
+use rswarm_types::TaskId;
 use rswarm_types::command::NewPayload;
+use rswarm_types::message::TaskFailure;
 use rswarm_types::service::Service;
 use rswarm_types::signal;
-use rswarm_types::spec::{DependencyCondition, ServiceSpec};
+use rswarm_types::spec::{DependencyCondition, HookPoint, ServiceSpec};
 use rswarm_types::stack::{ProjectOrigin, StackEdit, StackVerb};
 use rswarm_types::standalone::StopOrder;
 use rswarm_types::task::{Slot, Task};
@@ -38,9 +40,10 @@ pub async fn stop(client: &Client, project: &Project, args: &Stop) -> Result<()>
     let services = members(project, &all, &args.services)?;
     let mut with_hooks = project.select_with_hooks(&all, &args.services)?;
     with_hooks.retain(|service| !service.spec.is_one_off());
+    let hooks = StopHooks::of(client, project, &services).await?;
     stop_within(client, project, &with_hooks, &args.timeout.order(), args.limit).await?;
     tell("Stopped", &services);
-    Ok(())
+    hooks.check(client, project).await
 }
 
 pub async fn start(client: &Client, project: &Project, args: &Start) -> Result<()> {
@@ -78,10 +81,11 @@ pub async fn restart(client: &Client, project: &Project, args: &Restart) -> Resu
     check_jobs(client, project, &all, &services).await?;
     let (origin, files) = travelling_files(project, &services).unzip();
     let (verb, order, files) = (StackVerb::Restart, args.stop.timeout.order(), files.unwrap_or_default());
+    let hooks = StopHooks::of(client, project, &services).await?;
     send(client, project, &services, origin, StackEdit { verb, order, files, ..StackEdit::default() }).await?;
     within(args.stop.limit.wait_timeout, until_started(client, &services, false, None)).await?;
     tell("Restarted", &services);
-    Ok(())
+    hooks.check(client, project).await
 }
 
 /// Returns the project's folder, and the files in it that travel with these services.
@@ -215,6 +219,34 @@ async fn stop_within(
 ) -> Result<()> {
     switch(client, project, StackVerb::Stop, services, order).await?;
     within(limit.wait_timeout, until_stopped(client, services)).await
+}
+
+/// The tasks whose `pre_stop` a command is about to run.
+pub struct StopHooks(Vec<TaskId>);
+
+impl StopHooks {
+    pub async fn of(client: &Client, project: &Project, services: &[&Service]) -> Result<Self> {
+        let has_hooks = |own: &&&Service| own.spec.task.container.hooks_at(HookPoint::PreStop).next().is_some();
+        let ids = Vec::from_iter(services.iter().filter(has_hooks).map(|own| own.id));
+        let tasks = if ids.is_empty() { Vec::new() } else { stack::tasks_of(client, &project.name).await? };
+        Ok(Self(
+            tasks.iter().filter(|task| task.is_active() && ids.contains(&task.service)).map(|task| task.id).collect(),
+        ))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Fails if one of the hooks has failed. Call this after the tasks have ended.
+    pub async fn check(self, client: &Client, project: &Project) -> Result<()> {
+        let mut tasks = if self.is_empty() { Vec::new() } else { stack::tasks_of(client, &project.name).await? };
+        tasks.retain(|task| self.0.contains(&task.id) && task.status.failure() == TaskFailure::StopHook);
+        let error = |task: &Task| {
+            Error::Failed(format!("{} has stopped, but its {}", task.spec.container_name(task.slot), task.status.error))
+        };
+        Error::gather(tasks.iter().map(error).collect())
+    }
 }
 
 /// Waits until the containers of stopped services have ended.

@@ -25,7 +25,7 @@ use crate::commands::network::edge;
 use crate::commands::service::change::warn_of_lost_data;
 use crate::confirm::can_ask;
 use crate::errors::{Error, Result};
-use crate::output::{line, note};
+use crate::output::{note, status};
 use crate::questions::{ask_about_edit, ask_about_plan, unless_refused};
 use crate::wait::{Awaited, Deployed};
 
@@ -261,13 +261,13 @@ pub fn id_of(named: &Named) -> Result<String> {
 pub fn tell(answer: &pb::StackAnswer) -> Result<Vec<Awaited>> {
     for outcome in answer.outcomes.iter().filter_map(|o| o.outcome.as_ref()) {
         match outcome {
-            Outcome::NetworkCreated(named) => line(&format!("Creating network {}", named.name))?,
-            Outcome::ServiceCreated(named) => line(&format!("Creating service {}", named.name))?,
+            Outcome::NetworkCreated(named) => status(&format!("Creating network {}", named.name))?,
+            Outcome::ServiceCreated(named) => status(&format!("Creating service {}", named.name))?,
             Outcome::ServiceUpdated(named) => {
-                line(&format!("Updating service {} (id: {})", named.name, id_of(named)?))?
+                status(&format!("Updating service {} (id: {})", named.name, id_of(named)?))?
             }
-            Outcome::ServiceRemoved(named) => line(&format!("Removing service {}", named.name))?,
-            Outcome::NetworkRemoved(named) => line(&format!("Removing network {}", named.name))?,
+            Outcome::ServiceRemoved(named) => status(&format!("Removing service {}", named.name))?,
+            Outcome::NetworkRemoved(named) => status(&format!("Removing network {}", named.name))?,
             Outcome::Payload(payload) => {
                 let fate = match Wire::from_pb(payload.fate)? {
                     Fate::Created => "Creating",
@@ -275,7 +275,7 @@ pub fn tell(answer: &pb::StackAnswer) -> Result<Vec<Awaited>> {
                     Fate::Removed => "Removing",
                 };
                 let kind: PayloadKind = Wire::from_pb(payload.kind)?;
-                line(&format!("{fate} {kind} {}", payload.name))?;
+                status(&format!("{fate} {kind} {}", payload.name))?;
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::args::stack::Rm;
 use crate::client::{Client, reference};
 use crate::commands::some_nodes;
 use crate::errors::{Error, Result};
-use crate::output::{is_for_person, line, note};
+use crate::output::{is_for_person, note, status};
 use crate::patience::waits_for;
 use crate::view::{NodeView, Progress};
 
@@ -60,7 +60,7 @@ fn tell_removed(stack: &str, answer: &pb::StackAnswer) -> Result<()> {
     });
     match Vec::from_iter(BTreeSet::from_iter(services)).join(", ") {
         names if names.is_empty() => tell(answer).map(drop),
-        names => line(&format!("Removing {names}")),
+        names => status(&format!("Removing {names}")),
     }
 }
 

@@ -217,6 +217,9 @@ pub async fn add(plan: &mut Plan, docker: &Docker, name: &str) -> Result<()> {
                 project.external_networks.push(external_network(docker, name).await?);
                 " (external)".to_owned()
             }
+            StackNetwork::OfHome(_) => {
+                return Err(Error::Failed(format!("its network {name} has the driver macvlan, which does not move")));
+            }
             StackNetwork::Own(spec) => changed_subnets(spec, docker.networks.get(name)),
         };
         if plan.networks.insert(name.to_owned()) {

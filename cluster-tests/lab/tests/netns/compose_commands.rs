@@ -1,6 +1,6 @@
 //! The commands of `rswarm compose`, as the manuals of applications use them. They share one cluster.
 
-use rswarm_lab::cluster::Cluster;
+use rswarm_lab::cluster::{BUSYBOX, Cluster};
 
 use super::prepare::Project;
 
@@ -16,7 +16,11 @@ fn the_commands_of_a_projects_manual_work_unchanged() {
             a_script_gets_the_result_of_a_job,
             a_deployer_has_only_its_stack,
             hooks_run_after_a_start_and_before_a_stop,
+            a_failed_stop_hook_fails_the_command,
             a_container_on_a_bridge_keeps_its_address,
+            a_container_has_its_own_addresses_in_the_lan,
+            a_mounted_image_follows_its_build_to_every_node,
+            a_sidecar_needs_its_main_service,
         ] {
             let cluster = &cluster;
             scope.spawn(move || part(cluster));
@@ -69,6 +73,70 @@ fn hooks_run_after_a_start_and_before_a_stop(cluster: &Cluster) {
     hooks.says("rswarm compose down", "");
 }
 
+fn a_failed_stop_hook_fails_the_command(cluster: &Cluster) {
+    let keys =
+        "stop_signal: SIGTERM, init: true, pre_stop: [{command: sh -c 'echo no disk; exit 4'}], secrets: [blank]";
+    let dump = Project::new(cluster, "dump", keys, "secrets: {blank: {file: blank}}");
+    assert_eq!(
+        dump.says(": >blank; rswarm compose up -d 2>/dev/null; rswarm compose exec web cat /run/secrets/blank", ""),
+        ""
+    );
+    for command in ["restart", "down -t 0"] {
+        dump.refuses(&format!("rswarm compose {command}"), "pre_stop failed: the hook exited with 4: no disk");
+    }
+    dump.says("rswarm compose start; rswarm compose kill; rswarm compose down", "Removing service dump_web");
+}
+
+fn a_container_has_its_own_addresses_in_the_lan(cluster: &Cluster) {
+    let keys = "mac_address: '02:00:00:00:00:35', networks: {lan: {ipv4_address: 192.0.2.53}}, ports: ['5353:53']";
+    let rest = "  other: {<<: *base, networks: [lan]}\n\
+                networks: {lan: {driver: macvlan, driver_opts: {parent: eth0}, ipam: {config: [{subnet: 192.0.2.0/24}]}}}";
+    let dns = Project::new(cluster, "dns", keys, rest);
+    for start in ["up -d", "up -d --force-recreate", "restart"] {
+        let ask = "rswarm compose exec other sh -c 'ping -c 1 web; cat /proc/net/arp'";
+        let said = dns.says(&format!("rswarm compose {start}; {ask}"), "from 192.0.2.53");
+        assert!(said.contains("02:00:00:00:00:35"), "{start}: {said}");
+    }
+    dns.says("rswarm compose run --rm web ping -c 1 192.0.2.53", "from 192.0.2.53");
+    dns.refuses("sed -i s,0/24,0/25, compose.yml; rswarm compose up -d", "run rswarm down first");
+    dns.says("rswarm compose down; rswarm compose up -d; rswarm compose down", "");
+    dns.refuses("rswarm network inspect dns_lan", "dns_lan");
+}
+
+fn a_mounted_image_follows_its_build_to_every_node(cluster: &Cluster) {
+    let keys = "volumes: [{type: image, source: 'model:1', target: /model, image: {subpath: weights}}], \
+                deploy: {placement: {constraints: [node.role == worker]}}";
+    let chat = Project::new(cluster, "chat", keys, "  model: {image: 'model:1', build: ., scale: 0}");
+    let with = |text: &str| {
+        let build =
+            format!("echo {text} >w; printf 'FROM scratch\\nCOPY w /weights/' >Dockerfile; rswarm compose build");
+        chat.says(&format!("{build}; rswarm compose up -d"), "");
+        assert_eq!(chat.says("rswarm compose exec web cat /model/w", ""), format!("{text}\n"));
+        chat.says("rswarm compose ps -q web", "")
+    };
+    let first = with("one");
+    assert_eq!(with("one"), first);
+    assert_ne!(with("two"), first);
+    chat.says("rswarm stack rollback chat; rswarm compose up -d", "was rolled back");
+    assert_eq!(chat.says("rswarm compose exec web cat /model/w", ""), "one\n");
+    chat.refuses("rswarm compose exec web touch /model/x", "Read-only");
+
+    let run = format!("rswarm run -d --name reader --mount type=image,src=lone:1,dst=/model {BUSYBOX} sleep 999");
+    chat.says(&format!("echo three >w; rswarm build -t lone:1 .; {run}"), "");
+    chat.refuses("rswarm rmi lone:1", "container");
+    chat.says("rswarm tag model:1 lone:1; rswarm image prune -f; rswarm exec reader cat /model/weights/w", "three");
+    chat.says("rswarm rm -f reader; rswarm compose down", "");
+}
+
+fn a_sidecar_needs_its_main_service(cluster: &Cluster) {
+    let vpn = Project::new(cluster, "vpn", "network_mode: 'service:tunnel'", "  tunnel: *base");
+    vpn.refuses("rswarm compose up -d --no-deps web", "tunnel, which has no container");
+    vpn.says("rswarm compose up -d; rswarm compose up -d --no-deps web; rswarm compose stop tunnel", "");
+    vpn.refuses("rswarm compose up -d --no-deps web", "tunnel, which is stopped");
+    vpn.refuses("echo | rswarm compose run --rm --tty tunnel true", "not a TTY");
+    vpn.says("rswarm compose down", "");
+}
+
 fn a_container_on_a_bridge_keeps_its_address(cluster: &Cluster) {
     let app = Project::new(cluster, "app", "init: true", "networks: {default: {name: proxy, external: true}}");
     let address = |start: &str| {
@@ -81,6 +149,9 @@ fn a_container_on_a_bridge_keeps_its_address(cluster: &Cluster) {
     {
         assert_eq!(address(again), first, "{again}");
     }
+    let fixed = format!("{}.99", first.rsplit_once('.').map_or("", |(network, _)| network));
+    let edit = format!("sed -i 's/init: true/networks: {{default: {{ipv4_address: {fixed}}}}}/' compose.yml");
+    assert_eq!(address(&format!("{edit}; rswarm compose up -d")).trim(), fixed);
     app.says("rswarm compose down", "");
 }
 

@@ -33,7 +33,7 @@ wire_enum!(UpdateResult { Other = 0, RolledBack = 1 });
 wire_enum!(Switch { Stop = 0, Start = 1 });
 wire_enum!(Failover { StandIn = 0, Return = 1 });
 wire_enum!(TaskFailure {
-    Other = 0, Exit = 1, HostRestarted = 2, Unhealthy = 3, Held = 4
+    Other = 0, Exit = 1, HostRestarted = 2, Unhealthy = 3, Held = 4, StopHook = 5
 });
 wire_enum!(EndpointState { Starting = 0, Ready = 1, Draining = 2, Dead = 3 });
 

@@ -13,7 +13,7 @@ wire_enum!(MacvlanMode { Bridge = 0, Private = 1, Vepa = 2, Passthru = 3 });
 wire_struct!(MacvlanParent => pb::MacvlanParent { interface, mode });
 wire_enum!(NetworkDriver { Overlay = 0, Host = 1, Null = 2, Bridge = 3, Macvlan = 4 });
 wire_enum!(HookPoint { PostStart = 0, PreStop = 1 });
-wire_enum!(MountKind { Volume = 0, Bind = 1, Tmpfs = 2 });
+wire_enum!(MountKind { Volume = 0, Bind = 1, Tmpfs = 2, Image = 3 });
 wire_enum!(RestartCondition { None = 0, OnFailure = 1, Any = 2 });
 wire_enum!(UpdateOrder { StopFirst = 0, StartFirst = 1 });
 wire_enum!(FailureAction { Pause = 0, Continue = 1, Rollback = 2 });
@@ -42,7 +42,7 @@ wire_struct!(Ulimit => pb::Ulimit { name, soft, hard });
 wire_struct!(BindOptions => pb::BindOptions { propagation, non_recursive, create_source, writable_below, project_path, volume });
 wire_struct!(VolumeOptions => pb::VolumeOptions { no_copy, labels, subpath, driver, options });
 wire_struct!(TmpfsOptions => pb::TmpfsOptions { size, mode, options });
-wire_struct!(Mount => pb::Mount { kind, source, target, read_only; bind, volume, tmpfs });
+wire_struct!(Mount => pb::Mount { kind, source, target, read_only, image_subpath; bind, volume, tmpfs });
 wire_struct!(ContainerSpec => pb::ContainerSpec {
     image, labels, command, args, env, hostname, dir, user, groups, tty, open_stdin, read_only, stop_signal,
     stop_grace, healthcheck, mounts, hosts, init, sysctls, cap_add, cap_drop, ulimits, oom_score_adj, files, devices, host,

@@ -84,6 +84,7 @@ fn full_spec() -> ServiceSpec {
                 mounts: vec![Mount {
                     kind: MountKind::Tmpfs,
                     source: text("s"),
+                    image_subpath: text("i"),
                     target: text("/t"),
                     read_only: true,
                     bind: BindOptions {

@@ -1,12 +1,10 @@
 //! The refusals and warnings that a client finds before it sends a deploy.
 
-use rswarm_api::Wire as _;
 use rswarm_api::{pb, status};
 use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::Refusal;
 use rswarm_types::level::{self, FLOOR, SAFE_DEFAULTS_LEVEL};
-use rswarm_types::network::{DEFAULT_BRIDGE, HOME_BRIDGE_PREFIX};
-use rswarm_types::spec::NetworkDriver;
+use rswarm_types::network::DEFAULT_BRIDGE;
 use rswarm_types::spec::ServiceSpec;
 use tonic::{Code, Status};
 
@@ -38,35 +36,6 @@ impl Daemon {
             }
         }
         Ok(problems)
-    }
-
-    /// Lets the services of a project join the bridge networks of its home that the files declare as external.
-    pub(super) async fn use_home_bridges(&self, stack: &mut Stack, is_on_home: bool, present: &[ServiceView]) {
-        let (mut others, name) = (Vec::new(), stack.name.clone());
-        for network in std::mem::take(&mut stack.networks) {
-            let is_joined =
-                |bridge: &str| super::members(&name, present).any(|spec| spec.home_bridges().any(|own| own == bridge));
-            match &network {
-                StackNetwork::External { name } if is_joined(name) || is_on_home && self.is_own_bridge(name).await => {
-                    let all = stack.services.iter_mut().flat_map(|spec| &mut spec.task.networks);
-                    all.filter(|own| own.target == *name).for_each(|own| own.target.insert_str(0, HOME_BRIDGE_PREFIX));
-                }
-                _ => others.push(network),
-            }
-        }
-        stack.networks = others;
-    }
-
-    /// Returns whether this node has a bridge network with this name, and the cluster has none.
-    async fn is_own_bridge(&self, name: &str) -> bool {
-        let own = self.node(reference(name), |mut c, r| async move { c.get_network(r).await }).await;
-        let own = own.ok().and_then(|own| rswarm_types::network::LocalNetwork::from_pb(own).ok());
-        name != DEFAULT_BRIDGE
-            && own.is_some_and(|own| own.network.spec.name == name && own.network.spec.driver == NetworkDriver::Bridge)
-            && self
-                .read(reference(name), |mut c, r| c.get_network(r))
-                .await
-                .is_err_and(|it| it.code() == Code::NotFound)
     }
 
     /// Returns `false` also if the caller may not see this node's networks.

@@ -217,7 +217,7 @@ impl<'a> Settling<'a> {
         };
         let running = running.filter(|old| !is_left_behind(old));
         // A new or returning service gets the version that the rest of its stack has. After `down`, each gets its own.
-        let own = of_tag().find(|record| record.service == spec.name);
+        let own = of_tag().find(|record| record.service == spec.name_without_mount());
         let is_usable = |record: &&TagRecord| {
             let has_it = |other: &ServiceSpec| other.task.container.image.ends_with(&record.digest);
             // A migration that runs again belongs to the version to which its service has gone back.

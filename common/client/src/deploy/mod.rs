@@ -6,7 +6,9 @@ mod checks;
 mod edits;
 mod hidden;
 mod home_images;
+mod home_networks;
 mod images;
+mod mounted_images;
 mod origin;
 mod places;
 mod project;
@@ -231,14 +233,14 @@ impl<C: Caller> Preparation<'_, C> {
         let (daemon, options) = (self.daemon, self.options);
         let mut converted = self.read().await?;
         let choices = self.choose_places(&mut converted).await?;
-        let Converted { mut stack, mut source, meaning, home, present, kept, outside_git, .. } = converted;
+        let Converted { mut stack, mut source, meaning, home, mut present, kept, outside_git, .. } = converted;
         // A selection leaves services out on purpose.
         stack
             .warnings
             .retain(|warning| options.selection.is_none() || !warning.contains(rswarm_stack::SKIPPED_PROFILES));
         self.notes.append(&mut stack.warnings);
         let is_on_home = home.as_ref().is_some_and(|home| home.is_here);
-        daemon.use_home_bridges(&mut stack, is_on_home, &present).await;
+        let home_networks = daemon.use_home_networks(&mut stack, is_on_home, self.origin().is_some(), &present).await?;
         self.check(&stack, &present, meaning).await?;
         let facts =
             self.origin().zip(home.as_ref()).map(|(own, home)| origin::facts(own, &stack, home, options, self.caller));
@@ -260,7 +262,8 @@ impl<C: Caller> Preparation<'_, C> {
             stack.pulls.retain(|image, pull| *pull != Pull::Always || !running.contains(&image));
         }
         if let Some(pull) = options.pull {
-            stack.pulls = stack.services.iter().map(|spec| (spec.task.container.image.clone(), pull)).collect();
+            let images = stack.services.iter().flat_map(|spec| spec.task.container.images());
+            stack.pulls = images.map(|image| (image.clone(), pull)).collect();
         }
         let others = options.selection.as_ref().map_or(Ok(Vec::new()), |own| own.apply(&mut stack, &present))?;
         choices.recreate(&mut stack, &present, options)?;
@@ -275,6 +278,7 @@ impl<C: Caller> Preparation<'_, C> {
         // Managers below the floor would apply only a part of the request.
         daemon.check_level(rswarm_types::level::FLOOR).await?;
         daemon.check_support(&stack.services).await?;
+        let stand_ins = mounted_images::add(&mut stack, &mut present);
         let built = match &options.arriving {
             Some(arriving) => Some(arriving.versions(&stack)),
             None => self.caller.build(&mut stack, &present).await.map_err(Reason::Caller)?,
@@ -291,9 +295,11 @@ impl<C: Caller> Preparation<'_, C> {
         if let Some(arriving) = &options.arriving {
             arriving.apply(&mut stack);
         } else if is_on_home && self.caller.pulls() {
+            daemon.create_home_networks(&stack, &home_networks).await?;
             late_tags =
                 home_images::bring(daemon, self.caller, (&mut stack, &settled), &present, &mut self.notes).await;
         }
+        mounted_images::apply(&mut stack, &stand_ins);
         let looked_up = settled.looked_up;
 
         if let Some(own) = &new_folder {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use rswarm_stack::Stack;
+use rswarm_types::host_access::OF_LEADER;
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::stack::ListedService;
 use tonic::Status;
@@ -44,9 +45,13 @@ impl Selection {
         }
         let mut others: Vec<_> = stack.services.extract_if(.., |spec| !chosen.contains(&spec.name)).collect();
         let specs = &stack.services;
+        if self.skips_dependencies {
+            specs.iter().try_for_each(|spec| check_leader(spec, &others, present))?;
+        }
         // Builds can use each other's images, so only those with contexts of other services must all stay.
         if stack.builds.iter().all(|build| !chosen.contains(&build.service) || build.contexts.is_empty()) {
-            stack.builds.retain(|build| specs.iter().any(|spec| spec.task.container.image == build.image));
+            let images = || specs.iter().flat_map(|spec| spec.task.container.images());
+            stack.builds.retain(|build| images().any(|image| *image == build.image));
         }
         let uses = |specs: &[ServiceSpec], name: &String| {
             specs.iter().flat_map(|spec| &spec.task.container.files).any(|file| file.source == *name)
@@ -72,6 +77,22 @@ impl Selection {
         }
         Ok(())
     }
+}
+
+/// Fails if a service needs a container of one of the `others`, which the deploy neither creates nor starts.
+fn check_leader(spec: &ServiceSpec, others: &[ServiceSpec], present: &[ServiceView]) -> Result<(), Status> {
+    let host = &spec.task.container.host;
+    let Some(leader) = others.iter().find(|other| other.name == host.leader) else { return Ok(()) };
+    let joins_namespace = host.joins_network || host.pid == OF_LEADER || host.ipc == OF_LEADER;
+    let (shared, problem) = match present.iter().find(|view| view.service.spec.name == leader.name) {
+        None => (if joins_namespace { "a namespace" } else { "the volumes" }, "has no container"),
+        Some(view) if joins_namespace && view.service.is_stopped() => ("a namespace", "is stopped"),
+        Some(_) => return Ok(()),
+    };
+    let (key, other) = (spec.key(), leader.key());
+    Err(Status::failed_precondition(format!(
+        "service {key} shares {shared} of service {other}, which {problem}; name {other} too, or leave out --no-deps"
+    )))
 }
 
 /// Describes a service that a deploy leaves as it is.

@@ -19,7 +19,7 @@ pub mod write;
 /// deployment would report. It doubles dollar signs, so that the text can be used as a compose file again.
 pub fn text(project: &Project, input: &crate::Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -> String {
     let mut out = String::new();
-    write::mapping(&merged(project, input, is_interpolated, report), 0, &mut out);
+    write::mapping(&merged(&project.context(input), project.tree.clone(), is_interpolated, report), 0, &mut out);
     out
 }
 
@@ -31,10 +31,23 @@ pub fn project_text(
     report: &mut Report<'_>,
 ) -> String {
     report.is_only_printed = true;
-    let mut tree = report.only_if(form.is_checked, |report| merged(project, input, form.is_interpolated, report));
+    let (mut tree, mut env_files) = (project.tree.clone(), Vec::new());
+    if !form.reads_env_files {
+        env_files.extend(services_mut(&mut tree).iter_mut().map(|service| service.value.take("env_file")));
+    }
+    let context = project.context(input);
+    let mut tree = report.only_if(form.is_checked, |report| merged(&context, tree, form.is_interpolated, report));
+    for (service, files) in services_mut(&mut tree).iter_mut().zip(env_files) {
+        if let (Value::Map(entries), Some(mut files)) = (&mut service.value.value, files) {
+            if form.is_interpolated {
+                escape(&mut files.value);
+            }
+            entries.push(files);
+        }
+    }
     let mut out = String::new();
     if form.is_interpolated && form.is_normalised {
-        compose::normalise(&project.context(input), &mut tree, form.services, report);
+        compose::normalise(&context, &mut tree, form.services, report);
     }
     if form.is_json {
         compose::json(&tree, 0, &mut out);
@@ -45,13 +58,15 @@ pub fn project_text(
     out
 }
 
-fn merged(project: &Project, input: &crate::Input<'_>, is_interpolated: bool, report: &mut Report<'_>) -> Node {
-    let context = project.context(input);
-    let mut tree = project.tree.clone();
+fn services_mut(tree: &mut Node) -> &mut [Entry] {
+    tree.get_mut("services").map_or(&mut [], Node::entries_mut)
+}
+
+fn merged(context: &Context<'_>, mut tree: Node, is_interpolated: bool, report: &mut Report<'_>) -> Node {
     if is_interpolated {
-        let builds = convert::stack(&context, &tree, report).builds;
+        let builds = convert::stack(context, &tree, report).builds;
         builds.iter().flat_map(|build| &build.errors).for_each(|error| report.warn(error.to_string()));
-        lengthen(&context, &mut tree, report);
+        lengthen(context, &mut tree, report);
     }
     tree
 }
@@ -187,6 +202,7 @@ pub fn mount(mount: Mount, creates_by_default: bool) -> Value {
         MountKind::Bind => ("bind", mount.source),
         MountKind::Volume => ("volume", mount.source),
         MountKind::Tmpfs => ("tmpfs", String::new()),
+        MountKind::Image => ("image", mount.source),
     };
     let mut options = Vec::new();
     let mut option = |is_set: bool, key: &'static str, value: Value| {
@@ -202,6 +218,7 @@ pub fn mount(mount: Mount, creates_by_default: bool) -> Value {
     option(bind.writable_below, "recursive", text_value("writable"));
     option(volume.no_copy, "nocopy", Value::Bool(true));
     option(!volume.subpath.is_empty(), "subpath", text_value(&volume.subpath));
+    option(!mount.image_subpath.is_empty(), "subpath", text_value(&mount.image_subpath));
     let labels = volume.labels.iter().map(|(key, value)| (key.as_str(), text_value(value)));
     option(!volume.labels.is_empty(), "labels", map(labels));
     option(tmpfs.size.0 > 0, "size", number(tmpfs.size.0));

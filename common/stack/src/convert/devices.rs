@@ -1,11 +1,13 @@
-//! Converts the keys for devices: `devices`, `gpus` and `deploy.resources.reservations.devices`.
+//! Converts the keys for devices: `devices`, `gpus`, `runtime` and `deploy.resources.reservations.devices`.
 
 use rswarm_types::device::{ALL, DeviceRequest, Wanted};
+use rswarm_types::host_access::is_usual_runtime;
 use rswarm_types::spec::TaskSpec;
 
 use crate::report::Report;
 use crate::tree::{Entry, Node, Value};
 
+const NVIDIA: &str = "nvidia";
 const REQUEST_KEYS: [&str; 5] = ["capabilities", "count", "device_ids", "driver", "options"];
 /// Maximum `count` of shared devices. No host has more, so a larger one waits for a node.
 const SHARED_MAX: u64 = 1_024;
@@ -30,6 +32,24 @@ pub fn devices(path: &str, service: &Entry, is_compose: bool, task: &mut TaskSpe
     if let Some(node) = given(&["deploy", "resources", "reservations", "devices"]) {
         requests(&format!("{path}.deploy.resources.reservations.devices"), node, shares, task, report);
     }
+}
+
+/// Gives a service with `runtime: nvidia` the GPUs that its variable names, or else all, unless it has asked for some.
+pub fn runtime(path: &str, node: &Node, task: &mut TaskSpec, report: &mut Report<'_>) {
+    let Some(name) = report.text(path, node).filter(|name| !is_usual_runtime(name)) else { return };
+    if name != NVIDIA {
+        return report
+            .error(node.place, format!("{path} is \"{name}\"; use runc or {NVIDIA}, or set the node's runtime"));
+    }
+    let has_gpus =
+        task.container.devices.iter().chain(task.generic_resources.keys()).any(|own| own.starts_with(NVIDIA));
+    let wanted = match task.container.env.iter().find_map(|own| own.strip_prefix("NVIDIA_VISIBLE_DEVICES=")) {
+        _ if has_gpus => return,
+        Some("" | "none" | "void") => return,
+        Some(ALL) | None => Wanted::All,
+        Some(list) => Wanted::Named(list.split(',').map(|name| name.trim().to_owned()).collect()),
+    };
+    add(path, node, &DeviceRequest { driver: NVIDIA.into(), wanted }, task, report);
 }
 
 /// Reads names of CDI devices. With Swarm's meaning, ignores paths, which can mean another device on each node.

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use rswarm_types::network::Addresses;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Ipam, NetworkAttachment, NetworkDriver, NetworkSpec, SubnetSpec};
-use rswarm_types::standalone::{ADDRESS_OPTION, INTERFACE_OPTION, PRIORITY_OPTION};
+use rswarm_types::standalone::{ADDRESS_OPTION, INTERFACE_OPTION, MAC_OPTION, PRIORITY_OPTION};
 use rswarm_types::validate;
 
 use super::{Context, labels};
@@ -77,6 +77,7 @@ pub fn declared(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> 
     for Declared { network, .. } in declared.values_mut() {
         match network {
             StackNetwork::Own(spec) => spec.attachable |= is_compose,
+            StackNetwork::OfHome(_) => {}
             StackNetwork::External { name } => *name = context.without_dots(name.clone()),
         }
     }
@@ -95,12 +96,15 @@ fn network(context: &Context<'_>, entry: &Entry, report: &mut Report<'_>) -> Sta
     if let Some(name) = external_name(&path, entry, report) {
         return StackNetwork::External { name };
     }
+    if context.compose.is_some() && node.get("driver").and_then(Node::scalar) == Some("macvlan") {
+        spec.driver = NetworkDriver::Macvlan;
+    }
     let mut own_labels = BTreeMap::new();
     for Entry { key, value, .. } in entries {
         let path = format!("{path}.{key}");
         match key.as_str() {
             "name" => spec.name = context.without_dots(own_name(&path, value, report).unwrap_or(spec.name)),
-            "driver" if context.compose.is_some() && value.scalar() == Some("bridge") => {}
+            "driver" if context.compose.is_some() && matches!(value.scalar(), Some("bridge" | "macvlan")) => {}
             "driver" => driver(&path, value, report),
             "driver_opts" => {
                 let mut pairs = report.pairs(&path, value);
@@ -137,7 +141,7 @@ fn network(context: &Context<'_>, entry: &Entry, report: &mut Report<'_>) -> Sta
         let place = parent.key_place(key).unwrap_or(entry.place);
         report.violation(&format!("{path}.{key}"), place, &violation);
     }
-    StackNetwork::Own(spec)
+    if spec.driver.is_local() { StackNetwork::OfHome(spec) } else { StackNetwork::Own(spec) }
 }
 
 /// Reads a name that replaces an object's default one. An empty name, for example from a variable that is not set, does
@@ -205,8 +209,10 @@ fn driver(path: &str, node: &Node, report: &mut Report<'_>) {
     let Some(name) = report.text(path, node) else { return };
     if !name.is_empty() && name != NetworkDriver::Overlay.to_string() {
         let why = match name.as_str() {
-            "bridge" => "which does not connect different nodes; deploy with --compose, or remove the key, or use",
-            "host" | "none" | "macvlan" | "ipvlan" => "which does not connect different nodes; remove the key, or use",
+            "bridge" | "macvlan" => {
+                "which does not connect different nodes; deploy with --compose, or remove the key, or use"
+            }
+            "host" | "none" | "ipvlan" => "which does not connect different nodes; remove the key, or use",
             _ => "which is not supported for stacks; use",
         };
         report.error(node.place, format!("{path} is \"{name}\", {why} overlay"));
@@ -294,6 +300,14 @@ impl Networks {
                 driver_opts: BTreeMap::new(),
             });
         }
+        // As in Compose, the service's own `mac_address` is for the first network by name.
+        let first = wanted.iter_mut().min_by_key(|own| own.name.clone()).filter(|_| self.is_compose);
+        if let Some((first, node)) = first.zip(service.value.get("mac_address"))
+            && let Some((option, mac)) = mac_option(&format!("services.{}.mac_address", service.key), node, report)
+        {
+            first.driver_opts.entry(option).or_insert(mac);
+            first.place = node.place;
+        }
         let mut attachments: Vec<NetworkAttachment> = Vec::new();
         for Wanted { place, name, mut aliases, driver_opts } in wanted {
             let Some(declared) = self.declared.get_mut(&name) else {
@@ -304,6 +318,9 @@ impl Networks {
                 continue;
             };
             declared.is_used = true;
+            if matches!(declared.network, StackNetwork::Own(_)) && driver_opts.contains_key(MAC_OPTION) {
+                report.error(place, format!("services.{}: network {name}: {}", service.key, validate::NO_MAC_ADDRESS));
+            }
             let target = declared.network.name().to_owned();
             if !PREDEFINED.contains(&target.as_str()) && !aliases.contains(&service.key) {
                 aliases.push(service.key.clone());
@@ -327,6 +344,11 @@ impl Networks {
         networks.order_by(|a, b| a.name().cmp(b.name()));
         networks
     }
+}
+
+/// Reads `mac_address` as an option of an attachment.
+pub fn mac_option(path: &str, node: &Node, report: &mut Report<'_>) -> Option<(String, String)> {
+    report.text(path, node).map(|text| (MAC_OPTION.to_owned(), text))
 }
 
 fn wanted(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) -> Vec<Wanted> {
@@ -365,13 +387,9 @@ fn wanted(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) ->
                     "interface_name" if is_compose => {
                         chosen.extend(own_name(&path, value, report).map(|name| (INTERFACE_OPTION.to_owned(), name)));
                     }
-                    "link_local_ips" | "mac_address" if is_compose => {
-                        report.error(
-                            *place,
-                            format!(
-                                "{path} is not supported on a network that spans nodes; remove it, or use rswarm run"
-                            ),
-                        );
+                    "mac_address" if is_compose => chosen.extend(mac_option(&path, value, report)),
+                    "link_local_ips" if is_compose => {
+                        report.error(*place, format!("{path} is not supported; remove it, or use rswarm run"));
                     }
                     // Ignore these settings, as Docker does, because the cluster chooses the addresses.
                     _ if ATTACHMENT_KEYS.contains(&key.as_str()) => report.ignore(&path, *place),

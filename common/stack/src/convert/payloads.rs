@@ -131,7 +131,8 @@ fn own(context: &Context<'_>, path: &str, kind: PayloadKind, entry: &Entry, repo
         );
     }
     // If the content could not be read, do not report it as empty as well.
-    let violations = if report.error_count() > errors { Vec::new() } else { validate::payload(&spec, &content) };
+    let check = if context.compose.is_some() { validate::project_payload } else { validate::payload };
+    let violations = if report.error_count() > errors { Vec::new() } else { check(&spec, &content) };
     for violation in violations {
         let (field, _) = violation.parts();
         let place = match field {

@@ -185,7 +185,7 @@ fn resolve(
                 return false;
             }
         },
-        MountKind::Volume | MountKind::Tmpfs => {}
+        MountKind::Volume | MountKind::Tmpfs | MountKind::Image => {}
     }
     true
 }
@@ -252,7 +252,12 @@ fn long(path: &str, node: &Node, report: &mut Report<'_>) -> Option<Mount> {
                     }
                 }
             }
-            "cluster" | "image" => {
+            "image" => {
+                report.map(&path, value, &["subpath"]);
+                let subpath = value.get("subpath").and_then(|node| report.text(&path, node));
+                mount.image_subpath = subpath.unwrap_or_default();
+            }
+            "cluster" => {
                 report.error(*place, format!("{path} is not supported"));
                 is_good = false;
             }
@@ -260,7 +265,7 @@ fn long(path: &str, node: &Node, report: &mut Report<'_>) -> Option<Mount> {
         }
     }
     if node.get("type").is_none() {
-        report.error(node.place, format!("{path} has no type; must be one of volume, bind, tmpfs"));
+        report.error(node.place, format!("{path} has no type; must be one of volume, bind, tmpfs, image"));
         return None;
     }
     if mount.kind == MountKind::Bind && mount.source.is_empty() {
@@ -268,6 +273,7 @@ fn long(path: &str, node: &Node, report: &mut Report<'_>) -> Option<Mount> {
         report.error(place, format!("{path}: a bind mount needs a source, the path of a file or folder on the nodes"));
         return None;
     }
+    mount.read_only |= mount.kind == MountKind::Image;
     is_good.then_some(mount)
 }
 

@@ -125,9 +125,19 @@ fn an_env_file_loses_its_quotes() {
 }
 
 #[test]
+fn the_nvidia_runtime_gives_the_gpus_that_its_variable_names() {
+    let gpus = |more: &str| only(&format!("runtime: nvidia\n{more}"), home(true)).task.container.devices.join(" ");
+    assert_eq!(gpus("init: true"), "nvidia.com/gpu=all");
+    assert_eq!(gpus("environment: ['NVIDIA_VISIBLE_DEVICES=0,2']"), "nvidia.com/gpu=0 nvidia.com/gpu=2");
+    assert_eq!(gpus("environment: [NVIDIA_VISIBLE_DEVICES=void]"), "");
+    assert_eq!(gpus("gpus: [{device_ids: ['1']}]"), "nvidia.com/gpu=1");
+}
+
+#[test]
 fn a_key_that_cannot_work_is_refused_with_its_line() {
     for (lines, advice) in [
-        ("mac_address: 02:00:00:00:00:01", "use network_mode: host"),
+        ("mac_address: 02:00:00:00:00:01", "use a macvlan network"),
+        ("runtime: kata", "use runc or nvidia"),
         ("network_mode: service:vpn", "missing service"),
         ("pre_start: [{command: a, per_replica: true}]", "per_replica is not supported"),
         ("pre_start: [{command: a, ports: [80]}]", "a hook has no ports"),

@@ -97,7 +97,7 @@ networks:
         .iter()
         .map(|network| match network {
             StackNetwork::Own(spec) => spec,
-            StackNetwork::External { name } => panic!("{name}"),
+            other => panic!("{other:?}"),
         })
         .collect();
     let [back, front] = specs[..] else { panic!("{specs:?}") };

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::payload::Payload;
 use crate::sort::CollectExt;
-use crate::spec::{Mount, MountKind, NodeSpec, ServiceMode, ServiceSpec, UpdateConfig};
+use crate::spec::{Mount, NodeSpec, ServiceMode, ServiceSpec, UpdateConfig};
 use crate::volume::VolumeSettings;
 
 /// The settings of one object by name. The default stands for an object that does not exist.
@@ -269,12 +269,8 @@ impl Fields {
     }
 
     fn mount(&mut self, mount: &Mount) {
-        let kind = match mount.kind {
-            MountKind::Volume => "volume",
-            MountKind::Bind => "bind",
-            MountKind::Tmpfs => "tmpfs",
-        };
-        let words = [kind, mount.source.as_str(), if mount.read_only { "read-only" } else { "" }];
+        let kind = mount.kind.to_string();
+        let words = [kind.as_str(), mount.source.as_str(), if mount.read_only { "read-only" } else { "" }];
         let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
         self.show(&format!("Mount {}", mount.target), &words.join(" "));
         self.show(&format!("Mount {} driver", mount.target), &mount.volume.driver);

@@ -191,7 +191,7 @@ pub(super) fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec
         // The first word is the kind of the check.
         hide_words(test, 1);
     }
-    for Mount { kind: _, source: _, target: _, read_only: _, bind: _, volume, tmpfs: _ } in mounts {
+    for Mount { kind: _, source: _, target: _, read_only: _, bind: _, volume, tmpfs: _, image_subpath: _ } in mounts {
         let VolumeOptions { no_copy: _, labels: _, subpath: _, driver: _, options } = volume;
         options.values_mut().for_each(|value| *value = HIDDEN.to_owned());
     }

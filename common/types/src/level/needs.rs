@@ -3,6 +3,7 @@
 
 use super::SAFE_DEFAULTS_LEVEL;
 use crate::command::{Body, StackChange};
+use crate::network::is_known_to_node;
 use crate::spec::{
     BindOptions, ClusterSpec, ContainerSpec, EndpointSpec, Mount, Placement, PortConfig, Privileges, Resources,
     ServiceSpec, TaskSpec, TmpfsOptions, UpdateConfig, VolumeOptions,
@@ -84,7 +85,7 @@ impl ServiceSpec {
             shares_users: _,
         } = privileges;
         let EndpointSpec { mode: _, balance: _, ports, access: _ } = endpoint;
-        for Mount { kind: _, source: _, target: _, read_only: _, bind, volume, tmpfs } in mounts {
+        for Mount { kind: _, source: _, target: _, read_only: _, bind, volume, tmpfs, image_subpath: _ } in mounts {
             #[rustfmt::skip]
             let BindOptions {
                 propagation: _, non_recursive: _, create_source: _, writable_below: _, project_path: _, volume: _,
@@ -106,6 +107,9 @@ impl ServiceSpec {
         level_if(
             compose.as_ref().is_some_and(|own| own.is_single || own.runs_once)
                 || !hooks.is_empty()
+                || container.image_mounts().next().is_some()
+                || self.has_mac_address()
+                || networks.iter().any(|own| is_known_to_node(&own.target) && !self.fixed_addresses(own).is_empty())
                 || self.hook_owner().is_some()
                 || self.joined_container().is_some()
                 || networks.iter().any(|network| network.driver_opts.contains_key(INTERFACE_OPTION))

@@ -23,6 +23,8 @@ pub enum TaskFailure {
     Unhealthy,
     /// The task does not start until the user acts.
     Held,
+    /// The task has stopped as it was told, but a hook of `pre_stop` has failed. Since level 8.
+    StopHook,
     Other,
 }
 

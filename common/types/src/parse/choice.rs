@@ -53,7 +53,8 @@ choice!(MountKind, "mount type", {
     "volume" => Self::Volume,
     "bind" => Self::Bind,
     "tmpfs" => Self::Tmpfs,
-}, later { "npipe", "cluster", "image" });
+    "image" => Self::Image,
+}, later { "npipe", "cluster" });
 choice!(Role, "role", { "worker" => Self::Worker, "manager" => Self::Manager });
 choice!(Availability, "availability", {
     "active" => Self::Active,
@@ -147,7 +148,7 @@ mod tests {
     fn unsupported_choices_are_refused_by_name() {
         assert_eq!(
             "npipe".parse::<MountKind>().unwrap_err().to_string(),
-            "\"npipe\": mount type npipe is not supported\n       allowed: volume, bind, tmpfs"
+            "\"npipe\": mount type npipe is not supported\n       allowed: volume, bind, tmpfs, image"
         );
         assert_eq!(
             "always".parse::<RestartCondition>().unwrap_err().to_string(),

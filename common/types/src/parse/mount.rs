@@ -4,8 +4,8 @@ use super::csv::split_csv;
 use super::{ParseError, parse_bytes, parse_go_bool};
 use crate::spec::{Mount, MountKind};
 
-const MOUNT_ALLOWED: &str =
-    "[type=volume|bind|tmpfs,][source=NAME|PATH,]target=PATH[,readonly][,bind-*|volume-*|tmpfs-* options]";
+const MOUNT_ALLOWED: &str = "[type=volume|bind|tmpfs|image,][source=NAME|PATH,]target=PATH[,readonly]\
+                             [,bind-*|volume-*|tmpfs-*|image-* options]";
 const VOLUME_ALLOWED: &str = "[NAME|PATH:]TARGET[:ro|rw|nocopy|PROPAGATION], e.g. data:/var/lib/data";
 const TMPFS_ALLOWED: &str = "TARGET[:size=SIZE,mode=OCTAL,ro,exec,suid,dev,uid=ID,gid=ID,…], e.g. /run:size=64m";
 
@@ -39,7 +39,7 @@ pub struct ShortVolume {
 ///
 /// # Errors
 /// Returns an error if a key is unknown, if the target is missing, or if an option belongs to another mount type. The
-/// types npipe, cluster and image are not supported yet.
+/// types npipe and cluster are not supported.
 pub fn parse_mount(text: &str) -> Result<Mount, ParseError> {
     let error = |problem: String| ParseError::new(text, problem, MOUNT_ALLOWED);
     let mut mount = Mount::default();
@@ -60,12 +60,9 @@ pub fn parse_mount(text: &str) -> Result<Mount, ParseError> {
     if mount.bind.writable_below && !mount.read_only {
         return Err(error("bind-recursive=writable needs readonly".into()));
     }
-    let kind = match mount.kind {
-        MountKind::Volume => "volume",
-        MountKind::Bind => "bind",
-        MountKind::Tmpfs => "tmpfs",
-    };
-    match groups.into_iter().find(|(group, _)| group != kind) {
+    mount.read_only |= mount.kind == MountKind::Image;
+    let kind = mount.kind.to_string();
+    match groups.into_iter().find(|(group, _)| *group != kind) {
         Some((_, key)) => Err(error(format!("option {key} is not allowed with type {kind}"))),
         None => Ok(mount),
     }
@@ -123,7 +120,7 @@ fn set_value(mount: &mut Mount, key: &str, value: &str) -> Result<(), String> {
             mount.volume.labels.insert(name.into(), text.into());
         }
         "volume-subpath" => mount.volume.subpath = value.into(),
-        "image-subpath" => return Err("mount type image is not supported".into()),
+        "image-subpath" => mount.image_subpath = value.into(),
         "tmpfs-size" => {
             mount.tmpfs.size =
                 parse_bytes(value).map_err(|bad| format!("tmpfs-size is \"{value}\": {}", bad.problem))?
@@ -341,7 +338,7 @@ mod tests {
             ("type=volume,source=a", "no target"),
             ("type=npipe,target=/a", "mount type npipe is not supported"),
             ("type=cluster,target=/a", "mount type cluster is not supported"),
-            ("type=image,target=/a", "mount type image is not supported"),
+            ("target=/a,image-subpath=b", "option image-subpath is not allowed with type volume"),
             ("type=nfs,target=/a", "unknown mount type"),
             ("type=bind,src=/a,target=/a,volume-nocopy", "option volume-nocopy is not allowed with type bind"),
             ("type=tmpfs,target=/a,tmpfs-mode=99", "tmpfs-mode is \"99\", not an octal mode"),

@@ -265,10 +265,11 @@ fn file_options(file: &FileRef) -> String {
 }
 
 fn mount(mount: &Mount) -> String {
-    let Mount { kind, source, target, read_only, bind: _, volume: _, tmpfs: _ } = mount;
+    let Mount { kind, source, target, read_only, bind: _, volume: _, tmpfs: _, image_subpath: _ } = mount;
     let options = match (kind, read_only) {
         (MountKind::Tmpfs, true) => " (tmpfs, read-only)",
         (MountKind::Tmpfs, false) => " (tmpfs)",
+        (MountKind::Image, _) => " (image)",
         (_, true) => " (read-only)",
         (_, false) => "",
     };
@@ -292,6 +293,7 @@ fn mount_options(mount: &Mount) -> String {
         (*writable_below, "writable below".to_owned()),
         (*no_copy, "no copy".to_owned()),
         (!subpath.is_empty(), format!("subpath {subpath}")),
+        (!mount.image_subpath.is_empty(), format!("subpath {}", mount.image_subpath)),
         (*size > Bytes(0), size.to_string()),
         (mode.is_some(), format!("mode {:04o}", mode.unwrap_or_default())),
     ];

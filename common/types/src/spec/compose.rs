@@ -247,6 +247,11 @@ impl ServiceSpec {
     pub fn has_fixed_address(&self) -> bool {
         self.task.networks.iter().any(|network| !self.fixed_addresses(network).is_empty())
     }
+
+    #[must_use]
+    pub fn has_mac_address(&self) -> bool {
+        self.task.networks.iter().any(|network| network.driver_opts.contains_key(crate::standalone::MAC_OPTION))
+    }
 }
 
 /// Returns the key of the job that runs an item of a service's `pre_start`.

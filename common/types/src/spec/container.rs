@@ -77,6 +77,16 @@ impl ContainerSpec {
             words => Some(words),
         }
     }
+
+    /// Returns the mounts of images.
+    pub fn image_mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.mounts.iter().filter(|mount| mount.kind == MountKind::Image)
+    }
+
+    /// Returns the container's image, and then the mounted ones.
+    pub fn images(&self) -> impl Iterator<Item = &String> {
+        [&self.image].into_iter().chain(self.image_mounts().map(|mount| &mount.source))
+    }
 }
 
 /// DNS settings: `--dns`, `--dns-search` and `--dns-option`.
@@ -199,6 +209,19 @@ pub enum MountKind {
     Volume,
     Bind,
     Tmpfs,
+    /// The files of an image, always read-only. Since level 8.
+    Image,
+}
+
+impl std::fmt::Display for MountKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Volume => "volume",
+            Self::Bind => "bind",
+            Self::Tmpfs => "tmpfs",
+            Self::Image => "image",
+        })
+    }
 }
 
 /// Label that marks volumes without a name from the user, as in Docker.
@@ -208,7 +231,7 @@ pub const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Mount {
     pub kind: MountKind,
-    /// Host path or volume name. Empty for a tmpfs and for an anonymous volume. The record of a standalone container
+    /// Host path, volume name or image. Empty for a tmpfs and for an anonymous volume. The record of a standalone container
     /// instead contains the generated name of an anonymous volume, with the label [`ANONYMOUS_LABEL`].
     pub source: String,
     /// Absolute path in the container.
@@ -217,6 +240,8 @@ pub struct Mount {
     pub bind: BindOptions,
     pub volume: VolumeOptions,
     pub tmpfs: TmpfsOptions,
+    /// The file or folder of an image that is mounted; empty = its root.
+    pub image_subpath: String,
 }
 
 impl Mount {

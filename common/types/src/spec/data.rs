@@ -84,7 +84,7 @@ impl ServiceSpec {
                 Content::Elsewhere => false,
             },
             MountKind::Bind => waits,
-            MountKind::Tmpfs => false,
+            MountKind::Tmpfs | MountKind::Image => false,
         };
         self.task.container.mounts.iter().filter(is_kept)
     }
@@ -300,7 +300,7 @@ impl Mount {
         match self.kind {
             MountKind::Bind => Some(&self.source),
             MountKind::Volume if self.volume.content() == Content::HostFolder => self.volume.options.get("device"),
-            MountKind::Volume | MountKind::Tmpfs => None,
+            MountKind::Volume | MountKind::Tmpfs | MountKind::Image => None,
         }
     }
 

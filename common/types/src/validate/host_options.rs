@@ -26,7 +26,7 @@ pub(super) fn host_options(found: &mut Found, spec: &ServiceSpec) {
     found.check(!overlaps || !host.joins_network, "update-order", || {
         "two tasks of a sidecar would use the same ports; use stop-first, without canaries".into()
     });
-    if spec.has_fixed_address() {
+    if spec.has_fixed_address() || spec.has_mac_address() {
         found.check(spec.tasks_at_most() <= 1 && !spec.mode.is_global() && !spec.is_stateful && !overlaps, "network", || {
             "only one task can have a fixed address; remove the address, or use one replica that is not stateful, with \
              stop-first and without canaries".into()

@@ -56,7 +56,7 @@ fn mount_problems(mount: &Mount) -> Vec<String> {
     );
     check(target != "/proc" || mount.kind == MountKind::Bind, "only a bind mount is allowed at /proc".into());
     check(!mount.target.split('/').any(|part| part == ".."), format!("target \"{}\" contains \"..\"", mount.target));
-    for value in [&mount.source, &mount.target] {
+    for value in [&mount.source, &mount.target, &mount.image_subpath] {
         check(!value.contains('\0'), "a path contains a NUL character".into());
     }
     let (is_bind, is_volume, is_tmpfs) =
@@ -76,6 +76,12 @@ fn mount_problems(mount: &Mount) -> Vec<String> {
         MountKind::Tmpfs => {
             check(mount.source.is_empty(), format!("a tmpfs has no source; remove \"{}\"", mount.source))
         }
+        MountKind::Image => {
+            if let Some(violation) = super::image_reference(&mount.source) {
+                check(false, violation.to_string());
+            }
+            check(mount.read_only, "an image can only be mounted read-only".into());
+        }
     }
     let propagation = mount.bind.propagation.as_str();
     check(
@@ -85,12 +91,14 @@ fn mount_problems(mount: &Mount) -> Vec<String> {
     check(is_bind || mount.bind == Default::default(), "bind options need type=bind".into());
     check(is_volume || mount.volume == Default::default(), "volume options need type=volume".into());
     check(is_tmpfs || mount.tmpfs == Default::default(), "tmpfs options need type=tmpfs".into());
-    let subpath = mount.volume.subpath.as_str();
-    check(
-        !subpath.starts_with('/') && !subpath.split('/').any(|part| part == ".."),
-        format!("volume-subpath is \"{subpath}\"; must be a relative path without \"..\""),
-    );
-    check(subpath.is_empty() || !mount.source.is_empty(), "volume-subpath needs a named volume".into());
+    check(mount.kind == MountKind::Image || mount.image_subpath.is_empty(), "image-subpath needs type=image".into());
+    for (kind, subpath) in [("volume", &mount.volume.subpath), ("image", &mount.image_subpath)] {
+        check(
+            !subpath.starts_with('/') && !subpath.split('/').any(|part| part == ".."),
+            format!("{kind}-subpath is \"{subpath}\"; must be a relative path without \"..\""),
+        );
+    }
+    check(mount.volume.subpath.is_empty() || !mount.source.is_empty(), "volume-subpath needs a named volume".into());
     check(mount.tmpfs.mode.is_none_or(|mode| mode <= 0o7777), "tmpfs-mode is above the maximum of 7777".into());
     problems.extend(volume_driver(&mount.volume.driver, &mount.volume.options));
     problems

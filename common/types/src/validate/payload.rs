@@ -17,6 +17,13 @@ pub fn payload(spec: &PayloadSpec, content: &Content) -> Vec<Violation> {
     found.0
 }
 
+/// Like [`payload`], for a compose project, whose secrets and configs may be empty.
+#[must_use]
+pub fn project_payload(spec: &PayloadSpec, content: &Content) -> Vec<Violation> {
+    let one_byte = Content { bytes: vec![0].into(), ..Content::default() };
+    payload(spec, if content.bytes.is_empty() { &one_byte } else { content })
+}
+
 /// Returns all violations in the content of a version.
 #[must_use]
 pub fn payload_content(kind: PayloadKind, content: &Content) -> Vec<Violation> {

@@ -13,8 +13,7 @@ use crate::spec::{
     EndpointMode, EndpointSpec, NetworkAttachment, Placement, PublishMode, ServiceMode, ServiceSpec, TaskSpec,
     UpdateOrder,
 };
-use crate::standalone::DRIVER_OPTIONS;
-use crate::standalone::INTERFACE_OPTION;
+use crate::standalone::{DRIVER_OPTIONS, INTERFACE_OPTION, MAC_OPTION, parse_mac};
 use crate::template;
 
 /// Prefixes of the properties that [`Constraint`] and [`check_spread`] know.
@@ -115,6 +114,9 @@ fn placement(found: &mut Found, placement: &Placement) {
     }
 }
 
+/// Why an attachment to a network of the cluster cannot have [`MAC_OPTION`].
+pub const NO_MAC_ADDRESS: &str = "on a network that spans nodes, the IP address determines the MAC address; use a macvlan network, or a bridge of the home";
+
 fn attachments(found: &mut Found, networks: &[NetworkAttachment]) {
     for target in duplicates(networks.iter().map(|n| &n.target)) {
         found.add(format!("network {target}"), "it is specified more than once");
@@ -132,9 +134,12 @@ fn attachments(found: &mut Found, networks: &[NetworkAttachment]) {
         }
         // Docker ignores options with other prefixes, so they are not errors here either.
         for (option, value) in network.driver_opts.iter().filter(|(option, _)| option.starts_with(DRIVER_OPTIONS)) {
-            match option == INTERFACE_OPTION {
-                true => found.add_some(&field, interface_problem(value)),
-                false => found.add(field.clone(), format!("driver-opt {option} is not supported")),
+            match option.as_str() {
+                INTERFACE_OPTION => found.add_some(&field, interface_problem(value)),
+                MAC_OPTION => found.check_value(parse_mac(value).is_some(), "mac-address", value, || {
+                    "must be six octets, e.g. 02:42:ac:11:00:0a".into()
+                }),
+                _ => found.add(field.clone(), format!("driver-opt {option} is not supported")),
             }
         }
     }

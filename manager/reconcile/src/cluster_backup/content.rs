@@ -35,7 +35,7 @@ pub fn local_images(state: &State) -> BTreeSet<LocalImage> {
     let specs = specs.chain(last_deploys.flat_map(|deploy| deploy.specs()));
     let of_data = state.all_service_data().filter(|data| !data.stack.is_empty() && !data.image.is_empty());
     let references: BTreeSet<&String> = specs
-        .map(|spec| &spec.task.container.image)
+        .flat_map(|spec| spec.task.container.images())
         .chain(of_data.map(|data| &data.image))
         .chain(restic)
         .collect_tree();

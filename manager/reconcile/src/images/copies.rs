@@ -49,10 +49,9 @@ pub fn shortages(state: &State) -> Vec<Shortage> {
     // The search for a name reads the images of all nodes, and many services use the same name.
     let mut digests: BTreeMap<String, Option<String>> = BTreeMap::new();
     for service in state.services().filter(|service| !service.removing) {
-        for (spec, is_current) in
-            [(&service.spec, true)].into_iter().chain(service.previous.iter().map(|it| (it, false)))
-        {
-            let wanted = ImageName::of(&spec.task.container.image);
+        let previous = service.previous.iter().flat_map(|spec| spec.task.container.images()).map(|it| (it, false));
+        for (image, is_current) in service.spec.task.container.images().map(|it| (it, true)).chain(previous) {
+            let wanted = ImageName::of(image);
             let newest = || {
                 let newest =
                     local_names.contains(&wanted.name).then(|| holdings.newest(&wanted, NodeId::default()))??;

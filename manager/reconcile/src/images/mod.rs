@@ -34,7 +34,8 @@ pub fn holders(state: &State, service: ServiceId, image: &str) -> Vec<NodeId> {
     let told = state.nodes().filter(|node| node.description.images.iter().any(|held| is_named(held, &wanted)));
     let has_it = |task: &&Arc<Task>| {
         let fetch = task.status.fetch.as_ref();
-        (TaskState::Ready..=TaskState::Complete).contains(&task.status.state) && task.spec.task.container.image == image
+        (TaskState::Ready..=TaskState::Complete).contains(&task.status.state)
+            && task.spec.task.container.images().any(|own| own == image)
             || fetch.is_some_and(|fetch| fetch.state == FetchState::Present && fetch.image == image)
     };
     let run = state.tasks_of_service(service).filter(has_it).filter_map(|task| task.node);
@@ -48,7 +49,7 @@ pub fn needed(state: &State, images: &[pb::OwnImage]) -> Vec<u32> {
     let earlier =
         state.services().flat_map(|own| own.revisions.iter().map(|revision| &revision.spec).chain(&own.previous));
     let earlier = earlier.chain(state.deploys().flat_map(|deploy| deploy.specs()));
-    let for_rollbacks = needs(state, &mut earlier.map(|spec| &spec.task.container.image));
+    let for_rollbacks = needs(state, &mut earlier.flat_map(|spec| spec.task.container.images()));
     // A project that is down returns with the image of its rollback, which may have no name and be in no registry.
     let is_awaited = |record: &&TagRecord| {
         record.source == TagSource::Rollback
@@ -56,7 +57,7 @@ pub fn needed(state: &State, images: &[pb::OwnImage]) -> Vec<u32> {
             && state.service_named(&record.service).is_none()
     };
     let awaited: Vec<String> = state.tag_records().filter(is_awaited).map(TagRecord::reference).collect();
-    let present = state.services().map(|service| &service.spec.task.container.image).chain(&awaited);
+    let present = state.services().flat_map(|service| service.spec.task.container.images()).chain(&awaited);
     let at_present = needs(state, &mut present.chain(state.backup_targets().map(|target| &target.image)));
     let last = state.services().flat_map(|own| {
         let good = own.revisions.iter().rfind(|revision| revision.was_up && revision.spec.task != own.spec.task);
@@ -66,7 +67,7 @@ pub fn needed(state: &State, images: &[pb::OwnImage]) -> Vec<u32> {
     let saved = state.stacks().filter_map(|stack| state.deploy(&stack.name, stack.save_points.last()?.deploy));
     let last = last.chain(saved.flat_map(|deploy| deploy.specs()));
     let of_removed = images_of_stacks_that_are_down(state);
-    let for_return = needs(state, &mut last.map(|spec| &spec.task.container.image).chain(&of_removed));
+    let for_return = needs(state, &mut last.flat_map(|spec| spec.task.container.images()).chain(&of_removed));
     let is_needed = |image: &pb::OwnImage| match image.rollbacks() {
         _ if at_present(image) => true,
         pb::own_image::Rollbacks::All => for_rollbacks(image),
@@ -89,7 +90,14 @@ fn images_of_stacks_that_are_down(state: &State) -> Vec<String> {
         *known = std::cmp::max_by_key(*known, record, |one| one.index);
     }
     let with_data = state.all_service_data().filter(|data| is_down(&data.stack, &data.service));
-    latest.into_values().map(TagRecord::reference).chain(with_data.map(|data| data.image.clone())).collect()
+    let last_deploys = state.stacks().filter_map(|stack| state.deploys_of(&stack.name).pop());
+    let specs = last_deploys.flat_map(|deploy| deploy.specs());
+    // The latest record names only one of the images of a service that mounts some.
+    let with_mounts = specs.filter(|spec| {
+        spec.task.container.image_mounts().next().is_some() && is_down(spec.stack().unwrap_or_default(), &spec.name)
+    });
+    let others = with_data.map(|data| &data.image).chain(with_mounts.flat_map(|spec| spec.task.container.images()));
+    latest.into_values().map(TagRecord::reference).chain(others.cloned()).collect()
 }
 
 /// Returns a test for the images with these names.

@@ -223,7 +223,8 @@ impl<'a> Rollout<'a> {
     fn missing_image(&self, p: &mut Proposal<'_>, slot: &SlotView<'_>) -> Option<(TimestampMs, String)> {
         // The canaries' own tasks decide about a trial.
         let wait = image_wait(p, slot).filter(|_| self.must_replace(slot) && self.service.canary().is_none())?;
-        let (deadline, image) = (self.config.progress_deadline, &self.service.spec.task.container.image);
+        let images = Vec::from_iter(self.service.spec.task.container.images().map(String::as_str));
+        let (deadline, image) = (self.config.progress_deadline, images.join(" or "));
         let due = self.started.after(deadline);
         match wait {
             ImageWait::Failed(why) => Some((p.now, format!("because {why}"))),

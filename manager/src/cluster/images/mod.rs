@@ -51,7 +51,8 @@ pub async fn fetch(
     // The worker may have learned about its task before this manager did.
     let state = core.consensus.read().await.map_err(Status::from)?.state;
     let names_it = |task: &&Arc<Task>| {
-        matches!(task.desired, DesiredState::Ready | DesiredState::Running) && task.spec.task.container.image == image
+        matches!(task.desired, DesiredState::Ready | DesiredState::Running)
+            && task.spec.task.container.images().any(|own| *own == image)
             || state.next_image(task).is_some_and(|next| next.image == image)
     };
     let service = state.tasks_on_node(asker).find(names_it).map(|task| task.service);

@@ -10,7 +10,7 @@ use rswarm_store::{State, rules};
 use rswarm_types::access::allowance::{Allowed, repository};
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::RegistryAuth;
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{MountKind, ServiceSpec};
 use rswarm_types::{Refusal, validate};
 use tonic::Status;
 
@@ -22,9 +22,29 @@ use crate::control::{ControlService, refuse};
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl ControlService {
+    /// Applies [`Self::check_image`] to a spec's image, and to those that it mounts.
+    pub(in crate::control) async fn check_images(
+        &self,
+        state: &State,
+        stack: &str,
+        spec: &mut ServiceSpec,
+        auth: &RegistryAuth,
+    ) -> Result<(), Status> {
+        for at in 0..spec.task.container.mounts.len() {
+            let mount = &spec.task.container.mounts[at];
+            if mount.kind == MountKind::Image {
+                let mut own = spec.for_image_of(mount);
+                let auth = if own.registry() == spec.registry() { auth } else { &RegistryAuth::default() };
+                self.check_image(state, stack, &mut own, auth).await?;
+                spec.task.container.mounts[at].source = own.task.container.image;
+            }
+        }
+        self.check_image(state, stack, spec, auth).await
+    }
+
     /// Checks that the registry gives a spec's image to the caller, and adds the digest. `auth` is the caller's own
     /// login. Images that the stack already has, and allowed copies on the nodes, need no registry.
-    pub(in crate::control) async fn check_image(
+    async fn check_image(
         &self,
         state: &State,
         stack: &str,

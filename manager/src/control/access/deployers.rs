@@ -224,7 +224,7 @@ impl ControlService {
         permit.check_references(state, &stack, spec, change)?;
         prepare_spec(state, &stack, spec).map_err(refuse)?;
         let is_commit = state.follow(&stack).is_some_and(|follow| follow.is_deployed_with(permit.author.token));
-        match self.check_image(state, &stack, spec, auth).await {
+        match self.check_images(state, &stack, spec, auth).await {
             // The image or its login may still arrive, so the leader must try the commit again.
             Err(error) if is_commit && error.code() == tonic::Code::PermissionDenied => {
                 Err(Status::failed_precondition(error.message()))

@@ -83,7 +83,7 @@ fn question(service: &Service, mount: &Mount) -> Option<pb::PathOrder> {
             let name = service.spec.volume_name(mount, service.id, Slot::Number(1))?;
             (mount.volume.options.get("device").cloned().unwrap_or_default(), name)
         }
-        MountKind::Tmpfs => return None,
+        MountKind::Tmpfs | MountKind::Image => return None,
     };
     let shares_users = service.spec.task.container.privileges.shares_users;
     Some(pb::PathOrder { path, volume, shares_users, ..Default::default() })

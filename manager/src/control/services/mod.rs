@@ -22,6 +22,7 @@ use rswarm_types::node::Node;
 use rswarm_types::service::{RegistryAuth, Service};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Availability, FileRef, STACK_LABEL, ServiceMode, ServiceSpec};
+use rswarm_types::standalone::MAC_OPTION;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::{NodeId, PayloadId, Refusal, ServiceId, level, validate};
@@ -102,6 +103,9 @@ pub(super) fn prepare(
                 ),
             }),
         }
+    }
+    if spec.task.networks.iter().any(|own| own.driver_opts.contains_key(MAC_OPTION) && !is_known_to_node(&own.target)) {
+        violations.push(validate::Violation { field: "mac-address".into(), message: validate::NO_MAC_ADDRESS.into() });
     }
     if let Some(name) = spec.joined_container().filter(|_| !spec.is_compose()) {
         let message = format!("a service cannot join the network of container {name}; use a file for rswarm up");

@@ -48,7 +48,8 @@ impl ControlService {
         if !edit.files.is_empty() {
             unsent = edited_files::choose(&self.read().await?.state, &mut edit, &origin);
         }
-        let violations = Vec::from_iter(edit.files.iter().flat_map(|new| validate::payload(&new.spec, &new.content)));
+        let violations =
+            Vec::from_iter(edit.files.iter().flat_map(|new| validate::project_payload(&new.spec, &new.content)));
         if !violations.is_empty() {
             return Err(refuse(Refusal::Invalid(violations)));
         }

@@ -178,7 +178,9 @@ fn read(mut request: pb::StackChange) -> Result<StackChange, Status> {
     request.source.take_if(|_| size > BATCH_BYTES_MAX || own > Some(2 * SOURCE_BYTES_MAX));
     let change: StackChange = Wire::from_pb(request).map_err(status::from_wire)?;
     check_bound(&change)?;
-    let of_payloads = change.payloads.iter().flat_map(|p| validate::payload(&p.spec, &p.content));
+    let is_project = change.services.iter().any(|own| own.spec.is_compose());
+    let check = if is_project { validate::project_payload } else { validate::payload };
+    let of_payloads = change.payloads.iter().flat_map(|p| check(&p.spec, &p.content));
     let violations: Vec<_> =
         change.networks.iter().flat_map(|n| validate::network_spec(&n.spec)).chain(of_payloads).collect();
     if violations.is_empty() { Ok(change) } else { Err(refuse(Refusal::Invalid(violations))) }

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use rswarm_types::ipam::check_wanted;
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
+use rswarm_types::network::is_known_to_node;
 use rswarm_types::spec::{Mount, ServiceSpec, folder_volume};
 use rswarm_types::{NetworkId, Refusal, ServiceId};
 
@@ -45,7 +47,9 @@ impl Draft {
         for service in
             state.services_labelled_with_stack(stack).filter(|own| !own.removing && own.spec.has_fixed_address())
         {
-            for own in &service.spec.task.networks {
+            // The home checks the addresses in its own networks.
+            let is_of_home = |target: &str| is_known_to_node(target) && state.level() >= SAFE_DEFAULTS_LEVEL;
+            for own in service.spec.task.networks.iter().filter(|own| !is_of_home(&own.target)) {
                 for address in service.spec.fixed_addresses(own).iter() {
                     let network = state.find_network(&own.target)?;
                     let stays =

@@ -121,7 +121,7 @@ impl Draft {
         let vips = self.virtual_ips(&spec, &[])?;
         let has_login = !auth.0.is_empty() && self.state.level() >= TEAMS_LEVEL;
         let image_watch = self.former_watch(&spec);
-        self.record_tag(&spec, TagSource::Given);
+        self.record_tags(&spec, None, TagSource::Given);
         self.put_service(Service {
             id,
             login_registries: has_login.then(|| spec.registry()).into_iter().collect(),
@@ -311,9 +311,8 @@ impl Draft {
         if rollback.is_some() && self.state.level() >= rswarm_types::level::stored::SOURCES_LEVEL {
             super::follow::reject_image(&mut service, &spec);
         }
-        if service.spec.task.container.image != spec.task.container.image {
-            self.record_tag(&spec, if rollback.is_some() { TagSource::Rollback } else { TagSource::Given });
-        }
+        let source = if rollback.is_some() { TagSource::Rollback } else { TagSource::Given };
+        self.record_tags(&spec, Some(&service.spec), source);
         self.remember_ports(&service.spec, Some(&spec));
         if !makes_same_tasks(&service.spec, &spec) {
             let rejected = self.rejected_versions(&service);

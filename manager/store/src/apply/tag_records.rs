@@ -33,8 +33,18 @@ impl Draft {
         Answer::Done
     }
 
-    /// Records the image that a command has just chosen for a service.
-    pub(super) fn record_tag(&mut self, spec: &ServiceSpec, source: TagSource) {
+    /// Records the images that a command has just chosen for a service, except those that its `old` spec had.
+    pub(super) fn record_tags(&mut self, spec: &ServiceSpec, old: Option<&ServiceSpec>, source: TagSource) {
+        let had = |image: &String| old.is_some_and(|old| old.task.container.images().any(|own| own == image));
+        for own in spec.for_mounted_images().filter(|own| !had(&own.task.container.image)) {
+            self.record_tag(&own, source);
+        }
+        if old.is_none_or(|old| old.task.container.image != spec.task.container.image) {
+            self.record_tag(spec, source);
+        }
+    }
+
+    fn record_tag(&mut self, spec: &ServiceSpec, source: TagSource) {
         let Some(record) = TagRecord::of(spec).filter(|_| self.state.level() >= TAGS_LEVEL && !spec.is_one_off())
         else {
             return;
@@ -52,8 +62,11 @@ impl Draft {
 
     /// Records the registry's answers in a deploy. An unchanged answer counts too, because it outdates earlier pulls.
     pub(super) fn record_look_ups(&mut self, change: &StackChange) {
-        for new in change.services.iter().filter(|new| change.looked_up.contains(&new.spec.name)) {
-            self.record_tag(&new.spec, TagSource::Registry);
+        for new in &change.services {
+            let mounted = Vec::from_iter(new.spec.for_mounted_images());
+            for own in mounted.iter().chain([&*new.spec]).filter(|own| change.looked_up.contains(&own.name)) {
+                self.record_tag(own, TagSource::Registry);
+            }
         }
     }
 
@@ -108,7 +121,8 @@ impl Draft {
     fn put_tag(&mut self, record: TagRecord, source: TagSource) {
         let (stack, service) = (record.stack.clone(), record.service.clone());
         self.state.put_tag_record(TagRecord { source, index: self.index, at: self.wall, ..record });
-        self.forget_tags_of(&stack, &service, TAGS_OF_SERVICE_MAX);
+        let images = self.state.service_named(&service).map_or(1, |own| own.spec.task.container.images().count());
+        self.forget_tags_of(&stack, &service, TAGS_OF_SERVICE_MAX * images);
         if self.state.tag_records.len() <= TAG_RECORDS_MAX {
             return;
         }

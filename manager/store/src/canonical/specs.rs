@@ -21,7 +21,7 @@ use super::Canonical;
 unit_enums! {
     DiskMeasure { Weight = 0, DiskWeight = 1, ReadBytes = 2, WriteBytes = 3, ReadOperations = 4, WriteOperations = 5 }
     HookPoint { PostStart = 0, PreStop = 1 }
-    MountKind { Volume = 0, Bind = 1, Tmpfs = 2 }
+    MountKind { Volume = 0, Bind = 1, Tmpfs = 2, Image = 3 }
     RestartCondition { None = 0, OnFailure = 1, Any = 2 }
     UpdateOrder { StopFirst = 0, StartFirst = 1 }
     FailureAction { Pause = 0, Continue = 1, Rollback = 2 }
@@ -44,7 +44,7 @@ records! {
     BindOptions { propagation, non_recursive, create_source, writable_below;;; project_path, volume }
     VolumeOptions { no_copy, labels, subpath, driver, options }
     TmpfsOptions { size, mode, options }
-    Mount { kind, source, target, read_only, bind, volume, tmpfs }
+    Mount { kind, source, target, read_only, bind, volume, tmpfs;;; image_subpath }
     ContainerSpec {
         image, labels, command, args, env, hostname, dir, user, groups, privileges, tty, open_stdin, read_only,
         stop_signal, stop_grace, healthcheck, mounts, hosts, dns, init, sysctls, cap_add, cap_drop, ulimits,

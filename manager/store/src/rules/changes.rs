@@ -22,7 +22,7 @@ use crate::state::State;
 
 /// Returns whether a service of the stack uses exactly this image, or can roll back to it.
 pub fn has_image(state: &State, stack: &str, image: &str) -> bool {
-    let is_it = |spec: &ServiceSpec| spec.task.container.image == image;
+    let is_it = |spec: &ServiceSpec| spec.task.container.images().any(|own| own == image);
     let mut deployed = state.deploys_of(stack).into_iter().flat_map(|deploy| deploy.specs());
     services_of(state, stack).into_iter().flat_map(specs).any(is_it)
         || deployed.any(|spec| has_prefix(&spec.name, stack) && is_it(spec))
@@ -57,9 +57,10 @@ impl Findings<'_> {
             review.service(&without_kept(state, spec, predecessor(before, stack, spec).map(|old| &*old.spec)));
             check_login(review, login_of.as_deref(), spec);
             check_claims(before, review);
-            let image = &spec.task.container.image;
-            if !image.contains('@') && !has_image(before, stack, image) && !allows_copies(state, stack, image) {
-                review.need(format!("image {image:?} without a digest"), &Allowed::Image(repository(image)));
+            for image in spec.task.container.images() {
+                if !image.contains('@') && !has_image(before, stack, image) && !allows_copies(state, stack, image) {
+                    review.need(format!("image {image:?} without a digest"), &Allowed::Image(repository(image)));
+                }
             }
             let has_role = [Role::Worker, Role::Manager].map(|role| is_limited_to(&spec.task.placement, role));
             if needs_workers(state, stack) && !has_role.contains(&true) {

@@ -3,7 +3,7 @@
 use rswarm_types::parse::mount::LOCAL_DRIVER;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::spec::container::{DnsConfig, UNCONFINED};
-use rswarm_types::spec::{ContainerSpec, Healthcheck, Mount, MountKind, Privileges, VolumeOptions};
+use rswarm_types::spec::{ContainerSpec, Healthcheck, Mount, Privileges, VolumeOptions};
 
 use super::nanos;
 use super::payload::references;
@@ -124,14 +124,9 @@ fn driver_config(volume: &VolumeOptions) -> Object {
 }
 
 pub(super) fn mount(mount: &Mount) -> Object {
-    let kind = match mount.kind {
-        MountKind::Volume => "volume",
-        MountKind::Bind => "bind",
-        MountKind::Tmpfs => "tmpfs",
-    };
     let Mount { bind, volume, tmpfs, .. } = mount;
     Object::new()
-        .with("Type", kind)
+        .with("Type", mount.kind.to_string())
         .with_some("Source", &mount.source)
         .with("Target", &mount.target)
         .with_some("ReadOnly", mount.read_only)
@@ -158,6 +153,7 @@ pub(super) fn mount(mount: &Mount) -> Object {
                 .with_some("Mode", tmpfs.mode)
                 .with_some("Options", list(&tmpfs.options, |option| tmpfs_option(option))),
         )
+        .with_some("ImageOptions", Object::new().with_some("Subpath", &mount.image_subpath))
 }
 
 /// Returns an option of a tmpfs mount as `["WORD"]` or `["NAME", "VALUE"]`.

@@ -204,7 +204,7 @@ fn security(container: &ContainerSpec) -> Json {
 /// Returns a mount as `SOURCE:TARGET[:OPTIONS]`, or `None` if this format cannot describe it. For example, it always
 /// creates a missing source directory.
 fn bind(mount: &Mount) -> Option<String> {
-    if mount.kind == MountKind::Bind && !mount.bind.create_source {
+    if mount.kind == MountKind::Image || mount.kind == MountKind::Bind && !mount.bind.create_source {
         return None;
     }
     let volume = &mount.volume;

@@ -36,7 +36,7 @@ pub fn mount_point(point: &MountPoint) -> Object {
     };
     Object::new()
         .with("Type", format!("{:?}", mount.kind).to_ascii_lowercase())
-        .with_some("Name", if is_volume { mount.source.as_str() } else { "" })
+        .with_some("Name", if is_volume || mount.kind == MountKind::Image { mount.source.as_str() } else { "" })
         .with("Source", path)
         .with("Destination", &mount.target)
         .with_some("Driver", driver)

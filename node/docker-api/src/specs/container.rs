@@ -8,7 +8,7 @@ use rswarm_types::parse::mount::driver_name;
 use rswarm_types::parse::parse_tmpfs;
 use rswarm_types::spec::{BindOptions, Healthcheck, Mount, MountKind, TmpfsOptions, Ulimit, VolumeOptions};
 
-use super::{Read, count, duration, later, map, word};
+use super::{Read, count, duration, map, word};
 use crate::answer::ApiError;
 
 /// Docker's minimum for durations in a health check.
@@ -69,8 +69,6 @@ fn mount(given: GivenMount) -> Read<Mount> {
     let volume = given.volume_options.unwrap_or_default();
     let tmpfs = given.tmpfs_options.unwrap_or_default();
     let driver = volume.driver_config.unwrap_or_default();
-    let image = given.image_options.and_then(|options| options.subpath).unwrap_or_default();
-    later(!image.is_empty(), "ImageOptions")?;
     let subpath = volume.subpath.unwrap_or_default();
     if subpath.starts_with('/') || subpath.split('/').any(|part| part == "..") {
         return Err(ApiError::invalid(format!(
@@ -78,11 +76,13 @@ fn mount(given: GivenMount) -> Read<Mount> {
              volume"
         )));
     }
+    let kind = word::<MountKind>("mount type", given.typ.map(|kind| kind.to_string()))?;
     Ok(Mount {
-        kind: word::<MountKind>("mount type", given.typ.map(|kind| kind.to_string()))?,
+        kind,
+        image_subpath: given.image_options.and_then(|options| options.subpath).unwrap_or_default(),
         source: given.source.unwrap_or_default(),
         target: given.target.unwrap_or_default(),
-        read_only: given.read_only.unwrap_or_default(),
+        read_only: given.read_only.unwrap_or_default() || kind == MountKind::Image,
         bind: BindOptions {
             propagation: bind.propagation.map(|p| p.to_string()).unwrap_or_default(),
             non_recursive: bind.non_recursive.unwrap_or_default(),

@@ -14,8 +14,8 @@ use rswarm_types::spec::{
 use rswarm_types::standalone::link_parts;
 use rswarm_types::units::NanoCpus;
 
-use crate::convert::Context;
 use crate::convert::service::is_usual;
+use crate::convert::{Context, devices, networks};
 use crate::report::Report;
 use crate::tree::{Entry, Node, Position, Value};
 use crate::{Compose, decode};
@@ -39,7 +39,7 @@ const FLAGS: [(&str, &str); 16] = [
     ("storage_opt", "storage-opt"),
     ("uts", "uts"),
 ];
-const OTHERS: [&str; 15] = [
+const OTHERS: [&str; 17] = [
     "blkio_config",
     "container_name",
     "cpu_period",
@@ -47,6 +47,7 @@ const OTHERS: [&str; 15] = [
     "expose",
     "external_links",
     "links",
+    "mac_address",
     "mem_swappiness",
     "memswap_limit",
     "network_mode",
@@ -54,17 +55,16 @@ const OTHERS: [&str; 15] = [
     "pre_start",
     "pre_stop",
     "pull_policy",
+    "runtime",
     "volumes_from",
 ];
 /// Keys that change nothing in a container on Linux.
 pub const HARMLESS: [&str; 5] = ["attach", "cpu_count", "cpu_percent", "develop", "pull_refresh_after"];
 /// Keys that cannot work, with their alternative.
-pub const REFUSED: [(&[&str], &str); 6] = [
+pub const REFUSED: [(&[&str], &str); 4] = [
     (&["cpu_rt_period", "cpu_rt_runtime"], "use cpus or cpu_shares"),
     (&["credential_spec", "isolation"], "remove it, because it is for Windows"),
-    (&["mac_address"], "use network_mode: host, or a standalone container: rswarm run --mac-address"),
     (&["models", "provider"], "run the program as a service with an image"),
-    (&["runtime"], "for a GPU, use gpus: all; the runtime is set for the whole node"),
     (&["use_api_socket"], "mount /var/run/docker.sock"),
 ];
 const DISK_KEYS: [&str; 6] =
@@ -247,6 +247,7 @@ impl Keys<'_, '_> {
                     }
                 }
             }
+            ("runtime", _) => devices::runtime(path, value, &mut self.spec.task, self.report),
             ("blkio_config", _) => self.disks(value),
             ("external_links", _) => {
                 self.host.links.extend(self.report.texts(path, value).into_iter().map(|(_, text)| text))
@@ -338,7 +339,12 @@ impl Keys<'_, '_> {
                     .warn_at(place, &format!("ports have no effect with network_mode: {target}, as in Docker")),
             }
         }
-        self.spec.task.networks = vec![NetworkAttachment { target, ..NetworkAttachment::default() }];
+        let mac = service.value.get("mac_address").filter(|_| self.context.compose.is_some());
+        if let Some(mac) = mac.filter(|_| target != "bridge") {
+            self.report.error(mac.place, format!("services.{}.mac_address needs a network of its own", service.key));
+        }
+        let driver_opts = mac.and_then(|mac| networks::mac_option(path, mac, self.report)).into_iter().collect();
+        self.spec.task.networks = vec![NetworkAttachment { target, driver_opts, ..NetworkAttachment::default() }];
     }
 
     fn disks(&mut self, node: &Node) {

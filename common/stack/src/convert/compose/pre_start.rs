@@ -35,7 +35,7 @@ const OF_SERVICE: [&str; 20] = [
     "x-rswarm",
 ];
 /// Further keys that a hook does not inherit. Labels would make proxies send it requests, and it borrows the volumes.
-const NOT_INHERITED: [&str; 5] = ["label_file", "labels", "networks", "volumes", "volumes_from"];
+const NOT_INHERITED: [&str; 6] = ["label_file", "labels", "mac_address", "networks", "volumes", "volumes_from"];
 
 /// Returns a project's tree with these jobs as further services, or `None` if it needs none.
 pub fn expand(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Option<Node> {

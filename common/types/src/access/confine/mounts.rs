@@ -31,7 +31,7 @@ const TMPFS_OPTIONS: [&str; 19] = [
 
 impl Review<'_> {
     pub(super) fn mount(&mut self, mount: &Mount) {
-        let Mount { kind, source, target, read_only, bind, volume, tmpfs } = mount;
+        let Mount { kind, source, target, read_only, bind, volume, tmpfs, image_subpath: _ } = mount;
         // Managers validate only a sample task, and a condition could give real tasks another path.
         for path in [source, target].into_iter().filter(|path| without_templates(path).is_none()) {
             self.refuse(format!("the template in mount {path:?}"), format!("use only {}", fixed_templates()));
@@ -39,6 +39,8 @@ impl Review<'_> {
         match kind {
             MountKind::Bind => self.bind(source, *read_only, bind),
             MountKind::Volume => self.volume(source, volume),
+            // The rules for the service's own image apply.
+            MountKind::Image => {}
             MountKind::Tmpfs => {
                 let TmpfsOptions { size: _, mode: _, options } = tmpfs;
                 let is_usual = |option: &str| {
