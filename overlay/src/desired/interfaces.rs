@@ -40,8 +40,7 @@ fn way_out<'a>(task: &'a AssignedTask, networks: &Table<AssignedNetwork>) -> Opt
 }
 
 fn own_name<'a>(task: &'a AssignedTask, networks: &Table<AssignedNetwork>, network: NetworkId) -> Option<&'a String> {
-    let id = network.to_string();
-    let wanted = task.spec.task.networks.iter().find(|wanted| wanted.target == id)?;
+    let wanted = super::wanted_on(task, networks.get(network)?)?;
     given_name(wanted).filter(|_| way_out(task, networks) != Some(wanted))
 }
 

@@ -43,6 +43,7 @@ use order::Slots;
 use reach::Reach;
 use rswarm_types::assignment::{AssignedNetwork, AssignedService, AssignedTask, Assignments, Endpoint, Peer};
 use rswarm_types::network::Addresses;
+use rswarm_types::network::bridge_name;
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::spec::{MacvlanParent, NetworkAttachment, NetworkDriver, PortConfig, Protocol};
 use rswarm_types::standalone::{MAC_OPTION, parse_mac};
@@ -548,10 +549,15 @@ pub fn is_internal(task: &AssignedTask, networks: &Rows<AssignedNetwork>) -> boo
     has_networks(task) && task.chosen_attachments().all(|a| is_internal(a.network))
 }
 
+/// Returns what a task's spec says about one of its networks. Services know the networks of a single node by name.
+fn wanted_on<'a>(task: &'a AssignedTask, network: &AssignedNetwork) -> Option<&'a NetworkAttachment> {
+    let (id, name) = (network.id.to_string(), network.driver.is_local().then_some(network.name.as_str()));
+    task.spec.task.networks.iter().find(|own| own.target == id || name.is_some() && bridge_name(&own.target) == name)
+}
+
 fn hardware_address(task: &AssignedTask, network: &AssignedNetwork, addresses: Addresses) -> Mac {
-    let id = network.id.to_string();
     // Users can only choose a MAC address on networks of a single node.
-    let wanted = task.spec.task.networks.iter().find(|wanted| wanted.target == id && network.driver.is_local());
+    let wanted = wanted_on(task, network).filter(|_| network.driver.is_local());
     wanted.map_or_else(|| Mac::of_addresses(addresses), |wanted| mac_on(wanted, addresses))
 }
 

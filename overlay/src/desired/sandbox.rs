@@ -32,9 +32,7 @@ fn block_of(network: &AssignedNetwork, address: IpAddr) -> Option<IpNet> {
 
 /// Returns the additional link-local addresses that the user has requested for a container on a network.
 pub(super) fn link_local(task: &AssignedTask, network: &AssignedNetwork) -> impl Iterator<Item = IpAddr> {
-    let id = network.id.to_string();
-    let wanted = task.spec.task.networks.iter().find(move |wanted| wanted.target == id);
-    wanted.into_iter().flat_map(|wanted| link_local_addresses(&wanted.driver_opts))
+    super::wanted_on(task, network).into_iter().flat_map(|wanted| link_local_addresses(&wanted.driver_opts))
 }
 
 /// Returns the prefix length of link-local subnets: 169.254.0.0/16 (RFC 3927), and a /64 of fe80::/10 (RFC 4291).
@@ -138,9 +136,7 @@ fn lead_to_host(view: &View<'_>, task: &AssignedTask, table: &mut Arc<Table>, na
 /// networks do not count.
 pub(super) fn is_preferred(view: &View<'_>, task: &AssignedTask, network: &AssignedNetwork) -> bool {
     let priority = |network: &AssignedNetwork| {
-        let id = network.id.to_string();
-        let wanted = task.spec.task.networks.iter().find(|wanted| wanted.target == id);
-        wanted.map_or(0, |wanted| gateway_priority(&wanted.driver_opts))
+        super::wanted_on(task, network).map_or(0, |wanted| gateway_priority(&wanted.driver_opts))
     };
     let all = task.chosen_attachments().filter_map(|place| view.assignments.networks.get(place.network));
     all.filter(|other| !other.internal).all(|other| priority(other) <= priority(network))
