@@ -138,6 +138,13 @@ fn addresses_in(network: NetworkId, list: &[(NetworkId, Addresses)]) -> Vec<IpAd
     list.iter().filter(|(n, _)| *n == network).flat_map(|(_, addresses)| addresses.iter()).collect()
 }
 
+/// Removes the name of a project's first container, `PROJECT-SERVICE-1`, from its service's aliases. Returns it without
+/// its number.
+fn take_container_name(aliases: &mut Vec<String>) -> Option<String> {
+    let at = aliases.iter().position(|name| aliases.iter().any(|key| name.ends_with(&format!("-{key}-1"))))?;
+    aliases.remove(at).strip_suffix('1').map(str::to_owned)
+}
+
 /// Returns the service's names on a network, if it is connected to it.
 pub fn service(
     view: &View<'_>,
@@ -145,7 +152,9 @@ pub fn service(
     service: &AssignedService,
     endpoints: &[&Endpoint],
 ) -> Option<ServiceNames> {
-    let aliases = service.aliases.iter().find(|(n, _)| *n == network).map(|(_, aliases)| aliases.clone());
+    let mut aliases = service.aliases.iter().find(|(n, _)| *n == network).map(|(_, aliases)| aliases.clone());
+    let has_replicas = endpoints.iter().any(|endpoint| endpoint.slot != Slot::Number(1));
+    let of_replicas = aliases.as_mut().filter(|_| has_replicas).and_then(take_container_name);
     let vips = addresses_in(network, &service.vips);
     let mut tasks = Vec::new();
     let names = || std::iter::once(&service.name).chain(aliases.iter().flatten());
@@ -155,10 +164,13 @@ pub fn service(
             continue;
         }
         let is_up = view.is_node_up(endpoint.node);
-        let of_slot = match service.is_stateful && is_up {
+        let mut of_slot = match service.is_stateful && is_up {
             true => names().map(|name| format!("{name}-{}", endpoint.slot)).collect(),
             false => Vec::new(),
         };
+        if let (Some(start), Slot::Number(number)) = (&of_replicas, endpoint.slot) {
+            of_slot.push(format!("{start}{number}"));
+        }
         tasks.push(TaskNames {
             name: task_name(&service.name, endpoint.slot, endpoint.task),
             others: std::iter::once(endpoint.task).chain(endpoint.container).flat_map(ids).collect(),

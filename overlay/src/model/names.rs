@@ -46,6 +46,13 @@ pub const STANDALONE_GATEWAY: &str = "gw0";
 pub const EDGE: &str = "edge0";
 /// Alias that marks interfaces of the host which we created, but whose names do not have our prefix.
 pub const OURS: &str = "rswarm";
+/// Group of our interfaces in a container whose names the user has chosen. A new interface pair cannot have an alias.
+pub const OUR_GROUP: u32 = 0x7273;
+
+/// Returns whether this is one of the names that rswarm chooses for the interfaces in a container.
+pub fn is_usual_inner(name: &str) -> bool {
+    name.strip_prefix("eth").is_some_and(|n| n.parse::<u8>().is_ok()) || name == STANDALONE_GATEWAY || name == EDGE
+}
 /// Temporary name of a new device in a namespace other than the host's.
 pub const UNNAMED: &str = "rswnew";
 

@@ -213,14 +213,15 @@ impl Kernel {
                 self.add_link(key, names::UNNAMED, link)?;
                 let made = readings::index(self.route_socket(key)?, names::UNNAMED)?;
                 let made = made.ok_or_else(|| KernelError::NoInterface(names::UNNAMED.into()))?;
-                let alias = (key == NamespaceKey::Host).then_some(names::OURS);
+                let alias = (key == NamespaceKey::Host || has_chosen_name(key, name)).then_some(names::OURS);
                 self.route_socket(key)?.request(&[messages::rename_link(made, name, alias)]).map_err(first)
             }
             Change::AddVeth { name, link, inner, inner_name, inner_link } => {
                 self.opened(*inner)?.indexes.remove(inner_name);
                 self.opened(key)?.indexes.remove(name);
                 let file = self.file(*inner)?;
-                let request = messages::add_veth(name, link, inner_name, inner_link, file.as_fd());
+                let group = has_chosen_name(*inner, inner_name).then_some(names::OUR_GROUP);
+                let request = messages::add_veth(name, link, (inner_name, inner_link, group), file.as_fd());
                 let made = self.route_socket(key)?.request(std::slice::from_ref(&request));
                 match made.map_err(first) {
                     // The kernel is still removing the previous sandbox of this task.
@@ -515,4 +516,9 @@ pub(super) fn first(mut refusals: Vec<NetlinkError>) -> KernelError {
         true => KernelError::Netlink(NetlinkError::Malformed("an error without a reason")),
         false => refusals.swap_remove(0).into(),
     }
+}
+
+/// Returns whether this is a container's interface that only a mark tells from those that the container has created.
+fn has_chosen_name(key: NamespaceKey, name: &str) -> bool {
+    matches!(key, NamespaceKey::Sandbox(_)) && !names::is_usual_inner(name)
 }

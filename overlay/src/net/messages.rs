@@ -111,8 +111,15 @@ pub fn add_link(name: &str, what: &Link, base: Option<u32>, namespace: BorrowedF
 }
 
 /// Creates an interface pair with one end in the socket's namespace and the other one in `namespace`. Both are down.
-pub fn add_veth(name: &str, what: &Link, inner_name: &str, inner: &Link, namespace: BorrowedFd<'_>) -> Message {
+/// The other end gets `group`.
+pub fn add_veth(
+    name: &str,
+    what: &Link,
+    (inner_name, inner, group): (&str, &Link, Option<u32>),
+    namespace: BorrowedFd<'_>,
+) -> Message {
     let mut peer = own_attributes(inner_name, inner);
+    peer.extend(group.map(LinkAttribute::Group));
     peer.push(LinkAttribute::NetNsFd(namespace.as_raw_fd()));
     let mut attributes = own_attributes(name, what);
     attributes.push(LinkAttribute::LinkInfo(vec![

@@ -239,10 +239,7 @@ fn is_ours(key: NamespaceKey, name: &str, link: &Link, links: &Links) -> bool {
         // A container may create its own interfaces.
         NamespaceKey::Sandbox(_) => match link.kind {
             LinkKind::Loopback => true,
-            LinkKind::Veth | LinkKind::Macvlan { .. } => {
-                let is_inner = name.strip_prefix("eth").is_some_and(|n| n.parse::<u8>().is_ok());
-                is_inner || name == names::STANDALONE_GATEWAY || name == names::EDGE
-            }
+            LinkKind::Veth | LinkKind::Macvlan { .. } => names::is_usual_inner(name) || links.ours.contains(name),
             _ => false,
         },
     }

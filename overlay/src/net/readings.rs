@@ -33,7 +33,7 @@ pub struct Links {
     pub known: BTreeMap<String, (u32, Link)>,
     /// Indexes of parent interfaces in the host's namespace, by the name of the link that was created on them.
     pub bases: BTreeMap<String, u32>,
-    /// Names of the links with our alias.
+    /// Names of the links with our alias, or in our group.
     pub ours: BTreeSet<String>,
     /// MTUs of all links, by index.
     pub mtus: BTreeMap<u32, u32>,
@@ -88,7 +88,7 @@ pub fn links(socket: &mut Socket) -> Result<Links, NetlinkError> {
         };
         links.names.insert(message.header.index, name.clone());
         links.behind.insert(message.header.index, (behind(&message), master(&message)));
-        if has_alias(&message, names::OURS) {
+        if has_alias(&message, names::OURS) || message.attributes.contains(&LinkAttribute::Group(names::OUR_GROUP)) {
             links.ours.insert(name.clone());
         }
         if let Some(mtu) = mtu(&message) {

@@ -124,10 +124,16 @@ impl Files {
 fn mount_others(dir: &StateDir, order: &Order, rootfs: &Path) -> Result<(), Failure> {
     let own = ["hosts", "hostname", "resolv.conf"]
         .map(|name| (format!("/etc/{name}"), Ok(dir.join("files").join(name)), false));
+    let root = Root::open(rootfs)?;
+    // A container gets its mount points at its first start.
+    let is_new = |target: &str| root.open_in(target, OFlags::PATH).is_err();
     let of_user = order.plan.mounts.iter().enumerate().filter_map(|(number, mount)| {
         let source = match &mount.source {
-            MountSource::Bind { path, .. } => check_disk(dir, path, mount.read_only)
-                .and_then(|()| dir.pin(path, false))
+            MountSource::Bind { path, create, .. } => check_disk(dir, path, mount.read_only)
+                .and_then(|()| match *create && is_new(&mount.target) {
+                    true => prepare::bind_source(dir, &order.plan, path, true),
+                    false => dir.pin(path, false),
+                })
                 .and_then(|found| found.map_or(Ok(path.clone()), |found| put_pinned(dir, &found, number))),
             MountSource::Volume { path, subpath, .. } if subpath.is_empty() => Ok(path.clone()),
             MountSource::Volume { path, subpath, .. } => pinned(dir, path, subpath, number),
@@ -135,15 +141,23 @@ fn mount_others(dir: &StateDir, order: &Order, rootfs: &Path) -> Result<(), Fail
         };
         Some((mount.target.clone(), source, mount.read_only))
     });
-    let root = Root::open(rootfs)?;
     for (target, source, is_read_only) in own.into_iter().chain(of_user) {
         let failed = |e: io::Error| Failure::of(&format!("mount {target}"), &e);
         let source = match source {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             source => source.map_err(failed)?,
         };
-        // The source was removed after the container exited, or another mount covers the target.
-        let (true, Ok(place)) = (source.exists(), root.open_in(&target, OFlags::PATH)) else { continue };
+        // The source was removed after the container exited.
+        if !source.exists() {
+            continue;
+        }
+        let made = match (is_new(&target), source.is_dir()) {
+            (false, _) => Ok(()),
+            (true, true) => root.make_dirs(&target),
+            (true, false) => root.make_file(&target),
+        };
+        // Another mount covers the target, and is read-only.
+        let Ok(place) = made.and_then(|()| root.open_in(&target, OFlags::PATH)) else { continue };
         Detached::apart(&source, is_read_only).and_then(|mount| mount.put_over(&place)).map_err(failed)?;
     }
     Ok(())

@@ -192,7 +192,12 @@ fn shared_sources(dir: &StateDir, plan: &ContainerPlan) -> Result<BTreeMap<usize
 
 /// Checks the source of a bind mount, and creates a missing one if `create` is set. Returns it pinned if deployers
 /// could replace it.
-fn bind_source(dir: &StateDir, plan: &ContainerPlan, path: &Path, create: bool) -> io::Result<Option<Pinned>> {
+pub(super) fn bind_source(
+    dir: &StateDir,
+    plan: &ContainerPlan,
+    path: &Path,
+    create: bool,
+) -> io::Result<Option<Pinned>> {
     let missing = || io::Error::other(format!("bind source path does not exist on this node: {}", path.display()));
     let pinned = dir.pin(path, create).map_err(|e| if e.kind() == io::ErrorKind::NotFound { missing() } else { e })?;
     match &pinned {

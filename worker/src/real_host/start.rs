@@ -4,6 +4,7 @@ use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::errors::chain;
 use rswarm_types::log::{Labelled, driver_of};
 use rswarm_types::node::GenericResource;
+use rswarm_types::spec::IMAGE_LABEL;
 
 use super::{RealHost, lock, logs, writers};
 use crate::claims::{self, Claim};
@@ -56,10 +57,15 @@ impl RealHost {
         }
         let container = Labelled {
             id: id.to_string(),
-            name: if task.is_standalone() { task.spec.name.clone() } else { task_name(task) },
+            name: match &task.spec {
+                spec if task.is_standalone() => spec.name.clone(),
+                spec if spec.is_compose() => spec.container_name(task.slot),
+                _ => task_name(task),
+            },
             // The spec of a standalone container contains the image's id, so use the tag.
-            image: match image.repo_tags.first() {
-                Some(tag) if task.is_standalone() => tag.clone(),
+            image: match (image.repo_tags.first(), task.spec.labels.get(IMAGE_LABEL)) {
+                (Some(tag), _) if task.is_standalone() => tag.clone(),
+                (_, Some(in_files)) if task.spec.is_compose() => in_files.clone(),
                 _ => task.spec.task.container.image.clone(),
             },
             image_id: image.id.to_string(),

@@ -107,7 +107,7 @@ async fn dispatch(to: &Addressee, args: Compose) -> Result<()> {
         Some(Verb::Restart(args)) => {
             let project = running(&args.stop.services)?;
             if let Some(Err(error)) = (!project.has_files()).then(|| with_any_files(&args.stop.services)) {
-                note(&format!("warning: other nodes keep their copies of the project's files: {error}\n"));
+                note(&format!("warning: containers keep their copies of the project's files: {error}\n"));
             }
             run_state::restart(&connect().await?, &project, &args).await
         }

@@ -125,6 +125,12 @@ impl Project {
         stack::with_files(&self.name, &files.folder, Some(any_home()), load)
     }
 
+    /// Converts the files, and fills in [`rswarm_stack::Stack::source_files`].
+    pub fn load_with_sources(&self) -> Result<rswarm_stack::Stack> {
+        let home = Home { mounts_originals: true, ..any_home() };
+        stack::with_files(&self.name, &self.files()?.folder, Some(home), rswarm_stack::load)
+    }
+
     /// Returns these services of the files, or all enabled ones.
     pub fn outlined(&self, keys: &[String]) -> Result<Vec<&OutlinedService>> {
         Ok(self.outlined_with_hooks(keys)?.into_iter().filter(|own| own.hook_owner.is_none()).collect())

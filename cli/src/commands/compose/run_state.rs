@@ -8,6 +8,7 @@ use rswarm_api::pb::enter_message::{Message, Nothing};
 use rswarm_api::pb::enter_order::What;
 use rswarm_client::deploy::with_dependencies;
 use rswarm_client::message;
+use rswarm_stack::Stack;
 use rswarm_types::TaskId;
 use rswarm_types::command::NewPayload;
 use rswarm_types::message::TaskFailure;
@@ -88,15 +89,19 @@ pub async fn restart(client: &Client, project: &Project, args: &Restart) -> Resu
     hooks.check(client, project).await
 }
 
-/// Returns the project's folder, and the files in it that travel with these services.
+/// Returns the project's folder, and the files of which these services have copies: secrets, configs, and those that
+/// travel.
 fn travelling_files(project: &Project, services: &[&Service]) -> Option<(ProjectOrigin, Vec<NewPayload>)> {
     let files = services.iter().flat_map(|service| &service.spec.task.container.files);
-    let names = Vec::from_iter(files.filter(|file| file.travels()).map(|file| &file.source));
-    let folder = &project.files().ok().filter(|_| !names.is_empty())?.folder.files.first()?.dir;
+    let files = Vec::from_iter(files.filter(|file| file.travels() || !file.is_archive));
+    let folder = &project.files().ok().filter(|_| !files.is_empty())?.folder.files.first()?.dir;
     let warn =
-        |error: &Error| note(&format!("warning: other nodes keep their copies of the project's files: {error}\n"));
-    let mut payloads = project.load(rswarm_stack::load).inspect_err(warn).ok()?.payloads;
-    payloads.retain(|new| names.contains(&&new.spec.name));
+        |error: &Error| note(&format!("warning: containers keep their copies of the project's files: {error}\n"));
+    let Stack { mut payloads, source_files, .. } = project.load_with_sources().inspect_err(warn).ok()?;
+    payloads.retain(|new| {
+        let is_from_file = source_files.iter().any(|own| (own.kind, &own.name) == (new.spec.kind, &new.spec.name));
+        files.iter().any(|file| file.source == new.spec.name && (file.travels() || is_from_file))
+    });
     Some((stack::home::origin(folder), payloads))
 }
 

@@ -21,6 +21,9 @@ fn the_commands_of_a_projects_manual_work_unchanged() {
             a_container_has_its_own_addresses_in_the_lan,
             a_mounted_image_follows_its_build_to_every_node,
             a_sidecar_needs_its_main_service,
+            each_replica_has_its_containers_name,
+            a_created_container_takes_files_into_its_mounts,
+            no_rollback_skips_a_hook_before_the_first_start,
         ] {
             let cluster = &cluster;
             scope.spawn(move || part(cluster));
@@ -81,15 +84,16 @@ fn a_failed_stop_hook_fails_the_command(cluster: &Cluster) {
         dump.says(": >blank; rswarm compose up -d 2>/dev/null; rswarm compose exec web cat /run/secrets/blank", ""),
         ""
     );
-    for command in ["restart", "down -t 0"] {
-        dump.refuses(&format!("rswarm compose {command}"), "pre_stop failed: the hook exited with 4: no disk");
-    }
+    let failure = "pre_stop failed: the hook exited with 4: no disk";
+    dump.refuses("rswarm compose exec web touch /kept; echo new >blank; rswarm compose restart", failure);
+    dump.says("rswarm compose exec web cat /kept /run/secrets/blank", "new");
+    dump.refuses("rswarm compose down -t 0", failure);
     dump.says("rswarm compose start; rswarm compose kill; rswarm compose down", "Removing service dump_web");
 }
 
 fn a_container_has_its_own_addresses_in_the_lan(cluster: &Cluster) {
     let keys = "mac_address: '02:00:00:00:00:35', networks: {lan: {ipv4_address: 192.0.2.53}}, ports: ['5353:53']";
-    let rest = "  other: {<<: *base, networks: [lan]}\n\
+    let rest = "  other: {<<: *base, networks: {lan: {interface_name: lan0}, default: {interface_name: db0}}}\n\
                 networks: {lan: {driver: macvlan, driver_opts: {parent: eth0}, ipam: {config: [{subnet: 192.0.2.0/24}]}}}";
     let dns = Project::new(cluster, "dns", keys, rest);
     for start in ["up -d", "up -d --force-recreate", "restart"] {
@@ -97,7 +101,13 @@ fn a_container_has_its_own_addresses_in_the_lan(cluster: &Cluster) {
         let said = dns.says(&format!("rswarm compose {start}; {ask}"), "from 192.0.2.53");
         assert!(said.contains("02:00:00:00:00:35"), "{start}: {said}");
     }
+    // A repair must recognise both interfaces. Starting a container causes one.
+    let interfaces =
+        || dns.says("rswarm compose exec other cat /sys/class/net/lan0/ifindex /sys/class/net/db0/ifindex", "");
+    let before = interfaces();
+    dns.refuses("rswarm compose port web 53", "53");
     dns.says("rswarm compose run --rm web ping -c 1 192.0.2.53", "from 192.0.2.53");
+    assert_eq!(interfaces(), before);
     dns.refuses("sed -i s,0/24,0/25, compose.yml; rswarm compose up -d", "run rswarm down first");
     dns.says("rswarm compose down; rswarm compose up -d; rswarm compose down", "");
     dns.refuses("rswarm network inspect dns_lan", "dns_lan");
@@ -126,6 +136,29 @@ fn a_mounted_image_follows_its_build_to_every_node(cluster: &Cluster) {
     chat.refuses("rswarm rmi lone:1", "container");
     chat.says("rswarm tag model:1 lone:1; rswarm image prune -f; rswarm exec reader cat /model/weights/w", "three");
     chat.says("rswarm rm -f reader; rswarm compose down", "");
+}
+
+fn each_replica_has_its_containers_name(cluster: &Cluster) {
+    let check = "for n in 1 2; do wget -qO- peers-web-$$n/hostname || exit; done >/tmp/all; test $$(sort -u /tmp/all | wc -l) = 2";
+    let keys =
+        format!("command: httpd -f -h /etc, scale: 2, healthcheck: {{test: '{check}', interval: 1s, retries: 60}}");
+    Project::new(cluster, "peers", &keys, "").says("rswarm compose up -d --wait; rswarm compose down", "");
+}
+
+fn a_created_container_takes_files_into_its_mounts(cluster: &Cluster) {
+    let seed = Project::new(cluster, "seed", "volumes: ['rows:/rows', './files:/files']", "volumes: {rows: {}}");
+    let copy = "echo row >a; rswarm compose create; rswarm compose cp a web:/rows; rswarm compose cp a web:/files/";
+    seed.says(&format!("{copy}; rswarm compose start; rswarm compose exec web cat /rows/a /files/a"), "row\nrow\n");
+    seed.says("rswarm compose down -v", "");
+}
+
+fn no_rollback_skips_a_hook_before_the_first_start(cluster: &Cluster) {
+    let gate = Project::new(cluster, "gate", "environment: [V], pre_start: [{command: 'false'}]", "");
+    for command in ["V=1 rswarm compose up -d", "V=2 rswarm compose up -d", "rswarm stack rollback gate"] {
+        gate.refuses(command, "pre_start");
+    }
+    assert_eq!(gate.says("rswarm compose ps -q web", ""), "");
+    gate.says("rswarm compose down", "");
 }
 
 fn a_sidecar_needs_its_main_service(cluster: &Cluster) {

@@ -3,7 +3,7 @@
 use rswarm_api::Wire as _;
 use rswarm_stack::{Stack, StackNetwork};
 use rswarm_types::network::{DEFAULT_BRIDGE, HOME_BRIDGE_PREFIX, LocalNetwork};
-use rswarm_types::spec::NetworkSpec;
+use rswarm_types::spec::{NetworkDriver, NetworkSpec};
 use tonic::{Code, Status};
 
 use crate::daemon::{Daemon, reference};
@@ -41,6 +41,25 @@ impl Daemon {
         }
         stack.networks = others;
         Ok(own)
+    }
+
+    /// Removes the ports of services that have only macvlan networks. Clients reach these at their own addresses.
+    pub(super) async fn drop_ports_on_macvlan(&self, stack: &mut Stack, own: &[NetworkSpec], notes: &mut Vec<String>) {
+        for spec in stack.services.iter_mut().filter(|spec| !spec.endpoint.ports.is_empty()) {
+            let mut others = spec.task.networks.len();
+            for name in spec.home_bridges() {
+                let is_macvlan = own.iter().any(|network| network.name == name)
+                    || self.local_network(name).await.is_some_and(|network| network.driver == NetworkDriver::Macvlan);
+                others -= usize::from(is_macvlan);
+            }
+            if others == 0 && !spec.task.networks.is_empty() {
+                spec.endpoint.ports.clear();
+                notes.push(format!(
+                    "note: the ports of {} have no effect on a macvlan network, as in Docker",
+                    spec.key()
+                ));
+            }
+        }
     }
 
     /// Creates on this node those of the networks that are missing and that a service of the deploy joins.

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use rswarm_types::network::Addresses;
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{Ipam, NetworkAttachment, NetworkDriver, NetworkSpec, SubnetSpec};
-use rswarm_types::standalone::{ADDRESS_OPTION, INTERFACE_OPTION, MAC_OPTION, PRIORITY_OPTION};
+use rswarm_types::standalone::{ADDRESS_OPTION, INTERFACE_OPTION, LINK_LOCAL_OPTION, MAC_OPTION, PRIORITY_OPTION};
 use rswarm_types::validate;
 
 use super::{Context, labels};
@@ -389,7 +389,10 @@ fn wanted(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) ->
                     }
                     "mac_address" if is_compose => chosen.extend(mac_option(&path, value, report)),
                     "link_local_ips" if is_compose => {
-                        report.error(*place, format!("{path} is not supported; remove it, or use rswarm run"));
+                        let texts = report.texts(&path, value).into_iter();
+                        let all = texts.filter_map(|(place, text)| report.address(&path, place, &text));
+                        let all = Vec::from_iter(all.map(|address| address.to_string()));
+                        chosen.extend((!all.is_empty()).then(|| (LINK_LOCAL_OPTION.to_owned(), all.join(","))));
                     }
                     // Ignore these settings, as Docker does, because the cluster chooses the addresses.
                     _ if ATTACHMENT_KEYS.contains(&key.as_str()) => report.ignore(&path, *place),

@@ -309,6 +309,7 @@ fn compose_key(kind: &str) -> &'static [&'static str] {
         "cpuset-cpus" => &["cpuset"],
         "device-cgroup-rule" => &["device_cgroup_rules"],
         "memory-swap" => &["memswap_limit"],
+        "mac-address" => &["mac_address"],
         "ipc" => &["ipc"],
         "pid" => &["pid"],
         "constraint" => &["deploy", "placement", "constraints"],

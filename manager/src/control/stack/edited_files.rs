@@ -1,4 +1,4 @@
-//! Chooses the edited files of a project that a restart sends to its containers on other nodes.
+//! Chooses the edited files of a project that a restart sends to the containers that have copies of them.
 
 use rswarm_store::State;
 use rswarm_types::command::NewPayload;
@@ -32,7 +32,7 @@ pub(super) fn choose(state: &State, edit: &mut StackEdit, origin: &ProjectOrigin
 /// Returns whether a container of the service mounts a copy of `new` with other content.
 fn has_outdated_copy(state: &State, service: &Service, file: &FileRef, new: &NewPayload) -> bool {
     let copy = || state.payload(file.id)?.version(file.version);
-    file.travels_in(&new.spec)
+    state.follows_edits(&service.spec, file, new)
         && state.mounts_copy(service.id, file)
         && copy().is_some_and(|copy| copy.content != new.content)
 }

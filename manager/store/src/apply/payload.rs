@@ -35,6 +35,15 @@ impl State {
         with_newest_files(&task.spec, old.as_ref().unwrap_or(&service.spec))
     }
 
+    /// Returns whether a restart gives a service's file the content of `new`. Compose mounts the files of secrets and
+    /// configs too, so a restart shows their changes.
+    #[must_use]
+    pub fn follows_edits(&self, spec: &ServiceSpec, file: &FileRef, new: &NewPayload) -> bool {
+        let is_its = !file.is_archive && (file.kind, &file.source) == (new.spec.kind, &new.spec.name);
+        file.travels_in(&new.spec)
+            || is_its && spec.is_compose() && self.level() >= SAFE_DEFAULTS_LEVEL && !self.keeps_updated_payload(new)
+    }
+
     /// Returns whether a service has a task that mounts a copy of a project's file, and not the original.
     #[must_use]
     pub fn mounts_copy(&self, service: ServiceId, file: &FileRef) -> bool {
@@ -306,7 +315,9 @@ impl Draft {
         let service = self.service(id)?;
         let mut spec = Arc::clone(&service.spec);
         for (at, file) in service.spec.task.container.files.iter().enumerate() {
-            let Some(new) = edited.iter().find(|new| file.travels_in(&new.spec)) else { continue };
+            let Some(new) = edited.iter().find(|new| self.state.follows_edits(&service.spec, file, new)) else {
+                continue;
+            };
             let payload = self.payload(file.id)?;
             let labels = payload.spec.labels.clone();
             let is_own = labels.get(STACK_LABEL).map(String::as_str) == service.spec.stack();

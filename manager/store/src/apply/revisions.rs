@@ -141,6 +141,16 @@ impl Draft {
         }
     }
 
+    /// Returns whether a job is the `pre_start` of a service that has never started, so that even a rollback must run it.
+    pub(super) fn precedes_first_start(&self, job: &ServiceSpec) -> bool {
+        let is_gated = self.state.level() >= rswarm_types::level::SAFE_DEFAULTS_LEVEL;
+        let Some((stack, key)) = job.stack().zip(job.hook_owner()).filter(|_| is_gated) else { return false };
+        self.state.services_labelled_with_stack(stack).filter(|own| own.spec.key() == key).any(|owner| {
+            owner.revisions.iter().all(|old| !old.was_up)
+                && self.state.tasks_of_service(owner.id).all(|task| !task.has_started())
+        })
+    }
+
     /// Adds the current spec to the service's revisions, before `new` replaces it.
     pub(super) fn remember_revision(&self, service: &mut Service, new: &ServiceSpec) {
         let was_up = self.was_up(service, new);

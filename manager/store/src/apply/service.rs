@@ -326,7 +326,7 @@ impl Draft {
             }
             service.spec_version = self.index;
             let is_restored = rollback.is_some() && self.state.level() >= ROLLBACK_LEVEL;
-            service.skips_run = is_restored && spec.mode.is_job();
+            service.skips_run = is_restored && spec.mode.is_job() && !self.precedes_first_start(&spec);
             // After a change, a scheduled job waits for its next scheduled time. A forced update counts as a run that
             // starts now.
             let is_forced = service.spec.task.force_update != spec.task.force_update && !is_restored;
