@@ -40,7 +40,9 @@ fn words_for_plugin() -> Option<Vec<OsString>> {
     let mut words = std::env::args_os();
     let is_link = args::compose::is_link(&words.next()?);
     let is_question = words.next().is_some_and(|word| word == "__complete" || word == "__completeNoDesc");
-    (is_link && is_question).then(|| words.collect())
+    // Docker's client passes the word `compose` too, but a script for `docker-compose` does not.
+    let rest = words.skip_while(|word| word == "compose");
+    (is_link && is_question).then(|| std::iter::once("compose".into()).chain(rest).collect())
 }
 
 fn complete_words(words: Vec<OsString>) -> Vec<String> {

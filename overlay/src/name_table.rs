@@ -131,6 +131,9 @@ fn links(task: &AssignedTask) -> Vec<(String, String)> {
     // Programs from compose files listen on their own names, and their health checks call them. A virtual address
     // allows neither.
     let own = task.spec.task.networks.iter().filter(|_| task.spec.is_compose()).flat_map(|network| &network.aliases);
+    // All replicas have the first one's name among their aliases.
+    let first = task.spec.container_name(Slot::Number(1));
+    let own = own.filter(|name| task.slot == Slot::Number(1) || **name != first);
     own.map(|alias| (alias.clone(), task.id.to_string())).chain(all).collect()
 }
 

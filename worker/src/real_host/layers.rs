@@ -12,7 +12,7 @@ use rswarm_types::ServiceId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::sort::SortExt;
-use rswarm_types::spec::{COMPOSE_LABEL, Mount, OnUpdate, Placement, TaskSpec, VolumeOptions, is_instance_of};
+use rswarm_types::spec::{COMPOSE_LABEL, Mount, Placement, TaskSpec, VolumeOptions, is_instance_of};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use tokio::time::{sleep, timeout};
 

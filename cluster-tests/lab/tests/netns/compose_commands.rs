@@ -49,7 +49,7 @@ fn a_project_is_installed_and_backed_up(cluster: &Cluster) {
     shop.says("rswarm compose ls", "running(2)");
     shop.says("rswarm compose link --prefix $PWD; bin/docker-compose config --services", "web\ndb");
     shop.says("bin/docker-compose __complete compose lo", "logs\n");
-    shop.says("bin/docker-compose __complete compose exec d", "db\n:4");
+    shop.says("bin/docker-compose __complete exec d", "db\n:4");
     the_link_follows_dockers_context(&shop);
     shop.says(
         "sed \"s,'rows:/rows',,\" compose.yml >bare.yml; rswarm compose -f bare.yml run --rm --no-deps web true",

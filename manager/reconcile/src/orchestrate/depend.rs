@@ -26,11 +26,19 @@ pub fn unmet(state: &State, service: &Service) -> Option<Reason> {
     // The history may have lost the tasks that started.
     let has_started = || {
         let is_updated = service.update.as_ref().is_some_and(|status| status.started >= service.run_state.restarted);
-        (is_updated || service.has_slept()) && !service.has_open_update()
+        (is_updated || service.has_slept()) && !service.has_open_update() && !returns_to_its_hook(state, service)
             || present_tasks(state, service).any(was_started)
     };
     (!unmet.is_empty() && !has_started())
         .then(|| StopReason::WaitsForServices.with(format!("{WAITS_FOR_SERVICES}{}", unmet.join(", "))))
+}
+
+/// Returns whether a rollback has restored a service with a `pre_start` that has never been up.
+fn returns_to_its_hook(state: &State, service: &Service) -> bool {
+    let mut jobs = service.spec.depends_on.iter().filter_map(|on| state.service_named(&on.service));
+    service.is_rollback()
+        && service.revisions.iter().all(|old| !old.was_up)
+        && jobs.any(|job| job.spec.hook_owner() == Some(service.spec.key()) && !job.skips_run)
 }
 
 /// Returns a service's dependencies. In a project, these include what its completed jobs need: Compose would run such a
