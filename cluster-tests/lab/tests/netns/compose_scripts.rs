@@ -76,7 +76,7 @@ fn labels_and_ports_are_found(cluster: &Cluster) {
         "rswarm compose --all-resources up -d; rswarm volume inspect wiki_spare; rswarm network inspect wiki_spare",
         "",
     );
-    assert!(!wiki.says("cd /; rswarm compose -p wiki down -v >/dev/null; rswarm volume ls", "").contains("wiki_rows"));
+    assert!(!wiki.says("cd /; rswarm compose -p wiki down -v 2>/dev/null; rswarm volume ls", "").contains("wiki_rows"));
 }
 
 fn a_project_has_one_environment(cluster: &Cluster) {
