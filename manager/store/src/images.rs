@@ -60,7 +60,7 @@ impl State {
         let image = awaited_image(service, task)?;
         let mounted = service.spec.for_mounted_images().find(|own| own.task.container.image == *image);
         let spec = mounted.as_ref().unwrap_or(&service.spec);
-        // The service's login may not say for which registry it is.
+        // The service's login must not reach another registry.
         let registry_auth = match spec.registry() == service.spec.registry() {
             true => self.login_for(service, spec),
             false => self.registry_login(crate::rules::stack_of_service(service), spec).unwrap_or_default(),

@@ -518,7 +518,8 @@ pub(super) fn first(mut refusals: Vec<NetlinkError>) -> KernelError {
     }
 }
 
-/// Returns whether this is a container's interface that only a mark tells from those that the container has created.
+/// Returns whether this interface of a container needs a mark, so that the node does not
+/// mistake it for one that the container has created.
 fn has_chosen_name(key: NamespaceKey, name: &str) -> bool {
     matches!(key, NamespaceKey::Sandbox(_)) && !names::is_usual_inner(name)
 }

@@ -114,7 +114,7 @@ fn placement(found: &mut Found, placement: &Placement) {
     }
 }
 
-/// Why an attachment to a network of the cluster cannot have [`MAC_OPTION`].
+/// The error message for a service that sets [`MAC_OPTION`] on an overlay network.
 pub const NO_MAC_ADDRESS: &str = "on a network that spans nodes, the IP address determines the MAC address; use a macvlan network, or a bridge of the home";
 
 fn attachments(found: &mut Found, networks: &[NetworkAttachment]) {

@@ -39,7 +39,7 @@ impl Review<'_> {
         match kind {
             MountKind::Bind => self.bind(source, *read_only, bind),
             MountKind::Volume => self.volume(source, volume),
-            // The rules for the service's own image apply.
+            // Managers check a mounted image like the service's own image.
             MountKind::Image => {}
             MountKind::Tmpfs => {
                 let TmpfsOptions { size: _, mode: _, options } = tmpfs;
