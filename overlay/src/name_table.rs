@@ -141,13 +141,6 @@ fn addresses_in(network: NetworkId, list: &[(NetworkId, Addresses)]) -> Vec<IpAd
     list.iter().filter(|(n, _)| *n == network).flat_map(|(_, addresses)| addresses.iter()).collect()
 }
 
-/// Removes the name of a project's first container, `PROJECT-SERVICE-1`, from its service's aliases. Returns it without
-/// its number.
-fn take_container_name(aliases: &mut Vec<String>) -> Option<String> {
-    let at = aliases.iter().position(|name| aliases.iter().any(|key| name.ends_with(&format!("-{key}-1"))))?;
-    aliases.remove(at).strip_suffix('1').map(str::to_owned)
-}
-
 /// Returns the service's names on a network, if it is connected to it.
 pub fn service(
     view: &View<'_>,
@@ -157,7 +150,11 @@ pub fn service(
 ) -> Option<ServiceNames> {
     let mut aliases = service.aliases.iter().find(|(n, _)| *n == network).map(|(_, aliases)| aliases.clone());
     let has_replicas = endpoints.iter().any(|endpoint| endpoint.slot != Slot::Number(1));
-    let of_replicas = aliases.as_mut().filter(|_| has_replicas).and_then(take_container_name);
+    let prefix = Some(&service.container_prefix).filter(|prefix| has_replicas && !prefix.is_empty());
+    // The first container's name is an alias of the service, and must not lead to other replicas.
+    if let Some((aliases, prefix)) = aliases.as_mut().zip(prefix) {
+        aliases.retain(|name| name.strip_prefix(prefix) != Some("1"));
+    }
     let vips = addresses_in(network, &service.vips);
     let mut tasks = Vec::new();
     let names = || std::iter::once(&service.name).chain(aliases.iter().flatten());
@@ -171,8 +168,8 @@ pub fn service(
             true => names().map(|name| format!("{name}-{}", endpoint.slot)).collect(),
             false => Vec::new(),
         };
-        if let (Some(start), Slot::Number(number)) = (&of_replicas, endpoint.slot) {
-            of_slot.push(format!("{start}{number}"));
+        if let (Some(prefix), Slot::Number(number)) = (prefix, endpoint.slot) {
+            of_slot.push(format!("{prefix}{number}"));
         }
         tasks.push(TaskNames {
             name: task_name(&service.name, endpoint.slot, endpoint.task),

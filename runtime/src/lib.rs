@@ -53,8 +53,8 @@ pub use plan::{
 pub use rswarm_image::{Blocking, blocking, blocking_in};
 pub use runtime::{
     ContainerState, Entered, ExecError, ExecOutcome, Exit, ExitEvent, Filling, Frozen, Identity, InwardHalf, Journal,
-    LayerSlot, OpenError, OperateError, Outcome, OutwardHalf, Runtime, RuntimeConfig, Shelf, StartError,
-    StartErrorKind, Started, States,
+    LayerSlot, OpenError, OperateError, Outcome, OutwardHalf, ReplacedFolder, Runtime, RuntimeConfig, Shelf,
+    StartError, StartErrorKind, Started, States,
 };
 pub use shim::shim_main;
 pub use spec::{Defaults, NodePaths, OpenFiles, PlanError, Sandbox, all_mounts, container_plan, stop_signal};

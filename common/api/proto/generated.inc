@@ -6326,6 +6326,8 @@ pub struct AssignedService {
     pub access: ::core::option::Option<PortAccess>,
     #[prost(bytes = "bytes", optional, tag = "8000")]
     pub port_home: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(string, tag = "8001")]
+    pub container_prefix: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Endpoint {

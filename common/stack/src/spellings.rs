@@ -55,6 +55,7 @@ pub fn settle(tree: &mut Node) {
             }
         });
     }
+    each(tree, "services.*", &mut api_socket);
     each(tree, "services.*.volumes.*", &mut mount);
     each(tree, "networks.*", &mut external_network);
     named_networks(tree);
@@ -81,6 +82,27 @@ fn each(node: &mut Node, path: &str, change: &mut dyn FnMut(&mut Node)) {
             }
         }
         _ => {}
+    }
+}
+
+/// Turns `use_api_socket` into a mount.
+fn api_socket(service: &mut Node) {
+    const SOCKET: &str = "/var/run/docker.sock";
+    let is_on = service.get("use_api_socket").and_then(word) == Some("true");
+    let Some(Entry { place, .. }) = is_on.then(|| service.take("use_api_socket")).flatten() else { return };
+    let mount = Node { place, value: text_value(format!("{SOCKET}:{SOCKET}")) };
+    let volumes = service.take("volumes").map(|entry| entry.value).filter(|own| own.value != Value::Null);
+    let volumes = volumes.unwrap_or(Node { place, value: Value::List(Vec::new()) });
+    let mut entry = Entry { key: "volumes".into(), place, value: volumes };
+    if let Value::List(items) = &mut entry.value.value {
+        let is_socket = |item: &Node| {
+            let short = item.scalar().and_then(|text| text.split(':').nth(1));
+            short.or(item.get("target").and_then(Node::scalar)) == Some(SOCKET)
+        };
+        items.extend((!items.iter().any(is_socket)).then_some(mount));
+    }
+    if let Value::Map(entries) = &mut service.value {
+        entries.push(entry);
     }
 }
 

@@ -148,6 +148,8 @@ pub struct AssignedService {
     pub stack: String,
     /// See [`ServiceSpec::port_home`].
     pub port_home: Option<NodeId>,
+    /// The start of the names of a project's containers, such as `shop-web-`; empty = they have no numbered names.
+    pub container_prefix: String,
 }
 
 /// Endpoint of a task in the cluster that is starting, running or draining.

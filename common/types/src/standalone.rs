@@ -28,6 +28,8 @@ pub const DRIVER_OPTIONS: &str = "com.docker.network.";
 
 /// Option of a network attachment for links to other containers, `CONTAINER:NAME`, separated by commas.
 pub const LINKS_OPTION: &str = "rswarm.endpoint.links";
+/// Marks a service's attachment to a macvlan network of its home, which clients elsewhere cannot inspect.
+pub const MACVLAN_OPTION: &str = "rswarm.endpoint.macvlan";
 /// Option of a network attachment for additional link-local addresses, separated by commas.
 pub const LINK_LOCAL_OPTION: &str = "rswarm.endpoint.link-local";
 

@@ -2,6 +2,7 @@
 //!
 //! Only paths count, and no spec, because standalone containers and those of older releases can write a folder too.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
@@ -15,6 +16,26 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 use super::{ContainerState, Inner, Runtime};
 use crate::host_path::HostPaths;
 use crate::plan::{ContainerPlan, MountSource};
+
+/// A folder or file that has left its path while a container writes it.
+pub struct ReplacedFolder {
+    pub volume: String,
+    pub path: PathBuf,
+    container: String,
+    /// Nobody can move it back.
+    pub is_deleted: bool,
+}
+
+impl fmt::Display for ReplacedFolder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let advice = match self.is_deleted {
+            true => "that is deleted, so restart the container, or restore a backup",
+            false => "move that back",
+        };
+        let (path, container) = (self.path.display(), &self.container);
+        write!(f, "{path} was replaced, and container {container} still writes the earlier one; {advice}")
+    }
+}
 
 /// The writable bind mounts of a container.
 #[derive(Clone, Default)]
@@ -70,35 +91,37 @@ impl Runtime {
         Ok(())
     }
 
-    /// Fails if another folder has taken the path of one that a container still writes, as after a fresh clone of its
-    /// project. A copy of that path would lack the data. Blocks the thread.
+    /// Returns the folders of these volumes that a container still writes, although they have left their paths, as after
+    /// a fresh clone of a project. A copy of such a path would lack the data. Blocks the thread.
     ///
     /// # Errors
-    /// Also if the files of a container cannot be read.
-    pub fn check_mounted_folders(&self, volumes: &[String]) -> io::Result<()> {
+    /// If the files of a container cannot be read.
+    pub fn replaced_folders(&self, volumes: &[String]) -> io::Result<Vec<ReplacedFolder>> {
         let mut folders = self.inner.gates.folders.read().unwrap_or_else(PoisonError::into_inner).clone();
         folders.retain(|folder| volumes.contains(&folder.volume));
-        let all = self.inner.table().binds.clone();
+        let (all, mut replaced) = (self.inner.table().binds.clone(), Vec::new());
         for (id, binds) in all {
             let Some(root) = self.inner.live_root(&id) else { continue };
-            for bind in binds.mounts.iter().filter(|bind| folders.iter().any(|own| bind.source.starts_with(&own.path)))
-            {
+            for bind in &binds.mounts {
+                let mut around = folders.iter().filter(|own| bind.source.starts_with(&own.path)).peekable();
+                if around.peek().is_none() || bind.shows(&bind.source, Some(&root)) {
+                    continue;
+                }
                 // A container that ends meanwhile shows nothing at all.
-                if !bind.shows(&bind.source, Some(&root))
-                    && examine(&root, &bind.target)?.is_some_and(|seen| {
-                        bind.may_lack(&seen)
-                            || seen.is_dir()
-                                && writes_deleted_file(&self.processes(&id).unwrap_or_default(), seen.dev())
-                    })
+                let Some(seen) = examine(&root, &bind.target)? else { continue };
+                if bind.may_lack(&seen)
+                    || seen.is_dir() && writes_deleted_file(&self.processes(&id).unwrap_or_default(), seen.dev())
                 {
-                    return Err(io::Error::other(format!(
-                        "{} was replaced, and container {id} still writes the earlier one; move that back",
-                        bind.source.display()
-                    )));
+                    replaced.extend(around.map(|folder| ReplacedFolder {
+                        volume: folder.volume.clone(),
+                        path: bind.source.clone(),
+                        container: id.clone(),
+                        is_deleted: seen.nlink() == 0,
+                    }));
                 }
             }
         }
-        Ok(())
+        Ok(replaced)
     }
 
     /// Looks beside the mount points of a volume's single file for a non-empty file with one of these suffixes, as

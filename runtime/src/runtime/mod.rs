@@ -59,6 +59,7 @@ pub use create::Filling;
 pub use enter::{Entered, ExecError, ExecOutcome, InwardHalf, OutwardHalf};
 pub use gates::Frozen;
 pub use identity::Identity;
+pub use in_place::ReplacedFolder;
 pub use journals::Journal;
 pub use layers::LayerSlot;
 pub use shelf::Shelf;

@@ -19,6 +19,7 @@ fn the_commands_of_a_projects_manual_work_unchanged() {
             a_failed_stop_hook_fails_the_command,
             a_container_on_a_bridge_keeps_its_address,
             a_container_has_its_own_addresses_in_the_lan,
+            a_mac_address_gives_the_project_a_bridge,
             a_mounted_image_follows_its_build_to_every_node,
             a_sidecar_needs_its_main_service,
             each_replica_has_its_containers_name,
@@ -111,6 +112,16 @@ fn a_container_has_its_own_addresses_in_the_lan(cluster: &Cluster) {
     dns.refuses("sed -i s,0/24,0/25, compose.yml; rswarm compose up -d", "run rswarm down first");
     dns.says("rswarm compose down; rswarm compose up -d; rswarm compose down", "");
     dns.refuses("rswarm network inspect dns_lan", "dns_lan");
+}
+
+fn a_mac_address_gives_the_project_a_bridge(cluster: &Cluster) {
+    let app = Project::new(cluster, "licensed", "mac_address: '02:00:00:00:00:36'", "  other: {<<: *base}");
+    let ask = "rswarm compose exec other sh -c 'ping -c 1 web; cat /proc/net/arp'";
+    app.says(&format!("rswarm compose up -d; {ask}"), "02:00:00:00:00:36");
+    app.says(&format!("cp compose.yml first; sed -i s/mac_address/hostname/\\;s/02:00:00:00:00:36/web/ compose.yml; rswarm compose up -d; {ask}"), "1 packets received");
+    app.refuses("cp first compose.yml; rswarm compose up -d", "run rswarm down first");
+    app.says(&format!("rswarm compose down; rswarm compose up -d; {ask}; rswarm compose down"), "02:00:00:00:00:36");
+    app.refuses("rswarm network inspect licensed_default", "licensed_default");
 }
 
 fn a_mounted_image_follows_its_build_to_every_node(cluster: &Cluster) {

@@ -18,7 +18,7 @@ wire_struct!(AssignedTask => pb::AssignedTask {
 wire_struct!(AssignedNetwork => pb::AssignedNetwork {
     id, name, driver, vni, blocks, internal, ingress, mtu, encrypted, is_isolating, parent, config_from
 });
-wire_struct!(AssignedService => pb::AssignedService { id, name, mode, balance, vips, aliases, ports, access, is_stateful, stack, port_home });
+wire_struct!(AssignedService => pb::AssignedService { id, name, mode, balance, vips, aliases, ports, access, is_stateful, stack, port_home, container_prefix });
 wire_struct!(Endpoint => pb::Endpoint {
     task, service, node, node_number, spec_version, state, addresses, ingress, hostname, container; slot
 });

@@ -327,6 +327,7 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
             balance: Balance { by_client: true, prefers_local: true, ignores_sites: false },
             vips: vec![(NetworkId(1), both(6))],
             is_stateful: true,
+            container_prefix: "shop-web-".into(),
             ..AssignedService::default()
         }]
         .into(),

@@ -24,8 +24,8 @@ impl Daemon {
             };
             match self.read(reference(name), |mut c, r| c.get_network(r)).await {
                 Ok(_) => {}
-                Err(error) if error.code() == Code::NotFound && self.has_local_network(name).await => {
-                    problems.push(local_network(name));
+                Err(error) if error.code() == Code::NotFound && self.local_network(name).await?.is_some() => {
+                    problems.push(only_on_this_node(name));
                 }
                 Err(error) if error.code() == Code::NotFound => {
                     let caller = self.read(pb::Empty {}, |mut c, r| c.get_caller(r)).await;
@@ -36,11 +36,6 @@ impl Daemon {
             }
         }
         Ok(problems)
-    }
-
-    /// Returns `false` also if the caller may not see this node's networks.
-    async fn has_local_network(&self, name: &str) -> bool {
-        self.node(reference(name), |mut c, r| async move { c.get_network(r).await }).await.is_ok()
     }
 
     /// Checks that no node runs 0.7.0, whose managers would drop the fields that they do not know.
@@ -78,7 +73,7 @@ fn missing_network(name: &str, stack: &str, is_admin: bool) -> Status {
     Status::not_found(format!("network \"{name}\" is declared as external, but could not be found\n       {advice}"))
 }
 
-fn local_network(name: &str) -> Status {
+fn only_on_this_node(name: &str) -> Status {
     conflict(format!(
         "network \"{name}\" exists only on this node, and services need a network of the cluster\n       \
          replace it: rswarm network rm {name} && rswarm network create --driver overlay --attachable {name}"

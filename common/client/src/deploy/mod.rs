@@ -241,7 +241,7 @@ impl<C: Caller> Preparation<'_, C> {
         self.notes.append(&mut stack.warnings);
         let is_on_home = home.as_ref().is_some_and(|home| home.is_here);
         let home_networks = daemon.use_home_networks(&mut stack, is_on_home, self.origin().is_some(), &present).await?;
-        daemon.drop_ports_on_macvlan(&mut stack, &home_networks, &mut self.notes).await;
+        home_networks::drop_ports_on_macvlan(&mut stack, &mut self.notes);
         self.check(&stack, &present, meaning).await?;
         let facts =
             self.origin().zip(home.as_ref()).map(|(own, home)| origin::facts(own, &stack, home, options, self.caller));

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use rswarm_stack::Stack;
-use rswarm_types::host_access::OF_LEADER;
 use rswarm_types::spec::{ServiceMode, ServiceSpec};
 use rswarm_types::stack::ListedService;
 use tonic::Status;
@@ -83,7 +82,7 @@ impl Selection {
 fn check_leader(spec: &ServiceSpec, others: &[ServiceSpec], present: &[ServiceView]) -> Result<(), Status> {
     let host = &spec.task.container.host;
     let Some(leader) = others.iter().find(|other| other.name == host.leader) else { return Ok(()) };
-    let joins_namespace = host.joins_network || host.pid == OF_LEADER || host.ipc == OF_LEADER;
+    let joins_namespace = host.joins_leader();
     let (shared, problem) = match present.iter().find(|view| view.service.spec.name == leader.name) {
         None => (if joins_namespace { "a namespace" } else { "the volumes" }, "has no container"),
         Some(view) if joins_namespace && view.service.is_stopped() => ("a namespace", "is stopped"),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 use rswarm_types::network::Addresses;
 use rswarm_types::sort::SortExt;
-use rswarm_types::spec::{Ipam, NetworkAttachment, NetworkDriver, NetworkSpec, SubnetSpec};
+use rswarm_types::spec::{ICC_OPTION, Ipam, NetworkAttachment, NetworkDriver, NetworkSpec, SubnetSpec};
 use rswarm_types::standalone::{ADDRESS_OPTION, INTERFACE_OPTION, LINK_LOCAL_OPTION, MAC_OPTION, PRIORITY_OPTION};
 use rswarm_types::validate;
 
@@ -108,12 +108,18 @@ fn network(context: &Context<'_>, entry: &Entry, report: &mut Report<'_>) -> Sta
             "driver" => driver(&path, value, report),
             "driver_opts" => {
                 let mut pairs = report.pairs(&path, value);
+                let isolates = |pair: &mut Pair| pair.key == ICC_OPTION && pair.value.as_deref().is_some_and(is_false);
+                let is_isolated = context.compose.is_some() && pairs.extract_if(.., isolates).count() > 0;
                 pairs.retain(|pair| context.compose.is_none() || !is_of_bridge(&path, pair, report));
+                if is_isolated && spec.driver == NetworkDriver::Overlay {
+                    spec.driver = NetworkDriver::Bridge;
+                }
                 for pair in pairs.extract_if(.., |pair| validate::is_ignored_option(spec.driver, &pair.key)) {
                     report.warn_at(pair.place, &format!("{path}: the option \"{}\" has no effect", pair.key));
                 }
                 let options = pairs.into_iter().map(|pair| (pair.key, pair.value.unwrap_or_default()));
                 spec.driver_opts = NetworkSpec::normal_options(options.collect());
+                spec.driver_opts.extend(is_isolated.then(|| (ICC_OPTION.to_owned(), "false".to_owned())));
             }
             "enable_ipv4" if report.boolean(&path, value) == Some(false) => {
                 report.error(value.place, format!("{path}: networks without IPv4 are not supported"));
@@ -193,9 +199,9 @@ fn is_of_bridge(path: &str, pair: &Pair, report: &mut Report<'_>) -> bool {
     let Some(option) = pair.key.strip_prefix("com.docker.network.bridge.") else { return false };
     match (option, pair.value.as_deref().unwrap_or_default()) {
         ("enable_icc" | "enable_ip_masquerade", "true" | "True" | "TRUE" | "1")
-        | ("default_bridge", "false" | "False" | "FALSE" | "0")
         | ("gateway_mode_ipv4" | "gateway_mode_ipv6", "nat")
         | ("host_binding_ipv4", "0.0.0.0") => {}
+        ("default_bridge", value) if is_false(value) => {}
         ("name", _) => report.warn_at(pair.place, "this network spans nodes, so the host gets no bridge with this name"),
         _ => report.error(
             pair.place,
@@ -203,6 +209,10 @@ fn is_of_bridge(path: &str, pair: &Pair, report: &mut Report<'_>) -> bool {
         ),
     }
     true
+}
+
+fn is_false(value: &str) -> bool {
+    matches!(value, "false" | "False" | "FALSE" | "0")
 }
 
 fn driver(path: &str, node: &Node, report: &mut Report<'_>) {
@@ -284,6 +294,13 @@ struct Wanted {
     name: String,
     aliases: Vec<String>,
     driver_opts: BTreeMap<String, String>,
+    priority: i64,
+}
+
+impl Wanted {
+    fn new(place: Position, name: String) -> Self {
+        Self { place, name, aliases: Vec::new(), driver_opts: BTreeMap::new(), priority: 0 }
+    }
 }
 
 impl Networks {
@@ -293,23 +310,17 @@ impl Networks {
         let node = service.value.get("networks");
         let mut wanted = node.map_or_else(Vec::new, |node| wanted(&path, node, self.is_compose, report));
         if wanted.is_empty() {
-            wanted.push(Wanted {
-                place: service.place,
-                name: DEFAULT.into(),
-                aliases: Vec::new(),
-                driver_opts: BTreeMap::new(),
-            });
+            wanted.push(Wanted::new(service.place, DEFAULT.into()));
         }
-        // As in Compose, the service's own `mac_address` is for the first network by name.
-        let first = wanted.iter_mut().min_by_key(|own| own.name.clone()).filter(|_| self.is_compose);
+        // As in Compose, the service's own `mac_address` is for the network with the highest priority, or the first one.
+        let first = wanted.iter_mut().min_by_key(|own| (-own.priority, own.name.clone())).filter(|_| self.is_compose);
         if let Some((first, node)) = first.zip(service.value.get("mac_address"))
             && let Some((option, mac)) = mac_option(&format!("services.{}.mac_address", service.key), node, report)
         {
             first.driver_opts.entry(option).or_insert(mac);
-            first.place = node.place;
         }
         let mut attachments: Vec<NetworkAttachment> = Vec::new();
-        for Wanted { place, name, mut aliases, driver_opts } in wanted {
+        for Wanted { place, name, mut aliases, driver_opts, .. } in wanted {
             let Some(declared) = self.declared.get_mut(&name) else {
                 report.error(
                     place,
@@ -318,8 +329,17 @@ impl Networks {
                 continue;
             };
             declared.is_used = true;
-            if matches!(declared.network, StackNetwork::Own(_)) && driver_opts.contains_key(MAC_OPTION) {
-                report.error(place, format!("services.{}: network {name}: {}", service.key, validate::NO_MAC_ADDRESS));
+            // On an overlay network, the IP address determines the MAC address.
+            if let StackNetwork::Own(spec) = &declared.network
+                && driver_opts.contains_key(MAC_OPTION)
+            {
+                if self.is_compose && !spec.is_encrypted() {
+                    let bridge = NetworkSpec { driver: NetworkDriver::Bridge, attachable: false, ..spec.clone() };
+                    declared.network = StackNetwork::OfHome(bridge);
+                } else {
+                    let text = format!("services.{}: network {name}: {}", service.key, validate::NO_MAC_ADDRESS);
+                    report.error(place, text);
+                }
             }
             let target = declared.network.name().to_owned();
             if !PREDEFINED.contains(&target.as_str()) && !aliases.contains(&service.key) {
@@ -354,14 +374,11 @@ pub fn mac_option(path: &str, node: &Node, report: &mut Report<'_>) -> Option<(S
 fn wanted(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) -> Vec<Wanted> {
     if let Value::List(_) = node.value {
         let names = report.texts(path, node).into_iter();
-        return names
-            .map(|(place, name)| Wanted { place, name, aliases: Vec::new(), driver_opts: BTreeMap::new() })
-            .collect();
+        return names.map(|(place, name)| Wanted::new(place, name)).collect();
     }
     let mut found = Vec::new();
     for entry in report.any_map(path, node) {
-        let mut wanted =
-            Wanted { place: entry.place, name: entry.key.clone(), aliases: Vec::new(), driver_opts: BTreeMap::new() };
+        let mut wanted = Wanted::new(entry.place, entry.key.clone());
         let (mut fixed, mut chosen) = (Vec::new(), Vec::new());
         if entry.value.value != Value::Null {
             let path = format!("{path}.{}", entry.key);
@@ -384,6 +401,7 @@ fn wanted(path: &str, node: &Node, is_compose: bool, report: &mut Report<'_>) ->
                         let priority = report.integer(&path, value).filter(|priority| *priority != 0);
                         chosen.extend(priority.map(|priority| (PRIORITY_OPTION.to_owned(), priority.to_string())));
                     }
+                    "priority" if is_compose => wanted.priority = report.integer(&path, value).unwrap_or_default(),
                     "interface_name" if is_compose => {
                         chosen.extend(own_name(&path, value, report).map(|name| (INTERFACE_OPTION.to_owned(), name)));
                     }

@@ -134,9 +134,31 @@ fn the_nvidia_runtime_gives_the_gpus_that_its_variable_names() {
 }
 
 #[test]
+fn a_network_that_needs_a_real_bridge_belongs_to_the_home() {
+    let of_home = |lines: &str, networks: &str| {
+        let stack = up(&format!("{}\nnetworks: {networks}", web(lines)), home(true)).unwrap();
+        let own = stack.networks.iter().filter(|network| matches!(network, crate::StackNetwork::OfHome(_)));
+        Vec::from_iter(own.filter_map(|network| Some(network.name().rsplit_once('_')?.1.to_owned())))
+    };
+    let mac = "mac_address: 02:00:00:00:00:01";
+    assert_eq!(of_home(mac, "{}"), ["default"]);
+    assert_eq!(of_home(&format!("{mac}\nnetworks: {{a: {{}}, b: {{priority: 5}}}}"), "{a: {}, b: {}}"), ["b"]);
+    let with_icc = |value| format!("{{default: {{driver_opts: {{com.docker.network.bridge.enable_icc: {value}}}}}}}");
+    assert_eq!(of_home("init: true", &with_icc("'false'")), ["default"]);
+    assert!(of_home("init: true", &with_icc("'true'")).is_empty());
+}
+
+#[test]
+fn use_api_socket_mounts_dockers_socket_once() {
+    for lines in ["", "\nvolumes: ['/var/run/docker.sock:/var/run/docker.sock']"] {
+        let mounts = only(&format!("use_api_socket: true{lines}"), home(true)).task.container.mounts;
+        assert_eq!(Vec::from_iter(mounts.iter().map(|mount| &*mount.target)), ["/var/run/docker.sock"]);
+    }
+}
+
+#[test]
 fn a_key_that_cannot_work_is_refused_with_its_line() {
     for (lines, advice) in [
-        ("mac_address: 02:00:00:00:00:01", "use a macvlan network"),
         ("runtime: kata", "use runc or nvidia"),
         ("network_mode: service:vpn", "missing service"),
         ("pre_start: [{command: a, per_replica: true}]", "per_replica is not supported"),

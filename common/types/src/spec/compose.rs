@@ -112,13 +112,19 @@ impl ServiceSpec {
     #[must_use]
     pub fn container_name(&self, slot: Slot) -> String {
         let given = self.compose.as_ref().map(|own| &own.container_name).filter(|name| !name.is_empty());
-        let start = format!("{}-{}", self.stack().unwrap_or_default(), self.key());
+        let start = self.container_prefix();
         match (given, slot) {
             (Some(name), Slot::Number(1)) => name.clone(),
-            _ if self.is_one_off() => format!("{start}-run-{}", self.name.rsplit('-').next().unwrap_or_default()),
-            (_, Slot::Number(number)) => format!("{start}-{number}"),
-            (_, Slot::Node(node)) => format!("{start}-{}", node.short()),
+            _ if self.is_one_off() => format!("{start}run-{}", self.name.rsplit('-').next().unwrap_or_default()),
+            (_, Slot::Number(number)) => format!("{start}{number}"),
+            (_, Slot::Node(node)) => format!("{start}{}", node.short()),
         }
+    }
+
+    /// Returns the start of the names that Compose gives to the containers, such as `shop-db-`.
+    #[must_use]
+    pub fn container_prefix(&self) -> String {
+        format!("{}-{}-", self.stack().unwrap_or_default(), self.key())
     }
 
     /// Returns the labels by which programs find the containers of a compose project.

@@ -10,18 +10,20 @@ use crate::template;
 /// Returns all violations in a secret or config.
 #[must_use]
 pub fn payload(spec: &PayloadSpec, content: &Content) -> Vec<Violation> {
-    let mut found = Found::default();
-    found.0.extend(payload_name(&spec.name));
-    found.labels("label", spec.labels.keys());
-    found.0.extend(payload_content(spec.kind, content));
-    found.0
+    [name_and_labels(spec), payload_content(spec.kind, content)].concat()
 }
 
 /// Like [`payload`], for a compose project, whose secrets and configs may be empty.
 #[must_use]
 pub fn project_payload(spec: &PayloadSpec, content: &Content) -> Vec<Violation> {
-    let one_byte = Content { bytes: vec![0].into(), ..Content::default() };
-    payload(spec, if content.bytes.is_empty() { &one_byte } else { content })
+    if content.bytes.is_empty() { name_and_labels(spec) } else { payload(spec, content) }
+}
+
+fn name_and_labels(spec: &PayloadSpec) -> Vec<Violation> {
+    let mut found = Found::default();
+    found.0.extend(payload_name(&spec.name));
+    found.labels("label", spec.labels.keys());
+    found.0
 }
 
 /// Returns all violations in the content of a version.

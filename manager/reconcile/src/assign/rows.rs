@@ -320,6 +320,10 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
         access: service.spec.endpoint.access.clone(),
         is_stateful: service.spec.is_stateful,
         port_home: service.spec.port_home(),
+        container_prefix: match service.spec.is_compose() && state.level() >= SAFE_DEFAULTS_LEVEL {
+            true => service.spec.container_prefix(),
+            false => String::new(),
+        },
         stack: service.spec.stack().unwrap_or_default().to_owned(),
     };
     (is_published(service) || !assigned.aliases.is_empty()).then_some(assigned)

@@ -119,6 +119,9 @@ fn find_left_data(state: &State, service: &Service) -> Vec<Problem> {
         }
         let change = match new.map(Mount::data_name).filter(|name| !name.is_empty()) {
             Some(other) => format!("changes to {other}"),
+            None if !spec.task.container.mounts.iter().any(|mount| Path::new(path).starts_with(&mount.target)) => {
+                "is no longer mounted".to_owned()
+            }
             None => "starts empty".to_owned(),
         };
         let fate = match state.volume_policy(&old.mount.source) {

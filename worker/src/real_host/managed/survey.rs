@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use rswarm_copier::{Size, Stamps, Volume};
+use rswarm_runtime::ReplacedFolder;
 use rswarm_types::GroupId;
 use rswarm_types::limits::{LARGE_ITEM_BYTES, LARGE_ITEM_FILES};
 use rswarm_types::stack::ProjectOrigin;
@@ -22,12 +23,13 @@ use crate::volumes::{ForBackup, TransferError};
 const LARGE: Size = Size { bytes: LARGE_ITEM_BYTES, files: LARGE_ITEM_FILES };
 
 impl RealHost {
-    /// Returns the folders in place among `volumes`. Takes those that are missing or newly empty out of `volumes`, if the
-    /// backup can go on without them. A backup of such a folder would soon expire those with its data.
+    /// Returns the folders in place among `volumes`. Takes those that are missing, deleted or newly empty out of
+    /// `volumes`, if the backup can go on without them. A backup of such a folder would soon expire those with its data.
     pub(super) async fn find_folders(
         &self,
         volumes: &mut Vec<String>,
         backup: &ForBackup,
+        replaced: &[ReplacedFolder],
     ) -> Result<Vec<FolderIdentity>, TransferError> {
         let (mut found, mut missing, mut reasons) = (Vec::new(), Vec::new(), Vec::new());
         for folder in volumes.iter().filter_map(|name| self.managed.folder_of(name)) {
@@ -38,15 +40,20 @@ impl RealHost {
                 let mut before = backup.folders.iter().filter(|old| old.volume == *volume && old.has_files);
                 !now.has_files && !is_used && before.any(|old| old.identity != now.identity)
             };
-            let what = match now {
-                None => "does not exist",
-                Some(now) if is_newly_empty(&now) => "was replaced by an empty folder that no container uses",
-                Some(now) => {
+            let lacking = |what: &str| format!("{path} {what}; {}", super::folders::advice_for_missing(volume));
+            let deleted =
+                replaced.iter().find(|own| own.is_deleted && own.volume == *volume && Path::new(path) == own.path);
+            reasons.push(match (now, deleted) {
+                (None, _) => lacking("does not exist"),
+                (_, Some(deleted)) => deleted.to_string(),
+                (Some(now), None) if is_newly_empty(&now) => {
+                    lacking("was replaced by an empty folder that no container uses")
+                }
+                (Some(now), None) => {
                     found.push(now);
                     continue;
                 }
-            };
-            reasons.push(format!("{path} {what}; {}", super::folders::advice_for_missing(volume)));
+            });
             missing.push(volume.clone());
         }
         volumes.retain(|name| !missing.contains(name));

@@ -93,15 +93,19 @@ impl RealHost {
     ) -> Result<Copied, TransferError> {
         let (managed, began) = (&self.managed, uptime());
         let (runtime, names) = (self.runtime.clone(), transfer.volumes.clone());
+        let all = names.clone();
+        let replaced = blocking(move || runtime.replaced_folders(&all)).await.map_err(TransferError::Failed)?;
         let folders = match &transfer.backup {
-            Some(backup) => self.find_folders(&mut transfer.volumes, backup).await?,
+            Some(backup) => self.find_folders(&mut transfer.volumes, backup, &replaced).await?,
             None => Vec::new(),
         };
         transfer.label.is_unpaused |= transfer.volumes != names;
         let left_out = transfer.backup.as_ref().and_then(|backup| backup.left_out.clone());
         let sources = managed.sources_without(&transfer.volumes, left_out).await.map_err(TransferError::Failed)?;
         transfer.label.is_unpaused |= sources.volumes.iter().any(|volume| !volume.except.is_empty());
-        blocking(move || runtime.check_mounted_folders(&names)).await.map_err(TransferError::Failed)?;
+        if let Some(folder) = replaced.iter().find(|own| !own.is_deleted || transfer.volumes.contains(&own.volume)) {
+            return Err(TransferError::Failed(folder.to_string()));
+        }
         let (group, mut volumes, backup) = (transfer.group, sources.volumes.clone(), transfer.backup.clone());
         let choosing = managed.work(move |all| {
             let live = backup.map(|backup| survey::choose_live(all, group, &mut volumes, &backup)).transpose()?;

@@ -39,7 +39,7 @@ const FLAGS: [(&str, &str); 16] = [
     ("storage_opt", "storage-opt"),
     ("uts", "uts"),
 ];
-const OTHERS: [&str; 17] = [
+const OTHERS: [&str; 18] = [
     "blkio_config",
     "container_name",
     "cpu_period",
@@ -56,16 +56,16 @@ const OTHERS: [&str; 17] = [
     "pre_stop",
     "pull_policy",
     "runtime",
+    "use_api_socket",
     "volumes_from",
 ];
 /// Keys that change nothing in a container on Linux.
 pub const HARMLESS: [&str; 5] = ["attach", "cpu_count", "cpu_percent", "develop", "pull_refresh_after"];
 /// Keys that cannot work, with their alternative.
-pub const REFUSED: [(&[&str], &str); 4] = [
+pub const REFUSED: [(&[&str], &str); 3] = [
     (&["cpu_rt_period", "cpu_rt_runtime"], "use cpus or cpu_shares"),
     (&["credential_spec", "isolation"], "remove it, because it is for Windows"),
     (&["models", "provider"], "run the program as a service with an image"),
-    (&["use_api_socket"], "mount /var/run/docker.sock"),
 ];
 const DISK_KEYS: [&str; 6] =
     ["device_read_bps", "device_read_iops", "device_write_bps", "device_write_iops", "weight", "weight_device"];
