@@ -5,3 +5,6 @@ echo TAG=2 > .env
 docker compose up -d
 mkdir /srv/clone && cp compose.yaml /srv/clone && rm -r $PWD && mv /srv/clone $PWD
 docker compose up -d
+docker compose down
+rm -r data
+docker compose create

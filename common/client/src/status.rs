@@ -51,6 +51,9 @@ pub fn reason(tasks: &[Task]) -> Option<String> {
         _ if next.status.failure() == rswarm_types::message::TaskFailure::Unhealthy => {
             format!("{name} runs: {}", next.status.error)
         }
+        Some(failed) if state == TaskState::Starting => {
+            format!("{name} is starting, after the task before it failed: {}", bare_error(&failed.status.error))
+        }
         Some(failed) => format!("{name} failed and starts again: {}", bare_error(&failed.status.error)),
         None => format!("{name} is {state}"),
     })

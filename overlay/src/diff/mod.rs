@@ -388,6 +388,16 @@ impl<'a> Plan<'a> {
             for name in held.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
                 self.push(key, Change::DeleteLink { name });
             }
+            // On a bridge, the next container gets the same address, and another one may still be in this namespace.
+            if let NamespaceKey::Sandbox(task) = key {
+                let name = names::network_veth(task);
+                let networks = self.world.namespaces.range(..NamespaceKey::Sandbox(rswarm_types::TaskId(0)));
+                let bridges =
+                    networks.filter(|(_, own)| own.links.contains_key(names::TO_HOST) && own.links.contains_key(&name));
+                for bridge in Vec::from_iter(bridges.map(|(key, _)| *key)) {
+                    self.push(bridge, Change::DeleteLink { name: name.clone() });
+                }
+            }
             self.push(key, Change::RemoveNamespace);
         }
     }

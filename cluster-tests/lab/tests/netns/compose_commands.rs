@@ -120,7 +120,15 @@ fn a_mac_address_gives_the_project_a_bridge(cluster: &Cluster) {
     app.says(&format!("rswarm compose up -d; {ask}"), "02:00:00:00:00:36");
     app.says(&format!("cp compose.yml first; sed -i s/mac_address/hostname/\\;s/02:00:00:00:00:36/web/ compose.yml; rswarm compose up -d; {ask}"), "1 packets received");
     app.refuses("cp first compose.yml; rswarm compose up -d", "run rswarm down first");
-    app.says(&format!("rswarm compose down; rswarm compose up -d; {ask}; rswarm compose down"), "02:00:00:00:00:36");
+    app.says("rswarm compose down; rswarm compose run --rm web ip link", "02:00:00:00:00:36");
+    app.says(&format!("rswarm compose up -d; {ask}"), "02:00:00:00:00:36");
+
+    // A guest keeps the old namespace, in which the address must not answer any longer.
+    let guest = Project::new(cluster, "guest", "network_mode: 'container:licensed-web-1'", "");
+    guest.says("rswarm compose up -d", "");
+    app.says("rswarm compose restart web", "");
+    assert!(!guest.says("rswarm compose exec web ip link; rswarm compose down", "lo").contains("02:00:00:00:00:36"));
+    app.says("rswarm compose down", "");
     app.refuses("rswarm network inspect licensed_default", "licensed_default");
 }
 

@@ -202,7 +202,7 @@ fn is_of_bridge(path: &str, pair: &Pair, report: &mut Report<'_>) -> bool {
         | ("gateway_mode_ipv4" | "gateway_mode_ipv6", "nat")
         | ("host_binding_ipv4", "0.0.0.0") => {}
         ("default_bridge", value) if is_false(value) => {}
-        ("name", _) => report.warn_at(pair.place, "this network spans nodes, so the host gets no bridge with this name"),
+        ("name", _) => report.warn_at(pair.place, "bridges are in a namespace of their own, so the host gets none with this name"),
         _ => report.error(
             pair.place,
             format!("{path}: a network that spans nodes has no {option}; use internal: true, separate networks, or addresses in ports"),

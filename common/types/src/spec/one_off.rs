@@ -44,7 +44,6 @@ impl ServiceSpec {
         task.container.healthcheck = Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() });
         for network in &mut task.networks {
             network.aliases.clear();
-            network.driver_opts.remove(crate::standalone::MAC_OPTION);
             if !wanted_addresses(&network.driver_opts).is_empty() {
                 network.driver_opts.clear();
             }

@@ -33,10 +33,14 @@ pub(super) struct Start<'a> {
 pub(super) fn starts<'a>(trial: &Trial<'a>, services: &[&'a Service]) -> BTreeMap<NodeId, Vec<Start<'a>>> {
     let (before, after) = (trial.before, trial.after);
     let mut all = BTreeMap::<NodeId, Vec<Start<'a>>>::new();
-    for service in services.iter().filter(|service| !service.is_stopped() && service.spec.tasks_at_most() > 0) {
+    for service in services.iter().filter(|service| service.spec.tasks_at_most() > 0) {
         let (spec, accepted) = (&*service.spec, accepted_paths(trial.accepted, &service.spec));
         let version = |own: &Service| (own.spec_version, own.run_state.restarted);
         let is_replaced = before.service(service.id).is_none_or(|old| version(old) != version(service));
+        // `create` needs the paths too.
+        if service.is_stopped() && !(is_replaced && service.wants_created_containers()) {
+            continue;
+        }
         let runs = before.tasks_of_service(service.id).any(|task| task.is_live() && task.has_started());
         if accepted.is_empty() && (!spec.is_compose() || runs && !is_replaced) {
             continue;
