@@ -254,6 +254,7 @@ impl Maker {
             former_unlock_key: None,
             root_change: None,
             open_names: Vec::new(),
+            addresses: Vec::new(),
             unlock_key: None,
             id: ClusterId(7),
             meta: Default::default(),

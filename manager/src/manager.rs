@@ -198,6 +198,7 @@ impl Manager {
             former_unlock_key: None,
             root_change: None,
             open_names: Vec::new(),
+            addresses: Vec::new(),
         };
         let node = Node {
             id: self.node,

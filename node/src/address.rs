@@ -90,9 +90,11 @@ impl Local {
     }
 }
 
-/// Returns the addresses of all interfaces that are up, without link-local IPv6 addresses.
+/// Returns the addresses of all interfaces that are up, without link-local IPv6 addresses and floating ones.
 pub fn local_addresses() -> Vec<Local> {
     let Ok(all) = getifaddrs() else { return Vec::new() };
+    // Without an answer, a floating address counts as the host's until the next call.
+    let floating = std::cell::LazyCell::new(|| rswarm_worker::floating_addresses().unwrap_or_default());
     all.filter(|a| a.flags.contains(InterfaceFlags::IFF_UP))
         .filter_map(|a| {
             let storage = a.address?;
@@ -101,6 +103,13 @@ pub fn local_addresses() -> Vec<Local> {
                 (_, Some(v6)) if !v6.ip().is_unicast_link_local() => IpAddr::V6(v6.ip()),
                 _ => return None,
             };
+            let has_no_subnet = a.netmask.is_some_and(|mask| {
+                mask.as_sockaddr_in().is_some_and(|own| own.ip().is_broadcast())
+                    || mask.as_sockaddr_in6().is_some_and(|own| own.ip().to_bits() == u128::MAX)
+            });
+            if has_no_subnet && !address.is_loopback() && floating.iter().any(|(_, own)| *own == address) {
+                return None;
+            }
             Some(Local {
                 interface: a.interface_name,
                 address,

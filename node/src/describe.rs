@@ -83,6 +83,8 @@ pub fn describe(settings: &Settings, advertise: SocketAddr, data_path: IpAddr) -
         symptoms: Vec::new(),
         pressure: Default::default(),
         site_paths: Vec::new(),
+        has_address_hook: settings.address_hook.is_some(),
+        floating: Vec::new(),
     }
 }
 

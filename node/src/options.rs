@@ -107,6 +107,7 @@ pub struct Settings {
     pub tunnel_key_life: Duration,
     pub user_space_tunnels: bool,
     pub no_fast_path: bool,
+    pub address_hook: Option<PathBuf>,
     /// Feature level that the node reports. A lower level than that of this version keeps a downgrade possible.
     pub feature_level: u32,
     /// Advertised address, as `IP|INTERFACE[:PORT]`.
@@ -237,6 +238,7 @@ fn merge(options: DaemonOptions, file: DaemonOptions) -> Result<Settings, Option
         userns_remap,
         tunnel_key_life,
         user_space_tunnels: options.user_space_tunnels.or(file.user_space_tunnels).unwrap_or(false),
+        address_hook: options.address_hook.or(file.address_hook),
         no_fast_path: options.no_fast_path.or(file.no_fast_path).unwrap_or(false),
         data_dir: options.data_dir.or(file.data_dir).unwrap_or_else(|| DATA_DIR.into()),
         run_dir: options.run_dir.or(file.run_dir).unwrap_or_else(|| RUN_DIR.into()),

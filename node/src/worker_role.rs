@@ -128,6 +128,7 @@ fn config(
         tunnel_key_life: settings.tunnel_key_life,
         user_space_tunnels: settings.user_space_tunnels,
         no_fast_path: settings.no_fast_path.then(|| "the daemon runs with --no-fast-path".to_owned()),
+        address_hook: settings.address_hook.clone(),
         data_path_address,
         runtime: daemon.runtime.clone(),
         images: daemon.images.clone(),

@@ -16,6 +16,7 @@ pub mod overlay;
 
 pub mod desired;
 pub mod diff;
+pub mod floating;
 pub mod model;
 pub mod ports;
 

@@ -165,6 +165,11 @@ async fn reach(
 }
 
 impl Disk {
+    pub fn is_full(&self) -> bool {
+        let limit = rswarm_types::examination::FREE_BYTES_FAULT;
+        rustix::fs::statvfs(&self.path).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < limit)
+    }
+
     pub fn new(path: PathBuf) -> Self {
         Self { path, is_busy: Arc::default() }
     }

@@ -120,7 +120,7 @@ impl Host for FakeHost {
             self.note(format!("start {}", task.id.0));
             assert!(self.world().sandboxes.contains(&task.id), "a container starts in its sandbox");
             if let Some(text) = self.world().start_errors.pop() {
-                return Err(StartFailure { text, exit_code: None });
+                return Err(StartFailure { text, exit_code: None, lacks_space: false });
             }
             self.world().containers.insert(task.id, Container::Running { pid: 7, started_at_ms: 1 });
             Ok(())

@@ -75,6 +75,8 @@ pub struct StartFailure {
     pub text: String,
     /// As in Docker: 127 if the command does not exist, and 126 if it cannot be executed.
     pub exit_code: Option<i32>,
+    /// The node's disk is full, so another node may succeed.
+    pub lacks_space: bool,
 }
 
 /// The result of an update of the container networks.

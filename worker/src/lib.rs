@@ -33,6 +33,7 @@ mod examine;
 #[cfg(test)]
 mod fake;
 mod files;
+mod floating;
 mod health;
 mod hollow;
 mod host_network;
@@ -73,6 +74,7 @@ pub use news::WorkerEvent;
 pub use pressure::{DiskRoom, is_short};
 pub use real_host::is_empty_path;
 pub use real_host::json_log_of;
+pub use rswarm_overlay::floating::{is_answered as is_address_answered, present as floating_addresses};
 pub use rswarm_overlay::{AddressNews, Narrow, has_run_since_boot, has_sandboxes, host_network, narrow_paths_from};
 pub use rswarm_types::session::Leaving;
 pub use start::{ClusterPlace, Parts, WorkerConfig, WorkerError};

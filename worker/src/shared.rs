@@ -46,6 +46,8 @@ pub struct Shared {
     pub networks: watch::Sender<Table<AssignedNetwork>>,
     /// From the latest orders, if they came from a cluster; written by the agent.
     pub cleanup: watch::Sender<Option<rswarm_types::pressure::CleanupSpec>>,
+    /// Written by the agent.
+    pub(crate) floating: watch::Sender<crate::floating::Ordered>,
     /// See [`rswarm_types::session::size_factor`]; written by the session, and at the start from the ledger.
     pub size_factor: AtomicU32,
     /// Written by the session.
@@ -90,6 +92,7 @@ impl Shared {
             managers: watch::Sender::new(managers),
             networks: watch::Sender::default(),
             cleanup: watch::Sender::default(),
+            floating: watch::Sender::default(),
             size_factor: AtomicU32::new(1),
             news: watch::Sender::new(News::default()),
             board: Arc::default(),

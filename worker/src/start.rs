@@ -106,6 +106,8 @@ pub struct WorkerConfig {
     pub user_space_tunnels: bool,
     /// Why the daemon's settings forbid the fast path, if they do.
     pub no_fast_path: Option<String>,
+    /// The program that moves a floating address to this node at a provider.
+    pub address_hook: Option<PathBuf>,
     /// The address of this host that carries VXLAN frames.
     pub data_path_address: IpAddr,
     pub port_owners: PortOwners,
@@ -321,6 +323,7 @@ impl Worker {
         tasks.spawn(stop.clone().run_until_cancelled_owned(edge.keep(Arc::clone(shared))).boxed());
         tasks.spawn(keeper.keep(Arc::clone(shared), stop.clone()).boxed());
         if let Some(ClusterPlace { credentials, .. }) = config.place {
+            tasks.spawn(crate::floating::keep(Arc::clone(shared), config.address_hook, stop.clone()).boxed());
             let at = SocketAddr::new(config.data_path_address, GOSSIP_PORT);
             tasks.spawn(look_out(Arc::clone(shared), credentials.clone(), at, stop.clone()).boxed());
             let telling = tell_where_managers_are(Arc::clone(shared), credentials, overlay.gossip(), stop.clone());
@@ -367,6 +370,7 @@ impl Worker {
             // After a power failure, all nodes start at once, and must not wait for a manager to tell them to slow down.
             let size_factor = crate::session::first_size_factor(shared.node, orders);
             shared.size_factor.store(size_factor, std::sync::atomic::Ordering::Relaxed);
+            shared.floating.send_modify(|own| own.addresses.clone_from(&orders.node.floating));
         }
         parts.host.know_managers(shared.managers.subscribe());
         let (agent_sender, agent_receiver) = mpsc::channel(INBOX_QUEUE);

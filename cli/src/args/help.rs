@@ -21,6 +21,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "config",
             "node",
             "network",
+            "address",
             "swarm",
             "backup",
             "backup-target",

@@ -7,6 +7,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Args, Command as Tree, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub mod access;
+pub mod address;
 pub mod backup;
 pub mod backup_target;
 pub mod build;
@@ -177,6 +178,9 @@ pub enum Command {
     /// Manage networks
     #[command(subcommand)]
     Network(Lazy<network::Network>),
+    /// Manage floating addresses, which move to another node after a failure
+    #[command(subcommand)]
+    Address(Lazy<address::Address>),
     /// Manage volumes: list, move, back up and restore them
     #[command(subcommand)]
     Volume(Lazy<volume::Volume>),
@@ -304,11 +308,14 @@ pub struct Show {
 
 /// Show the state of the managers, nodes and services, and current problems
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  rswarm status --since 12h")]
+#[command(after_help = "Example:\n  rswarm status --since 12h\n  rswarm status --without n2")]
 pub struct Status {
     /// Also show crashes, kills and shortages since this time, e.g. 12h or 2026-01-02T13:23:37Z
     #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
+    /// Show what would stop or move if this node or site failed now; exit with 1 if something would stop
+    #[arg(long, value_name = "NODE", conflicts_with = "since")]
+    pub without: Vec<String>,
 }
 
 /// Find faults in the cluster and suggest fixes

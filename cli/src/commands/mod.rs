@@ -167,6 +167,7 @@ async fn with_daemon(host: Host, command: Command) -> Result<()> {
         Command::PortForward(args) => access::while_permitted(client, container::forward::run(client, args)).await,
         Command::Inspect(args) => inspect::run(client, args).await,
         Command::Login(args) => image::login::login(client, args).await,
+        Command::Address(Lazy(args)) => cluster::address::run(client, args).await,
         Command::Status(args) => cluster::status::run(client, &args).await,
         Command::Doctor(args) => cluster::doctor::run(client, &args).await,
         // `crate::run` and `run` have already handled the commands that work without a daemon.

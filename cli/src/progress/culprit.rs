@@ -28,7 +28,9 @@ impl Tracker {
         let has_failed = |task: &&Task| {
             let has_exited = task.status.failure() == TaskFailure::Exit
                 || task.status.state == TaskState::Complete && !task.spec.mode.is_job();
-            (has_exited || is_unhealthy(task)) && (is_present(service, task) || self.undone.is_some())
+            // The tasks of earlier releases have failed for other reasons.
+            let is_undone = self.undone.is_some() && self.version.is_none_or(|version| task.spec_version >= version);
+            (has_exited || is_unhealthy(task)) && (is_present(service, task) || is_undone)
         };
         let task = self.ended.iter().chain(tasks).filter(has_failed).max_by_key(|task| task.created)?;
         let error = bare_error(&task.status.error);

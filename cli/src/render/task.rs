@@ -109,7 +109,13 @@ fn record(task: &Task, name: String, shown: Shown<'_>) -> Object {
             _ => id.to_string(),
         },
     };
-    let state = format!("{} {}", capital(&task.status.state.to_string()), ago(task.status.at, shown.now));
+    // The time is that of the last report, which says nothing about a frozen or lost task.
+    let state = match task.shown_state() {
+        state if state == task.status.state.to_string() => {
+            format!("{} {}", capital(&state), ago(task.status.at, shown.now))
+        }
+        state => capital(&state),
+    };
     Object::new()
         .with("ID", id)
         .with("Name", name)

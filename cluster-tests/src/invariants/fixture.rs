@@ -42,6 +42,7 @@ impl Cluster {
             former_unlock_key: None,
             root_change: None,
             open_names: Vec::new(),
+            addresses: Vec::new(),
         };
         let node = Node {
             id: NODE,

@@ -376,7 +376,11 @@ impl Host for Handle {
         Box::pin(async move {
             self.take_time(5, 50).await;
             if self.kernel.goes_wrong(3) {
-                return Err(StartFailure { text: "the shim did not come up".to_owned(), exit_code: None });
+                return Err(StartFailure {
+                    text: "the shim did not come up".to_owned(),
+                    exit_code: None,
+                    lacks_space: false,
+                });
             }
             let mounts = mounts::of_task(task);
             if let Some(storage) = self.kernel.inner.storage.get() {
@@ -386,9 +390,11 @@ impl Host for Handle {
                 {
                     self.take_time(10, 30).await;
                 }
-                storage
-                    .mount_all(self.process.host, task, &mounts)
-                    .map_err(|text| StartFailure { text, exit_code: None })?;
+                storage.mount_all(self.process.host, task, &mounts).map_err(|text| StartFailure {
+                    text,
+                    exit_code: None,
+                    lacks_space: false,
+                })?;
             }
             let file =
                 task.spec.task.container.files.first().and_then(|file| orders.payloads.get((file.id, file.version)));

@@ -588,6 +588,7 @@ fn first_entry(host: &Host, id: NodeId, member: MemberId) -> Body {
         former_unlock_key: None,
         root_change: None,
         open_names: Vec::new(),
+        addresses: Vec::new(),
     };
     let node = Node {
         id,

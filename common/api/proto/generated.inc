@@ -3236,6 +3236,40 @@ pub struct Cluster {
     pub former_unlock_key: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(string, repeated, tag = "6000")]
     pub open_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "8000")]
+    pub addresses: ::prost::alloc::vec::Vec<FloatingAddress>,
+}
+/// Since 0.8.0. See common/types/src/floating.rs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FloatingAddress {
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub holder: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "4")]
+    pub is_paused: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddressChange {
+    #[prost(enumeration = "AddressVerb", tag = "1")]
+    pub verb: i32,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub to: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub from: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddressReport {
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub problem: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RootChange {
@@ -3327,6 +3361,10 @@ pub struct NodeDescription {
     pub pressure: ::core::option::Option<Pressure>,
     #[prost(message, repeated, tag = "2600")]
     pub site_paths: ::prost::alloc::vec::Vec<SitePath>,
+    #[prost(bool, tag = "8000")]
+    pub has_address_hook: bool,
+    #[prost(message, repeated, tag = "8001")]
+    pub floating: ::prost::alloc::vec::Vec<AddressReport>,
 }
 /// Since 0.5.0.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5248,7 +5286,7 @@ pub mod edge_change {
 pub struct Body {
     #[prost(
         oneof = "body::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 4700, 4701, 4702, 6000, 6001, 6002, 7000, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 4420, 4600, 4700, 4701, 4702, 6000, 6001, 6002, 7000, 8000, 10, 11, 12, 13, 14, 15, 1700, 16, 17, 18, 1740, 1741, 19, 20, 21, 22, 23, 60, 61, 62, 701, 702, 1000, 4200, 1750, 24, 1600, 1601"
     )]
     pub body: ::core::option::Option<body::Body>,
 }
@@ -5554,6 +5592,8 @@ pub mod body {
         MoveIngress(::prost::alloc::string::String),
         #[prost(message, tag = "7000")]
         ForgetImages(ForgetImages),
+        #[prost(message, tag = "8000")]
+        Address(super::AddressChange),
         #[prost(message, tag = "10")]
         SetNodeState(SetNodeState),
         #[prost(message, tag = "11")]
@@ -6448,6 +6488,8 @@ pub struct NodeOrders {
     pub cleanup: ::core::option::Option<CleanupSpec>,
     #[prost(bool, tag = "8100")]
     pub tries_tunnels: bool,
+    #[prost(string, repeated, tag = "8101")]
+    pub floating: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignmentChanges {
@@ -7266,6 +7308,35 @@ impl PayloadKind {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum AddressVerb {
+    Create = 0,
+    Move = 1,
+    Remove = 2,
+}
+impl AddressVerb {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Create => "ADDRESS_VERB_CREATE",
+            Self::Move => "ADDRESS_VERB_MOVE",
+            Self::Remove => "ADDRESS_VERB_REMOVE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ADDRESS_VERB_CREATE" => Some(Self::Create),
+            "ADDRESS_VERB_MOVE" => Some(Self::Move),
+            "ADDRESS_VERB_REMOVE" => Some(Self::Remove),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum Priority {
     Normal = 0,
     Low = 1,
@@ -7336,6 +7407,8 @@ pub enum StopReason {
     StoppedByUser = 11,
     RestartedByUser = 12,
     UpdateWaitsForServices = 13,
+    Frozen = 14,
+    NodeLost = 15,
 }
 impl StopReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -7358,6 +7431,8 @@ impl StopReason {
             Self::StoppedByUser => "STOP_REASON_STOPPED_BY_USER",
             Self::RestartedByUser => "STOP_REASON_RESTARTED_BY_USER",
             Self::UpdateWaitsForServices => "STOP_REASON_UPDATE_WAITS_FOR_SERVICES",
+            Self::Frozen => "STOP_REASON_FROZEN",
+            Self::NodeLost => "STOP_REASON_NODE_LOST",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -7377,6 +7452,8 @@ impl StopReason {
             "STOP_REASON_STOPPED_BY_USER" => Some(Self::StoppedByUser),
             "STOP_REASON_RESTARTED_BY_USER" => Some(Self::RestartedByUser),
             "STOP_REASON_UPDATE_WAITS_FOR_SERVICES" => Some(Self::UpdateWaitsForServices),
+            "STOP_REASON_FROZEN" => Some(Self::Frozen),
+            "STOP_REASON_NODE_LOST" => Some(Self::NodeLost),
             _ => None,
         }
     }
@@ -8534,6 +8611,8 @@ pub mod upkeep_order {
         /// Since 0.7.0, only from managers, before they change services.
         PreparePaths = 9,
         ReadImageVolumes = 10,
+        /// Since 0.8.0, only from managers: ask the LAN whether a machine has the address in `container`.
+        ProbeAddress = 11,
     }
     impl Verb {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -8553,6 +8632,7 @@ pub mod upkeep_order {
                 Self::ListLeftovers => "VERB_LIST_LEFTOVERS",
                 Self::PreparePaths => "VERB_PREPARE_PATHS",
                 Self::ReadImageVolumes => "VERB_READ_IMAGE_VOLUMES",
+                Self::ProbeAddress => "VERB_PROBE_ADDRESS",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8569,6 +8649,7 @@ pub mod upkeep_order {
                 "VERB_LIST_LEFTOVERS" => Some(Self::ListLeftovers),
                 "VERB_PREPARE_PATHS" => Some(Self::PreparePaths),
                 "VERB_READ_IMAGE_VOLUMES" => Some(Self::ReadImageVolumes),
+                "VERB_PROBE_ADDRESS" => Some(Self::ProbeAddress),
                 _ => None,
             }
         }
@@ -12958,6 +13039,47 @@ pub struct NodeContents {
     pub paths: ::prost::alloc::vec::Vec<PathFacts>,
     #[prost(string, repeated, tag = "7001")]
     pub image_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Since 0.8.0: the answer to PROBE_ADDRESS.
+    #[prost(bool, tag = "8000")]
+    pub is_answered: bool,
+}
+/// names: of nodes or sites.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LossRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// is_estimate: the preview reached its limit, so tasks that seem to wait may still find a node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LossPlan {
+    #[prost(message, repeated, tag = "1")]
+    pub rows: ::prost::alloc::vec::Vec<LossRow>,
+    #[prost(bool, tag = "2")]
+    pub is_estimate: bool,
+}
+/// object: a service, a floating address, or "managers". fate, detail: the rest of a sentence about it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LossRow {
+    #[prost(string, tag = "1")]
+    pub object: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub fate: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub detail: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub stops: bool,
+}
+/// node: the next holder; empty = the managers choose one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddressRequest {
+    #[prost(enumeration = "AddressVerb", tag = "1")]
+    pub verb: i32,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub node: ::prost::alloc::string::String,
 }
 /// What earlier deploys with `--compose` have decided.
 /// node: the node of the first deploy. For a new stack, the node that the caller should use.
@@ -14908,6 +15030,32 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        /// Since 0.8.0. Returns what would stop or move if these nodes failed now.
+        pub fn plan_loss(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LossRequest>,
+        ) -> Reply<'static, super::LossPlan> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::LossRequest>,
+            ) -> Reply<'static, super::LossPlan> {
+                caller.unary("/rswarm.v1.ControlApi/PlanLoss", request)
+            }
+            call(&self.0, request.into_request())
+        }
+        /// Since 0.8.0. GetCluster lists the floating addresses.
+        pub fn change_address(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddressRequest>,
+        ) -> Reply<'static, super::Empty> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::AddressRequest>,
+            ) -> Reply<'static, super::Empty> {
+                caller.unary("/rswarm.v1.ControlApi/ChangeAddress", request)
+            }
+            call(&self.0, request.into_request())
+        }
         /// Finds an image that a user built, loaded or tagged on a node of the cluster. Does not contact a registry.
         pub fn find_image(
             &mut self,
@@ -15467,6 +15615,16 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::DrainRequest>,
         ) -> Reply<'_, super::DrainPlan>;
+        /// Since 0.8.0. Returns what would stop or move if these nodes failed now.
+        fn plan_loss(
+            &self,
+            request: tonic::Request<super::LossRequest>,
+        ) -> Reply<'_, super::LossPlan>;
+        /// Since 0.8.0. GetCluster lists the floating addresses.
+        fn change_address(
+            &self,
+            request: tonic::Request<super::AddressRequest>,
+        ) -> Reply<'_, super::Empty>;
         /// Finds an image that a user built, loaded or tagged on a node of the cluster. Does not contact a registry.
         fn find_image(
             &self,
@@ -15819,6 +15977,12 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/PlanDrain" => {
                     call.unary(|service, request| service.plan_drain(request))
+                }
+                "/rswarm.v1.ControlApi/PlanLoss" => {
+                    call.unary(|service, request| service.plan_loss(request))
+                }
+                "/rswarm.v1.ControlApi/ChangeAddress" => {
+                    call.unary(|service, request| service.change_address(request))
                 }
                 "/rswarm.v1.ControlApi/FindImage" => {
                     call.unary(|service, request| service.find_image(request))
@@ -17203,6 +17367,7 @@ pub mod node_api_server {
 }
 crate::grpc::coded!(AccessAnswer);
 crate::grpc::coded!(AccessList);
+crate::grpc::coded!(AddressRequest);
 crate::grpc::coded!(Alerts);
 crate::grpc::coded!(ApplyAutolockReply);
 crate::grpc::coded!(ApplyAutolockRequest);
@@ -17292,6 +17457,8 @@ crate::grpc::coded!(LogsOfTask);
 crate::grpc::coded!(LogsRequest);
 crate::grpc::coded!(LookupReply);
 crate::grpc::coded!(LookupRequest);
+crate::grpc::coded!(LossPlan);
+crate::grpc::coded!(LossRequest);
 crate::grpc::coded!(NeededImagesReply);
 crate::grpc::coded!(NeededImagesRequest);
 crate::grpc::coded!(Network);
@@ -17407,6 +17574,7 @@ crate::grpc::coded!(WaitContainerRequest);
 crate::grpc::coded!(WakeReply);
 crate::grpc::coded!(WakeRequest);
 crate::grpc::coded!(Webhook);
+crate::encoded::encoded!(AddressRequest);
 crate::encoded::encoded!(ApplyAutolockRequest);
 crate::encoded::encoded!(AuditRequest);
 crate::encoded::encoded!(ChangeAccessRequest);
@@ -17430,6 +17598,7 @@ crate::encoded::encoded!(ListServicesRequest);
 crate::encoded::encoded!(ListTasksRequest);
 crate::encoded::encoded!(LoadRequest);
 crate::encoded::encoded!(LogsRequest);
+crate::encoded::encoded!(LossRequest);
 crate::encoded::encoded!(NetworkSpec);
 crate::encoded::encoded!(NewPayload);
 crate::encoded::encoded!(NodeCall);

@@ -227,6 +227,8 @@ pub struct NodeOrders {
     pub cleanup: crate::pressure::CleanupSpec,
     /// The node opens idle tunnels for [`crate::spec::TrafficSpec::awaits_tunnels`].
     pub tries_tunnels: bool,
+    /// The floating addresses that this node holds.
+    pub floating: Vec<IpAddr>,
 }
 
 /// Complete desired state of a node at one log position.

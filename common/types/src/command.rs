@@ -238,6 +238,7 @@ pub enum Body {
     },
     /// Gives the ingress network this subnet instead of those of the same IP version. Tasks keep running.
     MoveIngress(ipnet::IpNet),
+    Address(crate::floating::AddressChange),
     /// The leader's verdict on a deploy with `--rollback-on-failure`, which has this number and log index. `failure` is
     /// empty after a success. Ignored if the deploy is no longer watched.
     EndDeploy {

@@ -88,6 +88,11 @@ impl Constraint {
         (self.key == Key::Role).then_some(if is_worker { Role::Worker } else { Role::Manager })
     }
 
+    /// Returns whether the constraint selects a node by its id or its name.
+    pub fn names_one_node(&self) -> bool {
+        self.is_equal && matches!(self.key, Key::Id | Key::Hostname)
+    }
+
     /// Returns whether a node satisfies the constraint. The comparison ignores case, and a missing label counts as
     /// empty.
     pub fn matches(&self, node: &Node) -> bool {

@@ -179,7 +179,8 @@ pub struct DiskProbe {
     pub error: String,
 }
 
-const FREE_BYTES_FAULT: u64 = 32 << 20;
+/// A disk with less free space counts as full.
+pub const FREE_BYTES_FAULT: u64 = 32 << 20;
 const FREE_BYTES_WARN: u64 = 512 << 20;
 const _: () = assert!(FREE_BYTES_FAULT < FREE_BYTES_WARN);
 /// A disk is only low on space if less than 1/20 of it is free. Otherwise, every small disk would be reported.

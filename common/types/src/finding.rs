@@ -138,6 +138,12 @@ codes! {
         "Docker runs a project or stack that rswarm runs too; only commands on that host see this";
     TasksMissing = "tasks-missing":
         "fewer tasks run than should; canaries do not count";
+    TaskFrozen = "task-frozen":
+        "a task's node has frozen it, because the managers do not renew the lease of its volume";
+    ReplicasTogether = "replicas-together":
+        "all replicas of a service run on one of several nodes, and would stop with it; only `doctor` and alerts report this";
+    AddressUnavailable = "address-unavailable", AddressAtRisk = "address-at-risk":
+        "no node answers at a [floating address](../operations/one-address.md); no other node could take it";
     TaskGivenUp = "task-given-up":
         "a task failed, and the restart policy does not replace it";
     TaskNotReplaced = "task-not-replaced":
@@ -194,6 +200,8 @@ codes! {
         "the last copy froze a volume's tasks for more than half of `max_pause`";
     StandbyMissing = "standby-missing", StandbyOutdated = "standby-outdated":
         "a standby has no node; its last copy failed, or is older than two intervals and a minute";
+    StandbyUnusable = "standby-unusable":
+        "a volume has automatic failover, but its services could run on none of its standbys";
     FailoverInactive = "failover-inactive", KeptCopy = "kept-copy":
         "a node has not confirmed its lease; a node has data that only a user may delete";
     GitCommitFailed = "git-commit-failed":

@@ -17,6 +17,7 @@ pub mod access;
 pub mod alert;
 pub mod cluster;
 pub mod finding;
+pub mod floating;
 pub mod follow;
 pub mod history;
 pub mod network;

@@ -91,6 +91,10 @@ pub struct NodeDescription {
     pub pressure: crate::pressure::Pressure,
     /// Paths to the other sites, sorted.
     pub site_paths: Vec<crate::site::SitePath>,
+    /// The daemon has a program that moves floating addresses at a provider. Since level 8, like the next field.
+    pub has_address_hook: bool,
+    /// The floating addresses that the node has taken, or cannot take.
+    pub floating: Vec<crate::floating::AddressReport>,
 }
 
 /// Maximum number of symptoms that a node reports.

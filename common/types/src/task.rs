@@ -211,6 +211,18 @@ impl Task {
         self.status.state == TaskState::Running && self.status.failure() != TaskFailure::Unhealthy
     }
 
+    /// Returns the word for the task's present state. Only the managers' remarks show that its last report is untrue.
+    pub fn shown_state(&self) -> String {
+        match self.stop_reason() {
+            _ if self.status.state.is_terminal() => self.status.state.to_string(),
+            StopReason::Frozen => "frozen".into(),
+            reason if reason == StopReason::NodeLost || self.is_live() && reason.is_node_unavailable() => {
+                "unknown".into()
+            }
+            _ => self.status.state.to_string(),
+        }
+    }
+
     /// Returns whether the task has ever run.
     pub fn has_run(&self) -> bool {
         self.running_since > TimestampMs(0)

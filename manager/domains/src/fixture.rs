@@ -43,6 +43,7 @@ impl Fixture {
             former_unlock_key: None,
             root_change: None,
             open_names,
+            addresses: Vec::new(),
         });
         let spec = NetworkSpec { name: "ingress".into(), ingress: true, ..NetworkSpec::default() };
         let networks = vec![NetworkSpecWithId { id: NetworkId(1), spec }];

@@ -19,6 +19,7 @@ pub fn of_slot<'a>(state: &'a State, service: &Service, slot: Slot, now: Timesta
     };
     let condition = match verdict.condition {
         _ if is_lost && verdict.task.is_live() => Condition::Unknown,
+        Condition::Running if state.frozen_by(verdict.task).is_some() => Condition::Frozen,
         Condition::Waiting | Condition::Failing if restart::remark(state, verdict.task).is_some() => Condition::GivenUp,
         // A task in the state has a reason only if the cluster has stopped it.
         Condition::GivenUp => Condition::Stopped,

@@ -9,6 +9,7 @@ pub mod autoscale;
 pub mod condition;
 pub mod deploy_watch;
 pub mod explain;
+pub mod floating;
 pub mod follow;
 pub mod inherit;
 pub mod jobs;

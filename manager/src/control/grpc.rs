@@ -96,6 +96,8 @@ forward! {
     get_cluster_volume(pb::Ref) -> pb::VolumeView = volume;
     change_volume(pb::ChangeVolumeRequest) -> pb::VolumeAnswer = alter_volume, name;
     plan_drain(pb::DrainRequest) -> pb::DrainPlan = drain_plan;
+    plan_loss(pb::LossRequest) -> pb::LossPlan = loss_plan;
+    change_address(pb::AddressRequest) -> pb::Empty = set_address, address;
     find_image(pb::Ref) -> pb::FoundImage = find_image;
     list_domains(pb::Ref) -> pb::DomainList = domains;
     retry_certificate(pb::Ref) -> pb::Empty = retry_domain, name;

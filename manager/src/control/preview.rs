@@ -1,5 +1,6 @@
 //! Runs previews on other threads, a few at a time.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rswarm_api::{pb, status};
@@ -9,7 +10,7 @@ use rswarm_types::{NodeId, TimestampMs};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use rswarm_review::preview::{add_effects, add_tasks};
+use rswarm_review::preview::{add_effects, add_tasks, plan_loss};
 
 /// Adds the effects on tasks to planned services. `after` is the state with the change.
 pub(crate) async fn with_effects(
@@ -36,6 +37,11 @@ pub(crate) async fn with_tasks(
     let state = state.clone();
     let result = compute(move |work| add_tasks(&mut plan, &state, node, now, work).map(|()| plan)).await?;
     result.map_err(|refusal| status::from_refusal(&refusal))
+}
+
+/// Returns what the loss of these nodes would do.
+pub(crate) async fn of_loss(state: State, nodes: BTreeSet<NodeId>, now: TimestampMs) -> Result<pb::LossPlan, Status> {
+    compute(move |work| plan_loss(&state, &nodes, now, work)).await?.map_err(|refusal| status::from_refusal(&refusal))
 }
 
 /// Runs a preview on another thread, so that it cannot delay heartbeats. The preview gets the limit of its work.

@@ -26,6 +26,7 @@ use crate::cluster::edge::keep_certificates;
 use crate::cluster::liveness::{Liveness, missed_goodbyes};
 use crate::cluster::trust::gossip_keys;
 use crate::cluster::trust::root_change;
+use rswarm_reconcile::floating;
 use rswarm_reconcile::jobs::schedule;
 use rswarm_reconcile::orchestrate::rebalance;
 use rswarm_reconcile::volumes::steps;
@@ -196,6 +197,7 @@ async fn judge(consensus: &Consensus, liveness: &Liveness, term: u64) {
         }
         let verdicts = liveness.verdicts(&consensus.local(), consensus.member(), consensus.now());
         set_node_states(consensus, verdicts).await;
+        move_addresses(consensus).await;
         let period = HEALTH_PERIOD * consensus.peek(|snapshot| snapshot.state.size_factor());
         let (asleep, pause) = (Instant::now(), in_step(period));
         tokio::time::sleep(pause).await;
@@ -212,6 +214,16 @@ async fn set_node_states(consensus: &Consensus, verdicts: Vec<Body>) {
     });
     if let Some(error) = futures::future::join_all(commits).await.into_iter().find_map(Result::err) {
         tracing::warn!(%error, "cannot commit node state");
+    }
+}
+
+async fn move_addresses(consensus: &Consensus) {
+    let commits = consensus.peek(|at| floating::moves(&at.state)).into_iter().map(|change| {
+        tracing::info!(address = %change.address, node.id = ?change.to, "moving a floating address");
+        consensus.propose_own(Body::Address(change))
+    });
+    if let Some(error) = futures::future::join_all(commits).await.into_iter().find_map(Result::err) {
+        tracing::warn!(%error, "cannot move a floating address");
     }
 }
 

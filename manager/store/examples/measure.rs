@@ -65,6 +65,7 @@ fn main() {
         former_unlock_key: None,
         root_change: None,
         open_names: Vec::new(),
+        addresses: Vec::new(),
         unlock_key: None,
         id: ClusterId(1),
         meta: Default::default(),

@@ -7,7 +7,7 @@ use rswarm_types::access::Token;
 use rswarm_types::access::{Holder, SubjectKind};
 use rswarm_types::id::{ID_LENGTH, from_base36};
 use rswarm_types::network::Network;
-use rswarm_types::node::Node;
+use rswarm_types::node::{Node, NodeState};
 use rswarm_types::payload::{Payload, PayloadKind};
 use rswarm_types::service::Service;
 use rswarm_types::task::{Slot, Task};
@@ -103,7 +103,7 @@ impl State {
         }
     }
 
-    /// Finds a node by id, hostname or prefix of its id.
+    /// Finds a node by id, hostname or prefix of its id. The name of a host that has joined again means its new node.
     ///
     /// # Errors
     /// Returns `NotFound` if nothing matches, and `Conflict` if the hostname or prefix matches several nodes.
@@ -112,11 +112,21 @@ impl State {
         if let Some(node) = text.parse().ok().and_then(|id: NodeId| self.node(id)) {
             return Ok(node);
         }
-        let mut named = self.nodes_named(text).peekable();
-        if named.peek().is_some() {
-            return one("node", text, named, print);
+        let (left, staying): (Vec<_>, Vec<_>) = self.nodes_named(text).partition(|node| self.has_left(node));
+        match if staying.is_empty() { left } else { staying } {
+            named if named.is_empty() => one("node", text, by_prefix(&self.nodes, text, NodeId), print),
+            named => one("node", text, named.into_iter(), print),
         }
-        one("node", text, by_prefix(&self.nodes, text, NodeId), print)
+    }
+
+    /// Returns the node with this hostname that has left the cluster first, if its host or another one has the name now.
+    pub fn former_node_named(&self, name: &str) -> Option<&Arc<Node>> {
+        self.nodes_named(name).nth(1)?;
+        self.nodes_named(name).filter(|node| self.has_left(node)).min_by_key(|node| node.admitted)
+    }
+
+    fn has_left(&self, node: &Node) -> bool {
+        node.status.state == NodeState::Disconnected || self.host_of(node.id) != Some(node.id)
     }
 
     /// Finds a slot by `SERVICE.NUMBER`, by `SERVICE.NODE` for a global service, or by Compose's name for its container.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use rswarm_types::Refusal;
 use rswarm_types::limits::VOLUME_GROUPS_MAX;
-use rswarm_types::task::Slot;
+use rswarm_types::task::{Slot, Task};
+use rswarm_types::task_state::TaskState;
 use rswarm_types::volume::Writers;
 use rswarm_types::volume::{
     BackupSettings, BackupTarget, Consistency, Purpose, VolumeGroup, VolumePolicy, VolumeSettings,
@@ -20,6 +21,15 @@ use crate::state::State;
 pub(crate) const SLOT: &str = "{{.Task.Slot}}";
 
 impl State {
+    /// Returns the group for which a task's node freezes it, or is about to, because the lease is not renewed.
+    pub fn frozen_by(&self, task: &Task) -> Option<&Arc<VolumeGroup>> {
+        if task.status.state != TaskState::Running {
+            return None;
+        }
+        let mut groups = self.groups_of(task.service, task.slot, &task.spec).into_iter().map(|(_, group)| group);
+        groups.find(|group| group.has_lease && group.needs_lease && !group.renews_lease() && group.owner == task.node)
+    }
+
     /// Returns whether this is a restored cluster that may be a rehearsal, whose problems must not wake anybody.
     pub fn are_alerts_held(&self) -> bool {
         self.backup_targets().any(|target| target.holds_alerts)

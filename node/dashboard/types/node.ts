@@ -15,6 +15,7 @@ export type Row = {
   logs: string;
   terminal: string | null;
 };
+export type Loss = { id: string; fate: Badge; detail: string };
 export type View = {
   name: string;
   reference: string;
@@ -26,4 +27,5 @@ export type View = {
   resources: { gauge: Gauge; text: string }[];
   labels: { id: string; value: string }[];
   tasks: Rows<Row>;
+  loss: Later<Loss[]> | null;
 };

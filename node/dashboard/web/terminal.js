@@ -30,7 +30,7 @@ export function terminalCard(key, target, onclose) {
   const session = current;
   if (!session) return null;
   const { name, node, is_audited } = session.target;
-  const place = [session.shell, node && `on ${node}`].filter(Boolean).join(" ");
+  const place = node ? `on ${node}` : "";
   const audit = is_audited && h("span", { class: "wide-only" }, " · the audit log shows that you opened it");
   const again = () => {
     closeTerminal();

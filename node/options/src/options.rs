@@ -69,6 +69,9 @@ pub struct DaemonOptions {
     /// Use only bridges and nftables for container networks, without eBPF programs
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub no_fast_path: Option<bool>,
+    /// Program that makes a provider send a floating address to this node; it gets the address as its argument
+    #[arg(long, value_name = "PATH")]
+    pub address_hook: Option<PathBuf>,
     /// Keep the cluster at the previous release's feature level, so that this node can return to that release
     #[arg(long, value_name = "LEVEL")]
     pub feature_level: Option<u32>,

@@ -51,6 +51,11 @@ pub async fn perform(api: &super::LocalApi, own: &Daemon, order: pb::UpkeepOrder
             let declared = Box::pin(api.daemon.images.volumes_of(&image, auth.as_ref())).await;
             answer.image_volumes = declared.map_err(|error| Status::unavailable(chain(&error)))?;
         }
+        Verb::ProbeAddress => {
+            let address = name.parse().map_err(|_| Status::invalid_argument("invalid address"))?;
+            let asked = rswarm_worker::is_address_answered(address).await;
+            answer.is_answered = asked.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        }
         Verb::Start => drop(node.start_container(pb::StartContainerRequest { name, is_attached: false }).await?),
         Verb::Stop => {
             drop(node.stop_container(pb::StopContainerRequest { name, stop: Some(Default::default()) }).await?)

@@ -66,6 +66,7 @@ fn lists(view: &View<'_>) -> BTreeMap<Vec<Clients>, Vec<PublishedPort>> {
             all.entry(list).or_default().push(port);
         }
     };
+    let mut floating = Vec::new();
     let running = LazyCell::new(|| BTreeSet::from_iter(view.tasks.iter().map(|task| task.service)));
     for service in view.assignments.services.iter().filter(|service| !service.ports.is_empty()) {
         let is_here = service.port_home.is_none_or(|home| home == node.id || running.contains(&service.id));
@@ -75,6 +76,12 @@ fn lists(view: &View<'_>) -> BTreeMap<Vec<Clients>, Vec<PublishedPort>> {
         // Another program may have the port on this node.
         for port in service.ingress_ports().map(PublishedPort::of).filter(|port| view.facts.held.contains(port)) {
             note(&service.access, is_here, port.port, port);
+            let home = service.port_home.filter(|_| !is_here).and_then(|home| view.assignments.peers.get(home));
+            // A floating address stands for its site, whichever node has it.
+            for address in node.floating.iter().filter(|_| home.is_some_and(|home| home.site == node.site)) {
+                let there = PublishedPort { address: Some(*address), ..port };
+                floating.extend(port.meets(there).then(|| (service.access.list(port.port, &node.port_allow), there)));
+            }
         }
     }
     for task in view.tasks.iter().filter(|task| may_have_list(&task.access)) {
@@ -82,6 +89,10 @@ fn lists(view: &View<'_>) -> BTreeMap<Vec<Clients>, Vec<PublishedPort>> {
             let Some(number) = view.facts.host_ports.get(&(task.id, *port)) else { continue };
             note(&task.access, true, port.published, PublishedPort { port: *number, ..PublishedPort::of(port) });
         }
+    }
+    for (list, port) in floating {
+        all.values_mut().for_each(|ports| ports.retain(|other| *other != port));
+        all.entry(if list.is_empty() { vec![Clients::Any] } else { list }).or_default().push(port);
     }
     all
 }

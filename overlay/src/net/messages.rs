@@ -5,7 +5,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 use ipnet::IpNet;
 use netlink_packet_core::NetlinkSerializable;
-use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
+use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo};
 use netlink_packet_route::link::{
     InfoBridgePort, InfoData, InfoKind, InfoMacVlan, InfoPortData, InfoPortKind, InfoVeth, InfoVlan, InfoVxlan,
     LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, MacVlanMode,
@@ -214,6 +214,15 @@ fn address(index: u32, address: IpNet) -> AddressMessage {
 
 pub fn add_address(index: u32, net: IpNet) -> Message {
     message(&Request::NewAddress(address(index, net)), PUT)
+}
+
+/// Adds or renews an address that the kernel removes after this time, and never chooses as a source.
+pub fn add_passing_address(index: u32, ip: IpAddr, lifetime_s: u32) -> Message {
+    let (mut request, mut times) = (address(index, ip.into()), CacheInfo::default());
+    times.ifa_valid = lifetime_s;
+    let flags = AddressFlags::Noprefixroute | if ip.is_ipv6() { AddressFlags::Nodad } else { AddressFlags::empty() };
+    request.attributes.extend([AddressAttribute::CacheInfo(times), AddressAttribute::Flags(flags)]);
+    message(&Request::NewAddress(request), PUT)
 }
 
 pub fn delete_address(index: u32, net: IpNet) -> Message {

@@ -21,6 +21,17 @@ pub fn watch_socket(socket: Socket) -> io::Result<AsyncFd<Socket>> {
     Ok(watched?)
 }
 
+/// Like [`watch_socket`], for a socket of any family.
+///
+/// # Errors
+///
+/// If the runtime cannot monitor the socket.
+pub fn watch_raw_socket(socket: socket2::Socket) -> io::Result<AsyncFd<socket2::Socket>> {
+    // SAFETY: as in `watch_socket`, the socket owns its descriptor until the `AsyncFd` drops it.
+    let watched = unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) };
+    Ok(watched?)
+}
+
 /// Adds a socket to a multicast group, or removes it.
 ///
 /// # Errors

@@ -149,7 +149,7 @@ async fn restart(
     signal: StopSignal,
     grace: Duration,
 ) -> Result<(), StartFailure> {
-    let failed = |text: String| StartFailure { text, exit_code: None };
+    let failed = |text: String| StartFailure { text, exit_code: None, lacks_space: false };
     host.runs_again(task.id);
     for (signal, patience) in [(signal, grace), (StopSignal::Kill, KILL_WAIT)] {
         host.signal(task.id, Some(task), signal).await.map_err(failed)?;

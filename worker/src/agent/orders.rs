@@ -6,6 +6,7 @@ use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
 use super::Agent;
+use crate::floating::Ordered;
 use crate::ledger::{is_of_cluster, may_follow};
 use crate::plan::Orders;
 
@@ -17,6 +18,14 @@ impl Agent {
             return;
         }
         let was_fresh = self.trust == Orders::Fresh;
+        // Clients wait for a floating address, so it does not wait for the ledger.
+        self.shared.floating.send_if_modified(|known| {
+            let is_news = is_first || known.addresses != orders.node.floating;
+            if is_news {
+                *known = Ordered { addresses: orders.node.floating.clone(), since: orders.log_id.index };
+            }
+            is_news
+        });
         // Also flush the ledger if only the managers have changed. Otherwise, the node might not find them after a
         // restart.
         let is_same = |known: &Assignments| same_tasks(known, &orders) && known.managers == orders.managers;

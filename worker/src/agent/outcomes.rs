@@ -91,6 +91,7 @@ impl Agent {
                 self.fail(task, TaskState::Failed, format!("creating container failed: {why}"), None);
             }
             Done::Started(Err(failure)) => {
+                self.local(task).status.lacks_space = failure.lacks_space;
                 let text = format!("starting container failed: {}", failure.text);
                 self.fail(task, TaskState::Failed, text, failure.exit_code);
             }

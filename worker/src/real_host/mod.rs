@@ -312,7 +312,7 @@ impl Host for RealHost {
 
     fn mount<'a>(&'a self, task: &'a AssignedTask) -> BoxFuture<'a, Result<(), StartFailure>> {
         Box::pin(async move {
-            let failed = |text: String| StartFailure { text, exit_code: None };
+            let failed = |text: String| StartFailure { text, exit_code: None, lacks_space: false };
             let expanded = self.expanded(task).map_err(failed)?;
             let task = &*expanded;
             self.remember_disks(task).await.map_err(failed)?;

@@ -16,7 +16,7 @@ use crate::view::{labels, task_name};
 impl RealHost {
     pub(super) async fn start_task(&self, task: &AssignedTask, assignments: &Assignments) -> Result<(), StartFailure> {
         let held = lock(&self.held).remove(&task.id);
-        let failed = |text: String| StartFailure { text, exit_code: None };
+        let failed = |text: String| StartFailure { text, exit_code: None, lacks_space: false };
         let expanded = self.expanded(task).map_err(failed)?;
         let (ordered, task) = (task, &*expanded);
         if !task.spec.task.container.mounts.is_empty() {
@@ -104,7 +104,9 @@ impl RealHost {
         self.runtime.set_stop_grace(&task.id.to_string(), task.spec.task.container.stop_grace);
         started.map(drop).map_err(|error| {
             self.payloads.remove(task.id);
-            StartFailure { exit_code: error.exit_code(), text: chain(&error) }
+            // The error may come from the shim or the container's first process, which report only text.
+            let lacks_space = error.exit_code().is_none() && self.disk.is_full();
+            StartFailure { exit_code: error.exit_code(), text: chain(&error), lacks_space }
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The commands `init`, `join`, `join-token`, `swarm update` and `leave`.
 
+pub(super) mod address;
 pub(super) mod autolock;
 pub(super) mod backup;
 pub(super) mod doctor;
@@ -60,6 +61,9 @@ pub async fn init(client: &Client, args: Init) -> Result<()> {
     let client = client.waiting_for("creating the swarm".into());
     let reply = client.node(request, async |mut c, r| c.init(r).await).await?;
     say_how_to_join("Swarm initialized", reply)?;
+    if args.force_new_cluster {
+        warn_of_frozen_tasks(&client).await;
+    }
     if spec.autolock {
         out("\n")?;
         autolock::say_key(&client).await?;
@@ -69,6 +73,20 @@ pub async fn init(client: &Client, args: Init) -> Result<()> {
     match args.autolock {
         Some(is_locked) if args.force_new_cluster => autolock::apply(&client, is_locked).await,
         _ => Ok(()),
+    }
+}
+
+/// Names the services that stay frozen in a recreated cluster, and how each one continues.
+async fn warn_of_frozen_tasks(client: &Client) {
+    match client.read(pb::TroublesRequest::default(), async |mut c, r| c.list_troubles(r).await).await {
+        Ok(found) => {
+            for frozen in found.troubles.iter().filter(|own| own.code == rswarm_types::finding::Code::TaskFrozen) {
+                note(&format!("warning: {}\n         {}\n", frozen.problem, frozen.advice));
+            }
+        }
+        Err(error) => {
+            note(&format!("warning: cannot look for frozen services: {error}\n         try: rswarm status\n"))
+        }
     }
 }
 

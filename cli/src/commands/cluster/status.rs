@@ -12,11 +12,13 @@ use super::doctor;
 use crate::args::Status;
 use crate::client::Client;
 use crate::commands::{access, docker_findings, list_tasks, nodes, services};
-use crate::errors::Result;
+use crate::errors::{Error, Result};
 use crate::logs::past_moment;
-use crate::output::{is_coloured, out};
+use crate::output::{is_coloured, line, note, out};
 use crate::patience::waits_for;
 use crate::render::status;
+use crate::table;
+use crate::visible::visible;
 
 /// Maximum number of services for which the reason of missing tasks is looked up.
 const EXPLAINED_MAX: usize = 10;
@@ -24,6 +26,9 @@ const EXPLAINED_MAX: usize = 10;
 const LINKS_WITHIN: Duration = Duration::from_secs(7);
 
 pub async fn run(client: &Client, args: &Status) -> Result<()> {
+    if !args.without.is_empty() {
+        return without(client, &args.without).await;
+    }
     let since = args.since.as_deref().map(|text| past_moment("--since", text, jiff::Timestamp::now())).transpose()?;
     present(client).await?;
     let Some(since_ns) = since else { return Ok(()) };
@@ -31,6 +36,25 @@ pub async fn run(client: &Client, args: &Status) -> Result<()> {
     let request = pb::IncidentsRequest { since: since_ns / 1_000_000, service: String::new() };
     let list = client.read(request, async |mut c, r| c.list_incidents(r).await).await?;
     out(&status::history(&list, &jiff::Zoned::now()))
+}
+
+async fn without(client: &Client, names: &[String]) -> Result<()> {
+    // The managers of 0.7.0 do not know the call.
+    client.daemon().check_upgraded().await.map_err(|status| client.explain(status))?;
+    let plan = client.read(pb::LossRequest { names: names.to_vec() }, async |mut c, r| c.plan_loss(r).await).await?;
+    let lines = plan.rows.iter().map(|row| format!("{}\t{}\t{}", row.object, row.fate, visible(&row.detail)));
+    match plan.rows.is_empty() {
+        true => line("Nothing would stop or move.")?,
+        false => out(&table::align(&Vec::from_iter(lines)))?,
+    }
+    if plan.is_estimate {
+        note("warning: the preview could not place all tasks, so some that seem to stop may move\n");
+    }
+    match Vec::from_iter(plan.rows.iter().filter(|row| row.stops).map(|row| row.object.as_str()))[..] {
+        [] => Ok(()),
+        [only] => Err(Error::Failed(format!("{only} would stop"))),
+        [first, ref others @ ..] => Err(Error::Failed(format!("{first} and {} more would stop", others.len()))),
+    }
 }
 
 async fn present(client: &Client) -> Result<()> {

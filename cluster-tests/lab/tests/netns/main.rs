@@ -25,6 +25,7 @@ mod edge;
 mod encrypted;
 mod enter;
 mod exposure;
+mod floating;
 mod follow;
 mod gossip;
 mod home;

@@ -25,7 +25,7 @@ wire_struct!(Endpoint => pb::Endpoint {
 wire_struct!(Peer => pb::Peer { id, number, address, addresses, is_up, ingress, tunnel_keys, path_mtu, site, is_apart, public, control });
 wire_struct!(NodeOrders => pb::NodeOrders {
     id, number, ingress, role, member, control, data_path_port, encrypted_port, cluster, level, deployer_folders,
-    site, has_sites, is_apart, port_allow, cleanup, tries_tunnels
+    site, has_sites, is_apart, port_allow, cleanup, tries_tunnels, floating
 });
 wire_struct!(Assignments => pb::Assignments {
     tasks, payloads, networks, services, endpoints, peers, edge, volumes, managers, now; log_id, node

@@ -122,6 +122,7 @@ impl Wire for Body {
                 Pb::DescribeNode(m::DescribeNode { node: node.to_pb(), description: Some(description.to_pb()) })
             }
             Self::SetSite(change) => Pb::SetSite(change.to_pb()),
+            Self::Address(change) => Pb::Address(change.to_pb()),
             Self::MoveIngress(subnet) => Pb::MoveIngress(subnet.to_pb()),
             Self::RecordPull(record) => Pb::RecordPull(record.to_pb()),
             Self::ForgetImages { node, digests } => {
@@ -257,6 +258,7 @@ impl Wire for Body {
                 description: required(m.description, "DescribeNode.description")?,
             },
             Pb::SetSite(change) => Self::SetSite(Wire::from_pb(change)?),
+            Pb::Address(change) => Self::Address(Wire::from_pb(change)?),
             Pb::MoveIngress(subnet) => Self::MoveIngress(Wire::from_pb(subnet)?),
             Pb::RecordPull(record) => Self::RecordPull(Wire::from_pb(record)?),
             Pb::ForgetImages(m) => Self::ForgetImages { node: Wire::from_pb(m.node)?, digests: m.digests },

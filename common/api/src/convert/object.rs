@@ -2,6 +2,7 @@
 
 use rswarm_types::TaskId;
 use rswarm_types::cluster::{Cluster, GossipKey, GossipKeys, JoinTokens, Meta, RootCa, RootChange, UnlockKey};
+use rswarm_types::floating::{AddressChange, AddressReport, AddressVerb, FloatingAddress};
 use rswarm_types::host_network::HostNetwork;
 use rswarm_types::message::{StopReason, TaskFailure, UpdateResult};
 use rswarm_types::network::{Addresses, Lease, LocalNetwork, Network, SubnetBlock};
@@ -27,7 +28,7 @@ wire_enum!(DesiredState { Ready = 0, Running = 1, Shutdown = 2, Remove = 3 });
 wire_enum!(StopReason {
     Other = 0, Replaced = 1, Volume = 2, VolumeDrained = 3, NodeDrained = 4,
     NodeUnavailable = 5, WaitsForData = 6, WaitsForServices = 7, Held = 8, WaitsForBackup = 9,
-    WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12, UpdateWaitsForServices = 13
+    WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12, UpdateWaitsForServices = 13, Frozen = 14, NodeLost = 15
 });
 wire_enum!(UpdateResult { Other = 0, RolledBack = 1 });
 wire_enum!(Switch { Stop = 0, Start = 1 });
@@ -52,8 +53,12 @@ impl Wire for UnlockKey {
         <[u8; Self::BYTES]>::from_pb(pb).map(Self)
     }
 }
-wire_struct!(Cluster => pb::Cluster { id, era, feature_level, unlock_key, former_unlock_key, root_change, open_names; meta, spec, root, tokens, gossip });
+wire_struct!(Cluster => pb::Cluster { id, era, feature_level, unlock_key, former_unlock_key, root_change, open_names, addresses; meta, spec, root, tokens, gossip });
 wire_struct!(Roots => pb::Roots { trusted, signed_by });
+wire_struct!(FloatingAddress => pb::FloatingAddress { address, constraints, holder, is_paused });
+wire_enum!(AddressVerb { Create = 0, Move = 1, Remove = 2 });
+wire_struct!(AddressChange => pb::AddressChange { verb, address, constraints, to, from });
+wire_struct!(AddressReport => pb::AddressReport { address, problem });
 wire_struct!(PortProblem => pb::PortProblem { port, protocol, reason });
 wire_struct!(GenericResource => pb::GenericResource { kind, count, names });
 wire_struct!(HeldImage => pb::HeldImage { names, digest, is_local, namings; platform });
@@ -245,6 +250,8 @@ impl Wire for NodeDescription {
             symptoms: self.symptoms.to_pb(),
             pressure: self.pressure.to_pb(),
             site_paths: self.site_paths.to_pb(),
+            has_address_hook: self.has_address_hook,
+            floating: self.floating.to_pb(),
             former: self.former.to_pb(),
             network: self.network.to_pb(),
             edge: self.edge.to_pb(),
@@ -277,6 +284,8 @@ impl Wire for NodeDescription {
             symptoms: Wire::from_pb(pb.symptoms)?,
             pressure: Wire::from_pb(pb.pressure)?,
             site_paths: Wire::from_pb(pb.site_paths)?,
+            has_address_hook: pb.has_address_hook,
+            floating: Wire::from_pb(pb.floating)?,
             former: Wire::from_pb(pb.former)?,
             edge: Wire::from_pb(pb.edge)?,
             network: Wire::from_pb(pb.network)?,

@@ -410,6 +410,12 @@ fn a_cluster_survives_with_its_secrets() {
         unlock_key: Some(UnlockKey([7; 32])),
         former_unlock_key: Some(UnlockKey([9; 32])),
         open_names: vec!["nas.lan".into()],
+        addresses: vec![rswarm_types::floating::FloatingAddress {
+            address: [192, 0, 2, 50].into(),
+            constraints: vec!["node.site==rack".into()],
+            holder: Some(NodeId(2)),
+            is_paused: true,
+        }],
         root_change: Some(RootChange { next: Some(root()), cross: "x".into(), count: 3 }),
     })));
 }

@@ -27,6 +27,7 @@ impl Body {
             Self::Follow(change) => level_if(change.once.as_ref().is_some_and(|once| !once.keep_data.is_empty())),
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::DeployStack(stack) => stack.needs_level(),
+            Self::Address(_) => SAFE_DEFAULTS_LEVEL,
             _ => ANY_LEVEL,
         }
     }

@@ -171,6 +171,10 @@ pub enum StopReason {
     WaitsForImage,
     StoppedByUser,
     RestartedByUser,
+    /// The task's node has frozen it, because its volume has no lease. Like the next kind, this is never stored.
+    Frozen,
+    /// The task should stop, but its node is down.
+    NodeLost,
     #[default]
     Other,
 }
@@ -233,7 +237,7 @@ impl StopReason {
     }
 
     pub fn is_node_unavailable(self) -> bool {
-        matches!(self, Self::NodeUnavailable | Self::WaitsForData)
+        matches!(self, Self::NodeUnavailable | Self::WaitsForData | Self::NodeLost)
     }
 }
 

@@ -23,6 +23,8 @@ pub enum Condition {
     /// The task waits for a node, a backup or another service, or it has ended and waits for its replacement.
     Waiting,
     Running,
+    /// The task's node has frozen it, because its volume has no lease.
+    Frozen,
     Stopping,
     /// The cluster or a user has stopped the task, and no other task has taken its place.
     Stopped,
@@ -114,6 +116,7 @@ fn condition_of_task(service: &Service, task: &Task) -> Condition {
     let is_own_end = matches!(state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
     match task.is_live() {
         true if reason.is_node_unavailable() => Condition::Unknown,
+        true if reason == StopReason::Frozen => Condition::Frozen,
         true if state == TaskState::Running => Condition::Running,
         true if is_held || task.is_unplaced() => Condition::Waiting,
         true => Condition::Starting,

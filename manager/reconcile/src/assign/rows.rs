@@ -47,6 +47,11 @@ pub fn orders(state: &State, node: &Node) -> NodeOrders {
         has_sites: state.has_far_nodes(),
         is_apart: node.is_apart(state.encrypts_public()),
         tries_tunnels: state.tries_tunnels(),
+        floating: crate::floating::all(state)
+            .iter()
+            .filter(|own| own.holder == Some(node.id))
+            .map(|own| own.address)
+            .collect(),
         port_allow: state.port_allow().to_vec(),
         cleanup: state.cluster().map(|cluster| cluster.spec.cleanup).unwrap_or_default(),
     }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::limits::{FAULT_THRESHOLD, MOVE_WAIT_MS};
 use rswarm_types::message::{FOR_NODE, IS_DRAINED, Reason, StopReason};
@@ -28,7 +29,7 @@ pub fn reason(node: &Node) -> Option<Reason> {
 /// Returns the reason for stopping a task, if its node is drained.
 pub(super) fn reason_of(p: &Proposal<'_>, task: &Task) -> Option<Reason> {
     let node = p.state.node(task.node?)?;
-    reason(node).map(|reason| home::with_data(reason, task, node))
+    reason(node).map(|reason| home::with_data(p.state, reason, task, node))
 }
 
 /// Returns whether a task on a drained node runs until it is its turn. Other tasks stop at once, because they serve
@@ -37,6 +38,16 @@ pub(super) fn takes_turns(service: &Service, view: &TaskView<'_>) -> bool {
     let is_replaced = matches!(service.spec.mode, ServiceMode::Replicated { .. })
         && service.spec.task.restart.condition != RestartCondition::None;
     is_replaced && view.is_running() && !view.is_lost
+}
+
+/// Returns whether the task of a global service outlives the other tasks of its drained node, for which it may be the
+/// proxy or the log shipper.
+pub(super) fn stops_last(state: &State, service: &Service, view: &TaskView<'_>) -> bool {
+    let mut others = view.task.node.into_iter().flat_map(|node| state.tasks_on_node(node));
+    service.spec.mode == ServiceMode::Global
+        && view.is_running()
+        && !view.is_lost
+        && others.any(|task| task.is_active() && !task.is_attachment() && !task.spec.mode.is_global())
 }
 
 /// Continues to move a service's tasks away from drained nodes.
@@ -169,4 +180,29 @@ fn failures_since(p: &Proposal<'_>, slot: &SlotView<'_>, first: &Task) -> usize 
         .restarts(first.service, first.slot)
         .map_or(0, |history| history.failures.iter().filter(|(_, at)| counts(history.spec_version, *at)).count());
     slot.views.iter().filter(is_failure).count().max(recent)
+}
+
+#[cfg(test)]
+mod tests {
+    use rswarm_types::NodeId;
+
+    use super::*;
+    use crate::harness::{Lab, global, replicated};
+
+    #[test]
+    fn a_global_task_outlives_the_other_tasks_of_its_drained_node() {
+        let mut lab = Lab::new(2);
+        let (web, proxy) = (lab.create(50, replicated("web", 6)), lab.create(51, global("proxy")));
+        lab.settle();
+        lab.avail(NodeId(2), Availability::Drain);
+        let is_there =
+            |lab: &Lab, id| lab.tasks(id).iter().any(|task| task.node == Some(NodeId(2)) && task.is_active());
+        while lab.pass() | lab.agents() {
+            let is_kept = lab.tasks(proxy).iter().any(|task| task.node == Some(NodeId(2)) && task.is_live());
+            assert!(is_kept || !is_there(&lab, web));
+        }
+        lab.settle();
+        assert!(!is_there(&lab, web) && !is_there(&lab, proxy));
+        lab.assert_converged();
+    }
 }

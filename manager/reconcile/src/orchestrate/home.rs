@@ -160,9 +160,10 @@ pub(super) fn is_held(state: &State, service: &Service, task: &Task, node: &Node
 }
 
 /// Extends the reason for moving a task by the names of the data that stays on the old node.
-pub(super) fn with_data(reason: Reason, task: &Task, node: &Node) -> Reason {
+pub(super) fn with_data(state: &State, reason: Reason, task: &Task, node: &Node) -> Reason {
     let data = task.data_on(node).join(", ");
-    if task.running_since == TimestampMs(0) || data.is_empty() {
+    // A host that has joined again brings the data along.
+    if task.running_since == TimestampMs(0) || data.is_empty() || state.host_of(node.id) != Some(node.id) {
         return reason;
     }
     reason.kind.with(format!("{reason}; its data stays there: {data}"))

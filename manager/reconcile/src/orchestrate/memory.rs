@@ -232,6 +232,10 @@ impl Memory {
             unlocated.remove(&service);
         }
         unlocated.into_iter().for_each(|service| self.agenda.add(service, None));
+        // Global tasks wait for the other tasks of a drained node.
+        for node in changed.task_nodes.iter().filter(|node| self.drained.contains(node)) {
+            self.globals.iter().for_each(|service| self.agenda.add(*service, Some(Slot::Node(*node))));
+        }
     }
 
     fn follow_services(&mut self, state: &State, changed: &Changed) {

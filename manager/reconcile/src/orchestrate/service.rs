@@ -182,9 +182,10 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
                 Some((id, None)) => Some(StopReason::NodeUnavailable.with(format!("node {} was removed", id.short()))),
                 Some((_, Some(node))) => drain::reason(node)
                     .filter(|_| view.is_drained && !drain::takes_turns(service, view))
+                    .filter(|_| !drain::stops_last(state, service, view))
                     .or_else(|| placeable.reason(node).filter(|_| leaves != Some(node.id)).map(Reason::other))
                     .or_else(|| overload.reason(state, node, view.task).map(Reason::other))
-                    .map(|reason| home::with_data(reason, view.task, node)),
+                    .map(|reason| home::with_data(state, reason, view.task, node)),
                 None => None,
             };
             if let Some(reason) = reason.or_else(|| placeable.outdated(view.task).map(Reason::other)) {
@@ -193,7 +194,7 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
             }
             let Some(node) = node.and_then(|(_, node)| node) else { continue };
             if let Some(reason) = leaving::reason(node) {
-                let reason = home::with_data(StopReason::NodeUnavailable.with(reason), view.task, node);
+                let reason = home::with_data(state, StopReason::NodeUnavailable.with(reason), view.task, node);
                 // A task that does not serve yet is no spare. It would start after the boot, beside its replacement.
                 if can_move && view.is_running() && tie.is_none() && !home::is_held(state, service, view.task, node) {
                     view.is_given_up = Some(reason);
@@ -215,7 +216,7 @@ fn stop_misplaced(p: &mut Proposal<'_>, service: &Service, overload: &mut Overlo
                 // This task cannot have started, so it must not take the slot back from a replacement that has.
                 p.stop(view, DesiredState::Shutdown, &reason);
             } else {
-                view.is_given_up = Some(home::with_data(reason, view.task, node));
+                view.is_given_up = Some(home::with_data(state, reason, view.task, node));
             }
         }
     }

@@ -14,7 +14,7 @@ use rswarm_types::spec::Availability;
 use rswarm_types::volume::{Purpose, StandbySettings, VolumeGroup};
 use rswarm_types::{NodeId, TimestampMs};
 
-use super::target;
+use super::{target, usage};
 
 /// The nodes that should have copies.
 pub(super) struct Choice {
@@ -24,7 +24,8 @@ pub(super) struct Choice {
     pub wake_at: Option<TimestampMs>,
 }
 
-/// Keeps the present standbys where possible, because a new one needs a whole copy.
+/// Keeps the present standbys where possible, because a new one needs a whole copy. A node that the constraints of the
+/// group's services exclude has a standby only while no better one is free.
 pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Choice {
     let settings = state.volume_settings(group);
     let patience = Duration::from_millis(TRANSFER_PATIENCE_MS);
@@ -44,11 +45,17 @@ pub(super) fn choose(state: &State, group: &VolumeGroup, now: TimestampMs) -> Ch
             group.replicas.iter().filter_map(|replica| state.node(replica.node)).collect(),
         );
         nodes.retain(|node| is_standby(node) && is_good(node));
-        if nodes.len() != wanted {
+        let users = usage::services(state, &group.volumes);
+        let suits = |node: &Node| users.iter().all(|service| service.spec.allows(node));
+        let has_better = || {
+            let free = state.nodes().filter(|node| !is_standby(node) && is_good(node) && suits(node));
+            !allowed(state, group, standby, free.collect()).is_empty()
+        };
+        if nodes.len() != wanted || !nodes.iter().all(|node| suits(node)) && has_better() {
             nodes = allowed(state, group, standby, state.nodes().collect());
             // A drained or unreachable standby is better than none.
             nodes.retain(|node| is_good(node) || is_standby(node));
-            nodes = best(state, group, nodes, wanted, &|node| (!is_good(node), !is_standby(node)));
+            nodes = best(state, group, nodes, wanted, &|node| (!is_good(node), !suits(node), !is_standby(node)));
         }
     }
 
@@ -86,7 +93,7 @@ fn best<'a>(
     group: &VolumeGroup,
     mut nodes: Vec<&'a Node>,
     wanted: usize,
-    flaws: &dyn Fn(&Node) -> (bool, bool),
+    flaws: &dyn Fn(&Node) -> (bool, bool, bool),
 ) -> Vec<&'a Node> {
     if nodes.len() <= wanted {
         return nodes;

@@ -24,6 +24,12 @@ pub fn users<'a>(state: &'a State, name: &str) -> Vec<&'a Arc<Task>> {
     state.tasks().filter(|task| is_there(task) && mounts(task, &volumes)).collect()
 }
 
+/// Returns the names of the services whose tasks freeze while the managers have no leader.
+pub fn with_leases(state: &State) -> std::collections::BTreeSet<String> {
+    let leased = state.volume_groups().filter(|group| group.has_lease && group.needs_lease);
+    leased.flat_map(|group| services(state, &group.volumes)).map(|service| service.spec.name.clone()).collect()
+}
+
 /// Returns the services whose current spec mounts one of these volumes.
 pub fn services<'a>(state: &'a State, volumes: &[String]) -> Vec<&'a Arc<Service>> {
     if let Some(group) =

@@ -504,6 +504,7 @@ pub(crate) fn init() -> Body {
             former_unlock_key: None,
             root_change: None,
             open_names: Vec::new(),
+            addresses: Vec::new(),
         }),
         node: Box::new(Node {
             id: MANAGER,

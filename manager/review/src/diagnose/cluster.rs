@@ -40,15 +40,29 @@ fn nodes(observed: &Observed, diagnosis: &mut Diagnosis) {
     for node in observed.nodes.values().filter(|n| n.status.state != NodeState::Ready) {
         let name = node.display_name();
         let said = if node.status.message.is_empty() { String::new() } else { format!(": {}", node.status.message) };
+        let labels = Vec::from_iter(
+            node.spec
+                .labels
+                .iter()
+                .map(|(key, value)| format!("--label-add {}", rswarm_types::shell::word(&format!("{key}={value}")))),
+        );
+        // Labels attract secrets, so only an admin may give them to the new node.
+        let labels = match labels.join(" ") {
+            flags if flags.is_empty() => flags,
+            flags => format!("; to give the new one its labels: rswarm node update {flags} {name}"),
+        };
         let advice = match ready.get(&name) {
             Some(_) if node.membership.role == Role::Manager => {
                 format!(
-                    "the machine has joined again as a new node; remove the old one: rswarm node demote {0}; rswarm node rm {0}",
+                    "the machine has joined again as a new node; remove the old one: rswarm node demote {0}; rswarm node rm {0}{labels}",
                     node.id
                 )
             }
             Some(_) => {
-                format!("the machine has joined again as a new node; remove the old one: rswarm node rm {}", node.id)
+                format!(
+                    "the machine has joined again as a new node; remove the old one: rswarm node rm {}{labels}",
+                    node.id
+                )
             }
             None => format!(
                 "on {name}: systemctl status rswarm; rswarm info shows whether it reaches 2377/tcp of a manager{}; if the node is lost permanently: {}rswarm node rm --force {name}",

@@ -1,19 +1,24 @@
 //! Runs the reconcilers on a copy of the state, in virtual time, until some services have come to rest.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rswarm_store::{Changed, State};
-use rswarm_types::command::Body;
+use rswarm_types::command::{Body, Change};
 use rswarm_types::limits::BATCH_CHANGES_MAX;
+use rswarm_types::node::{Node, NodeState};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceMode;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
-use rswarm_types::{Refusal, ServiceId, TaskId, TimestampMs};
+use rswarm_types::volume::{Phase, VolumeChange, VolumeGroup};
+use rswarm_types::{NodeId, Refusal, ServiceId, TaskId, TimestampMs};
 
 use super::nodes;
+use rswarm_reconcile::floating;
 use rswarm_reconcile::orchestrate::{Memory, Scope, drain, reconcile};
+use rswarm_reconcile::volumes::steps;
 
 /// A task that waits longer than this counts as waiting. Shorter waits, such as an update's delay, are skipped.
 const LONGEST_WAIT: Duration = Duration::from_secs(12 * 3_600);
@@ -29,6 +34,9 @@ pub(super) struct Trial {
     pub now: TimestampMs,
     /// Services whose tasks complete by themselves. All other tasks run until they are stopped.
     pub completing: BTreeSet<ServiceId>,
+    /// The nodes that the trial has taken down. It waits for the replacements of their tasks.
+    lost: BTreeSet<NodeId>,
+    volume_steps: steps::Memory,
     /// Whether the trial ended because it reached its work limit.
     pub is_cut_short: bool,
     dirty: Changed,
@@ -43,6 +51,8 @@ impl Trial {
             now: now.max(state.now()),
             state,
             completing: BTreeSet::new(),
+            lost: BTreeSet::new(),
+            volume_steps: steps::Memory::default(),
             is_cut_short: false,
             dirty: Changed { cluster: true, ..Changed::default() },
             ids: 0,
@@ -56,6 +66,41 @@ impl Trial {
         self.dirty.merge(&applied.changed);
         self.work += CHANGE_WORK * (1 + applied.changed.tasks.len());
         applied.result.map(drop)
+    }
+
+    /// Gives a node the leader's verdict on a silent one.
+    pub fn lose(&mut self, node: &Node) -> Result<(), Refusal> {
+        self.lost.insert(node.id);
+        self.apply(Body::SetNodeState {
+            node: node.id,
+            epoch: node.session_epoch,
+            state: NodeState::Down,
+            message: String::new(),
+            grace_until: node.status.grace_until,
+            is_awaited: false,
+            is_left_behind: false,
+        })
+    }
+
+    /// Takes the leader's steps for the volumes and floating addresses of the lost nodes. Returns when the next is due.
+    fn fail_over(&mut self) -> Option<TimestampMs> {
+        for change in floating::moves(&self.state) {
+            // Nobody else moves the address meanwhile.
+            let _ = self.apply(Body::Address(change));
+        }
+        let is_lost =
+            |group: &&Arc<VolumeGroup>| group.has_lease && group.owner.is_some_and(|id| self.lost.contains(&id));
+        let groups: BTreeSet<_> = self.state.volume_groups().filter(is_lost).map(|group| group.id).collect_tree();
+        let changed = Changed { groups, ..Changed::default() };
+        let mut changes = self.volume_steps.decide(&self.state, &changed, self.now);
+        let is_due = |change: &VolumeChange| matches!(change, VolumeChange::Step { group, .. } if changed.groups.contains(group));
+        changes.retain(|change| matches!(change, Change::Volume(own) if is_due(own)));
+        if !changes.is_empty() {
+            // The state drops outdated steps.
+            let _ = self.apply(Body::Reconcile(changes));
+        }
+        let mut groups = changed.groups.iter().filter_map(|id| self.state.volume_group(*id));
+        self.volume_steps.wake_at().filter(|_| groups.any(|group| matches!(group.phase, Phase::Fencing { .. })))
     }
 
     /// Runs until the watched services have their tasks, until nothing more happens, or until `work_max` is used up.
@@ -78,7 +123,10 @@ impl Trial {
                 self.is_cut_short = true;
                 return;
             }
-            let wake_at = self.pass(&mut memory);
+            let mut wake_at = self.pass(&mut memory);
+            if !self.lost.is_empty() {
+                wake_at = wake_at.into_iter().chain(self.fail_over()).min();
+            }
             if versions(&self.state).iter().any(|(id, version)| planned.get(id) != Some(version)) {
                 // An update has missed its deadline and is rolled back. Users want to see the task that waited.
                 self.state = rested;
@@ -93,7 +141,7 @@ impl Trial {
             nodes::move_volumes(self);
             self.promote_canaries(watched);
             let is_quiet = self.dirty.task_services.is_disjoint(watched) && self.dirty.services.is_disjoint(watched);
-            if is_quiet && watched.iter().all(|id| is_complete(&self.state, *id)) {
+            if is_quiet && watched.iter().all(|id| is_complete(&self.state, *id, &self.lost)) {
                 return;
             }
             if is_quiet {
@@ -164,13 +212,13 @@ fn unborn(state: &State) -> usize {
 }
 
 /// Returns whether all tasks of a service run its current version on nodes that keep them.
-fn is_complete(state: &State, id: ServiceId) -> bool {
+fn is_complete(state: &State, id: ServiceId, lost: &BTreeSet<NodeId>) -> bool {
     let Some(service) = state.service(id) else { return true };
     let is_final = |task: &Task| {
         let node = task.node.and_then(|id| state.node(id));
         task.status.state == TaskState::Running
             && task.spec_version == service.spec_version
-            && node.is_some_and(|node| drain::reason(node).is_none())
+            && node.is_some_and(|node| drain::reason(node).is_none() && !lost.contains(&node.id))
     };
     let live = || state.tasks_of_service(id).filter(|task| task.is_live());
     let has_all = match service.spec.mode {

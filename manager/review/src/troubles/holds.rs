@@ -1,4 +1,4 @@
-//! Reports the tasks that are held: at the gate, by a restore, or by the loss of their home.
+//! Reports the tasks that are held: at the gate, by a restore, by a lease, or by the loss of their home.
 
 use rswarm_store::State;
 use rswarm_types::finding::Code;
@@ -8,10 +8,12 @@ use rswarm_types::stack::StackRecord;
 
 use super::{Finding, finding};
 use rswarm_reconcile::orchestrate::gate;
+use rswarm_reconcile::volumes::steps;
 
 pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
-    let Some(stack) = state.stack_of(&service.spec) else { return Vec::new() };
-    let mut found = Vec::from_iter(held_task(state, service));
+    let mut found = Vec::from_iter(frozen_task(state, service));
+    let Some(stack) = state.stack_of(&service.spec) else { return found };
+    found.extend(held_task(state, service));
     if !stack.restoring.is_empty() {
         let problem = format!("no task starts until a restore has replaced {}", stack.restoring.join(", "));
         let advice = format!(
@@ -32,6 +34,18 @@ fn failed_operation(state: &State, stack: &StackRecord, service: &Service) -> Op
     let problem = format!("the {} of its stack has failed: {}", operation.noun(), operation.failure);
     let advice = format!("repeat the command; or dismiss this: rswarm stack restore --cancel {}", stack.name);
     Some(finding(Code::OperationFailed, false, service, &problem, advice))
+}
+
+fn frozen_task(state: &State, service: &Service) -> Option<Finding> {
+    service.spec.volume_mounts().next()?;
+    state.tasks_of_service(service.id).filter(|task| task.is_live()).find_map(|task| {
+        let group = state
+            .frozen_by(task)
+            .filter(|_| task.node.and_then(|id| state.node(id)).is_some_and(|own| !own.is_lost()))?;
+        let problem = format!("{} is frozen, because volume {} has no lease", task.short_name(), group.name);
+        let advice = steps::obstacle(state, group).unwrap_or_else(|| format!("rswarm volume inspect {}", group.name));
+        Some(finding(Code::TaskFrozen, true, service, &problem, advice))
+    })
 }
 
 fn held_task(state: &State, service: &Service) -> Option<Finding> {

@@ -4,6 +4,7 @@
 pub mod follow;
 mod holds;
 pub mod pressure;
+pub mod redundancy;
 pub mod sites;
 mod visitors;
 pub mod volumes;
@@ -36,6 +37,12 @@ pub fn all(state: &State, now: TimestampMs) -> Vec<Finding> {
     let of_follows = state.follows().filter_map(|follow| crate::troubles::follow::of_stack(state, follow));
     let failures = state.services().filter_map(|service| failing(state, service, now));
     of_services(state, now, state.services().collect()).into_iter().chain(of_follows).chain(failures).collect()
+}
+
+/// Returns what would stop with one node, although the user has asked for several.
+pub fn at_risk(state: &State) -> Vec<Finding> {
+    let together = state.services().filter_map(|service| redundancy::replicas_together(state, service));
+    together.chain(redundancy::of_addresses(state)).collect()
 }
 
 /// Returns the problems of the selected services, and of their stacks.

@@ -172,6 +172,13 @@ pub fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: Time
             add(Code::StandbyOutdated, false, problem, inspect.clone());
         }
     }
+    if settings.failover.is_some()
+        && is_settled
+        && let Some(why) = super::redundancy::unusable_standby(state, group)
+    {
+        let advice = "give the services room on a second node that meets their constraints".into();
+        add(Code::StandbyUnusable, false, format!("no standby could take over: {why}"), advice);
+    }
     let limit = settings.pause_limit();
     if let Some(pause) = group.pause.filter(|pause| *pause > limit / 2 && adopt::is_copied(&settings)) {
         let (pause, limit) = (pause.as_secs_f64(), format_duration(limit));

@@ -595,8 +595,11 @@ impl Consensus {
         let (count, all, names) = (silent.len(), status.voters.len(), silent.join(", "));
         let verb = if count == 1 { "does" } else { "do" };
         if count >= all.div_ceil(2) {
+            // The caller may not see all services, so their names stay out.
+            let has_leases = self.peek(|at| !rswarm_reconcile::volumes::usage::with_leases(&at.state).is_empty());
+            let frozen = if has_leases { ", but those with automatic failover are frozen" } else { "" };
             return Some(format!(
-                "{count} of {all} managers {verb} not answer ({names}); containers keep running{}",
+                "{count} of {all} managers {verb} not answer ({names}); containers keep running{frozen}{}",
                 self.way_back()
             ));
         }

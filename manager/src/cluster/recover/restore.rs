@@ -54,6 +54,7 @@ impl Saved {
                 cluster.id = ClusterId(random());
                 cluster.tokens = JoinTokens { worker: token(), manager: token() };
                 (cluster.root, cluster.root_change, cluster.gossip) = (root.clone(), None, GossipKeys::default());
+                cluster.addresses.iter_mut().for_each(|own| (own.holder, own.is_paused) = (None, true));
                 Record::Cluster(cluster)
             }
             // No node has a lease of the new cluster, so a restore need not wait for its end.

@@ -89,6 +89,9 @@ pub(in crate::control) const CALLS: &[Need] = &[
     write("UpdateNode", "node.update", Who::Admin),
     write("RemoveNode", "node.remove", Who::Admin),
     read("PlanDrain", "node.plan-drain", Who::Admin),
+    // The answer names the services of all stacks.
+    read("PlanLoss", "node.plan-loss", Who::ClusterViewer),
+    write("ChangeAddress", "address.update", Who::Admin),
     write("CreateNetwork", "network.create", Who::Deployer),
     read("ListNetworks", "network.list", Who::Viewer),
     read("GetNetwork", "network.inspect", Who::Viewer),

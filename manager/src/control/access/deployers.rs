@@ -248,7 +248,18 @@ fn prepare_spec(state: &State, stack: &str, spec: &mut ServiceSpec) -> Result<()
             spec.name
         )));
     }
-    crate::control::stack::volumes::check_off_managers(state, stack, spec)
+    crate::control::stack::volumes::check_off_managers(state, stack, spec)?;
+    let is_unlimited =
+        |own: &ServiceSpec| own.task.placement.constraints.last() != spec.task.placement.constraints.last();
+    match state.service_named(&spec.name).filter(|own| is_unlimited(&own.spec) && rules::runs_on_manager(state, own)) {
+        Some(_) => Err(Refusal::Conflict(format!(
+            "service {} runs on a manager, and this change would move it, because a deployer's tasks must run on workers\n       \
+             an admin can let it stay: rswarm stack allow --managers {stack}\n       \
+             or move it, with the constraint node.role==worker",
+            spec.name
+        ))),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]

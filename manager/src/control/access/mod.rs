@@ -138,7 +138,7 @@ fn warnings(state: &State, wanted: &Change) -> Vec<String> {
             let added = parsed_allowances(add).unwrap_or_default();
             added.iter().filter_map(Allowed::warning).chain(lock_warning(state, stack)).collect()
         }
-        _ => granted_stacks(state, wanted).into_iter().filter_map(|stack| lock_warning(state, stack)).collect(),
+        _ => granted_stacks(state, wanted).into_iter().filter_map(|stack| grant_warning(state, stack)).collect(),
     }
 }
 
@@ -155,13 +155,29 @@ fn granted_stacks<'a>(state: &'a State, wanted: &Change) -> Vec<&'a str> {
 }
 
 fn lock(state: &State, stack: &str) -> Option<pb::StackLock> {
-    let mut missing = Some(rules::missing_allowances(state, stack)).filter(|missing| !missing.is_empty())?;
-    // A project whose home is a manager locks nothing, but its deployers could not deploy it.
-    let is_on_manager = state.members(stack).iter().any(|own| rules::fits_only_managers(state, &own.spec));
-    if is_on_manager && rules::needs_workers(state, stack) && !missing.contains(&Allowed::Managers) {
+    let mut missing = rules::missing_allowances(state, stack);
+    // A service on a manager locks nothing, but its deployers could not deploy it.
+    if needs_managers(state, stack) && !missing.contains(&Allowed::Managers) {
         missing.push(Allowed::Managers);
     }
-    Some(pb::StackLock { stack: stack.to_owned(), missing: missing.to_pb(), warning: lock_warning(state, stack)? })
+    let warning = grant_warning(state, stack).filter(|_| !missing.is_empty())?;
+    Some(pb::StackLock { stack: stack.to_owned(), missing: missing.to_pb(), warning })
+}
+
+fn needs_managers(state: &State, stack: &str) -> bool {
+    let is_there = |own: &rswarm_types::service::Service| {
+        rules::fits_only_managers(state, &own.spec) || rules::runs_on_manager(state, own)
+    };
+    rules::needs_workers(state, stack) && state.members(stack).iter().any(|own| is_there(own))
+}
+
+/// Returns what keeps a new deployer from deploying a stack as it runs.
+fn grant_warning(state: &State, stack: &str) -> Option<String> {
+    lock_warning(state, stack).or_else(|| {
+        let text =
+            format!("stack {stack} runs on a manager, so its deployers need: rswarm stack allow --managers {stack}");
+        needs_managers(state, stack).then_some(text)
+    })
 }
 
 /// Names the access that somebody keeps after losing other access. `state` does not have the change yet.

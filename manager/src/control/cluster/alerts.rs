@@ -220,7 +220,7 @@ impl ControlService {
         let status = consensus.engine().status();
         let mut look = Look { now: since(started), wall: consensus.wall(), ..Look::default() };
         if status.voters.contains_key(&status.member) && !consensus.is_served() {
-            look.known.push(no_leader(consensus.peek(|at| at.state.node_name(self.node))));
+            look.known.push(consensus.peek(|at| no_leader(&at.state, self.node)));
         }
         let spec = NotifySpec { after: Some(spec.delay().max(NO_LEADER_DELAY)), ..spec.clone() };
         record.alerts = notifier.watch.update(&record.alerts, &look, &spec);
@@ -237,14 +237,21 @@ fn since(started: Instant) -> TimestampMs {
     TimestampMs(0).after(started.elapsed())
 }
 
-fn no_leader(name: String) -> Finding {
+fn no_leader(state: &State, node: rswarm_types::NodeId) -> Finding {
+    let name = state.node_name(node);
+    let frozen = match Vec::from_iter(rswarm_reconcile::volumes::usage::with_leases(state)) {
+        names if names.is_empty() => String::new(),
+        names => format!(", but these are frozen without a leader: {}", rswarm_review::diagnose::shorten(&names)),
+    };
     Finding {
         code: Code::NoLeader,
         check: Check::Managers,
         object: String::new(),
         is_fault: true,
         problem: format!("manager {name} has no leader: it is cut off, or the majority of the managers is down"),
-        advice: format!("on {name}: rswarm node ls names the managers that do not answer; containers keep running"),
+        advice: format!(
+            "on {name}: rswarm node ls names the managers that do not answer; containers keep running{frozen}"
+        ),
         nodes: vec![name],
     }
 }

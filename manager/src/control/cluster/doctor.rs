@@ -162,6 +162,7 @@ impl ControlService {
         if permit.sees(None) {
             troubles.extend(troubles::volumes::all(state, now, wall));
             summary = troubles::volumes::summary(state);
+            troubles.extend(troubles::redundancy::of_addresses(state));
             troubles.extend(troubles::sites::all(state));
             troubles.extend(troubles::pressure::shortages(state));
             troubles.extend(alerts::trouble(state));
@@ -308,6 +309,7 @@ impl ControlService {
     ) -> Observed {
         let (state, now, wall) = (&snapshot.state, self.core.consensus.now(), self.core.consensus.environment().wall());
         let mut troubles = troubles::all(state, now);
+        troubles.extend(troubles::at_risk(state));
         troubles.extend(troubles::volumes::all(state, now, wall));
         troubles.extend(alerts::trouble(state));
         troubles.extend(crate::cluster::trust::root_change::trouble(state));

@@ -1,5 +1,6 @@
 //! API calls for the cluster's settings, its join tokens, its root certificate and its unlock key.
 
+mod addresses;
 pub(super) mod alerts;
 pub(super) mod autolock;
 pub(super) mod doctor;

@@ -1,5 +1,6 @@
 //! API calls for nodes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +47,7 @@ impl ControlService {
             description.images.clear();
             description.port_problems.clear();
             description.symptoms.clear();
+            description.floating.clear();
             description.pressure = None;
             description.edge.iter_mut().for_each(|edge| edge.errors.clear());
         }
@@ -167,10 +169,40 @@ impl ControlService {
         let (this, message) = (ask.permit.node, request.into_inner());
         self.await_demotion(&message.name, this).await;
         let decide = |state: &State| {
-            Ok(Body::RemoveNode { node: node_named(state, &message.name, this)?.id, force: message.force })
+            let (name, named) = (&message.name, node_named(state, &message.name, this));
+            let node = match (state.former_node_named(name), named) {
+                // The user may want to shut the new node out, for example because it is compromised.
+                (Some(former), Ok(new)) if message.force && new.id != former.id => {
+                    let (old, new) = (former.id.short(), new.id.short());
+                    let text =
+                        format!("{name} has left as node {old} and joined again as {new}; name one of these ids");
+                    return Err(refuse(Refusal::Conflict(text)));
+                }
+                (Some(former), _) => former.id,
+                (None, named) => named?.id,
+            };
+            Ok(Body::RemoveNode { node, force: message.force })
         };
         self.change(ask, decide).await?;
         Ok(pb::Empty {})
+    }
+
+    pub(in crate::control) async fn loss_plan(
+        &self,
+        request: Request<pb::LossRequest>,
+    ) -> Result<pb::LossPlan, Status> {
+        let permit = self.permit(&request, "PlanLoss")?;
+        let (state, mut nodes) = (self.read().await?.state, BTreeSet::new());
+        for name in &request.get_ref().names {
+            let of_site =
+                || state.nodes().filter(|node| rswarm_types::site::shown(&node.site) == name).map(|node| node.id);
+            match node_named(&state, name, permit.node) {
+                Ok(node) => nodes.extend([node.id]),
+                Err(_) if of_site().next().is_some() => nodes.extend(of_site()),
+                Err(error) => return Err(error),
+            }
+        }
+        crate::control::preview::of_loss(state, nodes, self.core.consensus.now()).await
     }
 
     /// Waits until a node that was demoted has left the managers. Scripts remove a node right after demoting it.

@@ -195,7 +195,9 @@ pub(super) fn counts(state: &State, service: &Service) -> Counts {
     let (mut running, mut completed, mut occupied) = (0, BTreeSet::new(), BTreeSet::<NodeId>::new());
     for task in state.tasks_of_service(service.id) {
         match task.status.state {
-            TaskState::Running if task.desired <= DesiredState::Running && is_there(task) => running += 1,
+            TaskState::Running if task.desired <= DesiredState::Running && is_there(task) => {
+                running += u64::from(state.frozen_by(task).is_none());
+            }
             // If a slot's node was offline, the slot may have two completed tasks. Count it once.
             TaskState::Complete if goes_on || task.spec_version == service.spec_version => {
                 completed.insert(task.slot);

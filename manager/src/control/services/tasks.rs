@@ -11,7 +11,7 @@ use rswarm_api::lists::{has_label, without_spec};
 use rswarm_api::{Wire, pb, status};
 use rswarm_store::State;
 use rswarm_types::access::hide;
-use rswarm_types::message::Reason;
+use rswarm_types::message::{Reason, StopReason};
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::task::{Slot, Task};
@@ -252,11 +252,25 @@ fn as_listed<'a>(state: &State, task: &'a Task) -> Cow<'a, Task> {
     }
 }
 
+/// Returns a remark for a task that is frozen, or that should stop on a node that is down. Clients of 0.7.0 know neither.
+fn untrue_report(state: &State, task: &Task) -> Option<Reason> {
+    if task.status.state.is_terminal() || state.level() < rswarm_types::level::SAFE_DEFAULTS_LEVEL {
+        return None;
+    }
+    if state.node(task.node?)?.is_lost() {
+        let is_replaced = !task.is_live() && task.stop_reason() == StopReason::NodeUnavailable;
+        return is_replaced.then(|| StopReason::NodeLost.with(&task.desired_reason));
+    }
+    let group = state.frozen_by(task).filter(|_| task.is_live())?;
+    Some(StopReason::Frozen.with(format!("frozen, because volume {} has no lease", group.name)))
+}
+
 fn with_remark(state: &State, task: &Task, now: TimestampMs) -> pb::Task {
     let mut told = without_spec(task);
     told.desired = as_listed(state, task).desired.to_pb();
     let remark = rswarm_reconcile::orchestrate::gate::remark(state, task)
         .or_else(|| depend::remark(state, task))
+        .or_else(|| untrue_report(state, task))
         .or_else(|| home::remark(state, task, now))
         .or_else(|| rswarm_reconcile::orchestrate::update::image_remark(state, task));
     if let Some(remark) = remark.or_else(|| restart::remark(state, task).map(Reason::other)) {

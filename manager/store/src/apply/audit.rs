@@ -9,6 +9,7 @@ use rswarm_types::access::fields::{Fields, joined};
 use rswarm_types::access::{AccessChange, Grant, Holder, SubjectKind, Token, changes};
 use rswarm_types::command::{Answer, Body, Change, Command, Fate, StackOutcome};
 use rswarm_types::edge::certificate::EdgeChange;
+use rswarm_types::floating::AddressVerb;
 use rswarm_types::follow::{FollowChange, FollowVerb};
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::sort::CollectExt;
@@ -88,6 +89,16 @@ impl<'a> Compared<'a> {
             Body::RemoveNode { node, .. } => self.node("node.remove", *node),
             Body::CreateNetwork { id, spec } => self.network("network.create", *id, &spec.name),
             Body::MoveIngress(_) => self.network("network.update", self.after.ingress_network()?.id, "ingress"),
+            Body::Address(change) => {
+                let action = match change.verb {
+                    AddressVerb::Create => "address.create",
+                    AddressVerb::Move => "address.move",
+                    AddressVerb::Remove => "address.remove",
+                };
+                let name = |node: Option<NodeId>| node.map(|id| self.before.node_name(id)).unwrap_or_default();
+                let holder = change.to.map(|_| field("Node", &name(change.from), &name(change.to)));
+                changed(action, &change.address.to_string(), None, Vec::from_iter(holder))
+            }
             Body::RemoveNetwork { id } => self.network("network.remove", *id, &id.to_string()),
             Body::CreatePayload(new) => self
                 .payload("create", new.id)

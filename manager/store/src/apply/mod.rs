@@ -9,6 +9,7 @@ mod container_networks;
 mod edge;
 mod edge_network;
 mod failover;
+mod floating;
 mod folders;
 mod follow;
 mod guards;
@@ -327,6 +328,7 @@ impl Draft {
             Body::ReportFollow(report) => self.report_follow(report),
             Body::ReportImage(report) => self.report_image(report),
             Body::MoveIngress(subnet) => self.move_ingress(*subnet).map(Answer::Network),
+            Body::Address(change) => self.change_address(change),
             Body::RecordPull(pull) => Ok(self.record_pull(pull)),
             Body::ForgetImages { node, digests } => Ok(self.forget_images(*node, digests)),
             Body::RemoveStack { name } => self.remove_stack(name),

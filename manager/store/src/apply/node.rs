@@ -254,6 +254,9 @@ impl Draft {
         let mut known = NodeDescription { volumes: None, ..description.clone() };
         known.symptoms.truncate(if self.state.level() < level::stored::SYMPTOMS_LEVEL { 0 } else { SYMPTOMS_MAX });
         known.pressure.limit();
+        let has_addresses = self.state.level() >= level::SAFE_DEFAULTS_LEVEL;
+        known.floating.truncate(if has_addresses { rswarm_types::floating::ADDRESSES_MAX } else { 0 });
+        known.has_address_hook &= has_addresses;
         if self.state.level() < level::stored::PRESSURE_LEVEL {
             known.pressure = Default::default();
         }

@@ -47,6 +47,14 @@ pub fn fits_only_managers(state: &State, spec: &ServiceSpec) -> bool {
     !fits(Role::Worker) && fits(Role::Manager)
 }
 
+/// Returns whether a service runs on a manager, which it would have to leave after a deployer's change.
+#[must_use]
+pub fn runs_on_manager(state: &State, service: &Service) -> bool {
+    let running = state.tasks_of_service(service.id).filter(|task| task.is_live() && task.is_active());
+    let mut nodes = running.filter_map(|task| state.node(task.node?));
+    !service.spec.mode.is_job() && nodes.any(|node| node.membership.role == Role::Manager)
+}
+
 impl Findings<'_> {
     /// Checks a created or updated service. `auth` is the registry login that the command brings.
     pub fn changed_service(&mut self, before: &State, service: &Service, auth: Option<&RegistryAuth>) {

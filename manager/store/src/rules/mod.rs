@@ -24,7 +24,7 @@ use rswarm_types::{NetworkId, PayloadId, Refusal, ServiceId, TimestampMs, TokenI
 
 use crate::admin_lists::Places;
 use crate::state::State;
-pub use changes::{allows_copies, fits_only_managers, has_image, needs_workers};
+pub use changes::{allows_copies, fits_only_managers, has_image, needs_workers, runs_on_manager};
 pub use generated::keep_capabilities;
 pub use owners::{stack_of_network, stack_of_payload, stack_of_service, stack_of_volume};
 use review::{Findings, allowed, payload_allowance};
@@ -219,6 +219,7 @@ impl Deployer<'_> {
             | Body::RecordPull(_)
             | Body::ForgetImages { .. }
             | Body::MoveIngress(_)
+            | Body::Address(_)
             | Body::SetNodeState { .. }
             | Body::SetMembership { .. }
             | Body::Reconcile(_)

@@ -46,23 +46,23 @@ const PHRASES: &[(&str, &str, &str)] = &[
     ("volume.remove-copy", "Removed a kept copy of", "remove a kept copy of"),
 ];
 const VERBS: &[(&str, &str, &str)] = &[
-    ("backup", "Backed up", "back up"),
+    ("backup", "Began to back up", "back up"),
     ("confirm", "Confirmed", "confirm"),
     ("create", "Created", "create"),
     ("deploy", "Deployed", "deploy"),
-    ("failover", "Failed over", "fail over"),
+    ("failover", "Began to fail over", "fail over"),
     ("manage", "Began to manage", "manage"),
-    ("move", "Moved", "move"),
+    ("move", "Began to move", "move"),
     ("promote", "Promoted", "promote"),
-    ("rebalance", "Rebalanced", "rebalance"),
+    ("rebalance", "Began to rebalance", "rebalance"),
     ("release", "Stopped managing", "stop managing"),
     ("remove", "Removed", "remove"),
-    ("restore", "Restored", "restore"),
+    ("restore", "Began to restore", "restore"),
     ("rollback", "Rolled back", "roll back"),
     ("scale", "Scaled", "scale"),
     ("set", "Set", "set"),
     ("update", "Updated", "update"),
-    ("verify", "Verified", "verify"),
+    ("verify", "Began to verify", "verify"),
 ];
 
 #[derive(Debug, Serialize)]

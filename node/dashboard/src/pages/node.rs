@@ -2,6 +2,7 @@
 
 use rswarm_api::pb;
 use rswarm_client::human::{capital, service_image};
+use rswarm_types::access::AccessRole;
 use rswarm_types::spec::{Availability, Role};
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{Bytes, TimestampMs};
@@ -9,11 +10,15 @@ use serde::Serialize;
 
 use super::map::{self, Gauge, Mark, Shape};
 use super::problems::{self, Problem, sentence};
-use crate::calls;
+use crate::calls::{self, Call};
 use crate::chart::{self, Charts, Measure};
 use crate::mirror::{Mirror, NodeRow};
 use crate::scene::Scene;
-use crate::view::{Badge, Blank, Fact, Later, Rows, Text, href, href_with, text};
+use crate::view::{Badge, Blank, Fact, Later, Rows, Text, Tone, href, href_with, text};
+
+const LOSS: Call<String, pb::LossPlan> = Call::new("loss", 30, |daemon, node| {
+    Box::pin(async move { daemon.read(pb::LossRequest { names: vec![node] }, |mut c, r| c.plan_loss(r)).await })
+});
 
 #[derive(Debug, Serialize)]
 pub struct View {
@@ -28,6 +33,15 @@ pub struct View {
     resources: Vec<Resource>,
     labels: Vec<Label>,
     tasks: Rows<Row>,
+    /// What a failure of the node would do. Absent if it is down, or the caller sees only some stacks.
+    loss: Option<Later<Vec<Loss>>>,
+}
+
+#[derive(Debug, Serialize)]
+struct Loss {
+    id: String,
+    fate: Badge,
+    detail: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -86,7 +100,14 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         resources: resources(row, load),
         labels: labels.collect(),
         tasks: scene.rows("page", &own, |mark| task(mirror, mark)),
+        loss: (mirror.rights.has(AccessRole::Viewer, None) && !node.is_lost())
+            .then(|| scene.ask(&LOSS, node.id.to_string()).show(|plan| plan.rows.iter().map(loss).collect())),
     })
+}
+
+fn loss(row: &pb::LossRow) -> Loss {
+    let fate = Badge::new(if row.stops { Tone::Fault } else { Tone::Neutral }, capital(&row.fate));
+    Loss { id: row.object.clone(), fate, detail: row.detail.clone() }
 }
 
 fn facts(row: &NodeRow) -> Vec<Fact> {
@@ -141,7 +162,7 @@ fn task(mirror: &Mirror, mark: &Mark<'_>) -> Row {
     } else {
         text(sentence(if task.status.error.is_empty() { &task.desired_reason } else { &task.status.error }))
     };
-    let state = text(capital(&task.status.state.to_string()));
+    let state = text(capital(&task.shown_state()));
     let can_enter = task.status.state == TaskState::Running
         && mark.shape == Shape::Running
         && service.is_some_and(|service| mirror.can_change(&service.spec.name, &service.spec.labels));

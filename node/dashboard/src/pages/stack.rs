@@ -107,14 +107,15 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
     let (mirror, name) = (scene.mirror, scene.name.as_str());
     let members = members(mirror, name);
     let objects = objects(mirror, name, &members);
-    let object = format!("stack {name}");
-    let problems: Vec<String> = mirror
-        .troubles
-        .troubles
-        .iter()
-        .filter(|finding| finding.object == object)
-        .map(|finding| capital(&finding.problem))
-        .collect();
+    // The rows of the services show their own problems.
+    let volumes = members.iter().flat_map(|view| view.service.spec.named_volumes());
+    let subjects =
+        Vec::from_iter(volumes.map(|mount| format!("volume {}", mount.source)).chain([format!("stack {name}")]));
+    let is_folder = |object: &str| object.starts_with(&format!("volume {name}_folder."));
+    let findings =
+        mirror.troubles.troubles.iter().filter(|own| subjects.contains(&own.object) || is_folder(&own.object));
+    let (problems, has_fault): (Vec<String>, _) =
+        (findings.clone().map(|own| capital(&own.problem)).collect(), findings.clone().any(|own| own.is_fault));
     let follow =
         mirror.can_change_stack(name).then(|| scene.ask(&FOLLOW, name.to_owned()).get().cloned()).flatten().flatten();
     if members.is_empty() && objects.is_empty() && problems.is_empty() && follow.is_none() {
@@ -147,11 +148,17 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         let mut services = members.iter().map(|view| &view.service).filter(|service| !service.spec.is_one_off());
         mirror.can_change_stack(name) && services.any(|service| service.is_stopped() == is_stopped)
     };
+    let badge = match services::stack_badge(&all) {
+        badge if badge.tone == Tone::Ok && has_fault => {
+            Badge::new(Tone::Fault, crate::view::count(problems.len() as u64, "problem")).with_icon("warning")
+        }
+        badge => badge,
+    };
     Ok(View {
         follow: follow.map(|own| own.record.notes + &own.record.refusal),
         problems,
         name: name.to_owned(),
-        badge: services::stack_badge(&all),
+        badge,
         facts,
         logs: href_with("logs", &[("stack", name)]),
         deploy: mirror.can_change_stack(name).then(|| href_with("deploy", &[("stack", name)])),

@@ -107,7 +107,10 @@ impl Waiting {
             id,
             at: line.at_ns / NS_PER_MS,
             origin: subject.origin(mirror, line.task, line.node),
-            tone: if matches!(subject, Subject::Domain(_)) { tone_of_request(&plain) } else { tone_of_level(&plain) },
+            tone: match tone_of_request(&plain) {
+                Tone::Neutral if !matches!(subject, Subject::Domain(_)) => tone_of_level(&plain),
+                tone => tone,
+            },
             spans,
             is_cut: line.text.len() > LOG_LINE_BYTES_MAX,
         }
@@ -142,12 +145,16 @@ fn tone_of_level(line: &str) -> Tone {
     Tone::Neutral
 }
 
-/// Finds the status in `CLIENT "REQUEST" STATUS …`. The edge escapes the quotes that a client sends.
+/// Finds the status in `"GET / HTTP/1.1" STATUS`, as the edge and web servers write it. They escape the quotes that a
+/// client sends.
 fn tone_of_request(line: &str) -> Tone {
-    let end = line.match_indices("\" ").find(|(at, _)| !line[..*at].ends_with('\\'));
-    match end.and_then(|(at, _)| line[at + 2..].chars().next()) {
-        Some('5') => Tone::Fault,
-        Some('4') => Tone::Warning,
+    let is_end = |(at, _): &(usize, &str)| {
+        line[..*at].rsplit(' ').next().is_some_and(|word| word.starts_with("HTTP/") && !word.ends_with('\\'))
+    };
+    let status = line.match_indices("\" ").find(is_end).and_then(|(at, _)| line[at + 2..].split(' ').next());
+    match status.and_then(|text| text.parse().ok()) {
+        Some(500..=599_u16) => Tone::Fault,
+        Some(400..=499) => Tone::Warning,
         _ => Tone::Neutral,
     }
 }
@@ -208,6 +215,11 @@ mod tests {
             assert_eq!(tone_of_level(line), expected, "{line}");
         }
         assert_eq!(tone_of_request(r#"::1 "GET http://a/\" 200 HTTP/1.1" 502 - 1ms"#), Tone::Fault);
+        assert_eq!(
+            tone_of_request(r#"10.0.0.7 - - [05/Jan/2027:17:00:00 +0000] "GET /cart HTTP/1.1" 404 157"#),
+            Tone::Warning
+        );
+        assert_eq!(tone_of_request(r#"sold "tea" 500 times"#), Tone::Neutral);
         assert_eq!(tone_of_request(r#"::1 "GET http://a/ERROR HTTP/1.1" 200 5 1ms"#), Tone::Neutral);
     }
 

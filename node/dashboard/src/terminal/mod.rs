@@ -21,7 +21,8 @@ use crate::limits::{FRAME_GAP, FRAME_ROW_GAP, TERMINAL_INPUT_BYTES_MAX, TERMINAL
 use crate::socket::Socket;
 use screen::Screen;
 
-const SHELLS: [&str; 2] = ["bash", "sh"];
+/// The audit log has an entry for each attempt, so `sh` looks for `bash` itself.
+const SHELLS: [&[&str]; 2] = [&["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"], &["bash"]];
 const NO_SHELL: &str = "the image has no shell: neither bash nor sh can be started";
 const BROKEN: &str = "the connection to the container broke";
 /// Output between two looks at the clock. Two bytes can erase the whole screen.
@@ -74,9 +75,10 @@ async fn start(
     container: &str,
     window: pb::WindowSize,
 ) -> Result<(&'static str, ContainerStream), Status> {
-    for shell in SHELLS {
+    for argv in SHELLS {
+        let shell = argv[0];
         let what = What::Exec(pb::ExecOrder {
-            argv: vec![shell.to_owned()],
+            argv: argv.iter().map(ToString::to_string).collect(),
             env: vec!["TERM=xterm-256color".to_owned()],
             tty: true,
             has_input: true,

@@ -1,12 +1,12 @@
 import { actionButton } from "../actions.js";
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
-import { blank, card, cell, filter, heading, icon, rich, table } from "../ui.js";
+import { badge, blank, card, cell, filter, heading, icon, later, rich, table } from "../ui.js";
 import { gauge, TONES } from "./map.js";
 import { problemList } from "./problems.js";
 
 /** @import { Icon } from "../../types/frame.ts" */
-/** @import { Row, Verb, View } from "../../types/node.ts" */
+/** @import { Loss, Row, Verb, View } from "../../types/node.ts" */
 
 /** @type {Record<Verb, {label: string, icon: Icon, class?: string}>} */
 const BUTTONS = {
@@ -41,9 +41,19 @@ export const page = {
         card("Labels", view.actions.includes("labels") && button("labels"), labels(view)),
       ),
       card("Tasks", h("div", { class: "row push" }, filter("Search tasks")), tasks(view)),
+      view.loss && card("If this node fails", null, later(view.loss, loss)),
     ];
   },
 };
+
+/** @param {Loss[]} all */
+function loss(all) {
+  const row = (/** @type {Loss} */ { id, fate, detail }) =>
+    h("div", { key: id }, h("dt", null, h("b", null, id)), h("dd", null, badge(fate), " ", detail));
+  return all.length > 0
+    ? h("dl", { class: "pairs node-labels" }, all.map(row))
+    : blank({ icon: "node", tone: "neutral", title: "Nothing would stop or move", text: "" });
+}
 
 /** @param {View} view */
 function labels({ labels }) {

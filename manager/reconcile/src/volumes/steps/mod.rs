@@ -116,7 +116,8 @@ pub fn obstacle(state: &State, group: &VolumeGroup) -> Option<String> {
             let confirm = |node: NodeId| {
                 // A host that has left and returned is listed twice.
                 let host = state.node_name(node);
-                let word = if state.find_node(&host).is_ok() { host } else { node.to_string() };
+                let word =
+                    if state.find_node(&host).is_ok_and(|named| named.id == node) { host } else { node.to_string() };
                 format!("rswarm volume update --confirm {word} {name}")
             };
             let waits = if silent.is_empty() { String::new() } else { format!("; no answer from {}", names(&silent)) };
@@ -355,8 +356,11 @@ fn cancel(reason: String) -> Step {
     Step::Cancel { reason }
 }
 
-/// Returns the standby for an automatic failover, or why there is none.
-fn failover(state: &State, group: &VolumeGroup) -> Result<NodeId, String> {
+/// Returns the standby for an automatic failover.
+///
+/// # Errors
+/// Returns why there is none.
+pub fn failover(state: &State, group: &VolumeGroup) -> Result<NodeId, String> {
     let settings = state.volume_settings(group).failover.ok_or("it is turned off")?;
     let owner = group.owner.and_then(|owner| state.node(owner)).filter(|_| group.can_be_fenced());
     let owner = owner.ok_or("the node had not confirmed its lease")?;

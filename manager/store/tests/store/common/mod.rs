@@ -44,6 +44,7 @@ pub fn init_body(spec: ClusterSpec) -> Body {
             former_unlock_key: None,
             root_change: None,
             open_names: Vec::new(),
+            addresses: Vec::new(),
         }),
         node: Box::new(Node {
             id: MANAGER,

@@ -48,7 +48,7 @@ pub fn view(scene: &Scene<'_>, service: &Service, can_enter: bool) -> Rows<Row> 
         Row {
             name: name(mirror, task),
             cell: cell(task),
-            state: capital(&task.status.state.to_string()),
+            state: capital(&task.shown_state()),
             at: if task.status.at == TimestampMs(0) { task.meta.created_at.0 } else { task.status.at.0 },
             note: if task.status.error.is_empty() { task.desired_reason.clone() } else { task.status.error.clone() },
             node: task.node.map(node),

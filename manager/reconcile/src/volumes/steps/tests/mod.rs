@@ -309,3 +309,20 @@ fn a_restore_that_never_begins_ends_with_the_problem_of_its_node() {
     world.pass(TRANSFER_PATIENCE_MS);
     assert!(world.group().outcome.unwrap().message.ends_with(": the disk is full"));
 }
+
+#[test]
+fn a_standby_returns_to_a_node_on_which_its_service_may_run() {
+    let standby = Some(rswarm_types::volume::StandbySettings::new(1));
+    let mut world = World::new(VolumeSettings { standby, ..VolumeSettings::default() });
+    let other = world.lab.join(4);
+    let mut spec = crate::harness::database(1);
+    spec.task.container.mounts[0].source = "db".into();
+    spec.task.placement.constraints = vec!["node.hostname!=n4".into()];
+    world.lab.create(50, spec);
+    for (availability, expected) in [(Availability::Drain, other), (Availability::Active, B)] {
+        world.lab.avail(B, availability);
+        world.pass(0);
+        let standbys = world.group().replicas.into_iter().filter(|replica| replica.purpose == Purpose::Standby);
+        assert_eq!(Vec::from_iter(standbys.map(|replica| replica.node)), [expected]);
+    }
+}
