@@ -132,6 +132,7 @@ async fn hold_in_lan(shared: &Shared, address: IpAddr) -> io::Result<()> {
 }
 
 /// The provider sends the address's packets to one node, so nothing is announced, and a former holder does no harm.
+/// Each new session calls the hook again, because another node may have had the address meanwhile.
 async fn hold_at_provider(shared: &Shared, address: IpAddr, hook: &Path) -> io::Result<()> {
     let renewing = async {
         loop {
@@ -142,16 +143,19 @@ async fn hold_at_provider(shared: &Shared, address: IpAddr, hook: &Path) -> io::
         }
     };
     let calling = async {
+        let mut orders = shared.floating.subscribe();
         loop {
+            orders.mark_unchanged();
             if !has_session(shared) {
                 sleep(FIRST_PERIOD).await;
                 continue;
             }
             let problem = call(hook, address).await.err().unwrap_or_default();
             report(shared, address, problem.clone());
-            match problem.is_empty() {
-                true => std::future::pending::<()>().await,
-                false => sleep(PERIOD).await,
+            if !problem.is_empty() {
+                sleep(PERIOD).await;
+            } else if orders.changed().await.is_err() {
+                return;
             }
         }
     };

@@ -4128,6 +4128,9 @@ pub struct Task {
     pub cause_kind: ::core::option::Option<i32>,
     #[prost(enumeration = "Failover", optional, tag = "7002")]
     pub failover: ::core::option::Option<i32>,
+    /// Since 0.8.0: a remark's kind that replaces reason_kind, because clients of 0.7.0 refuse unknown values there.
+    #[prost(enumeration = "StopReason", optional, tag = "8000")]
+    pub remark_kind: ::core::option::Option<i32>,
 }
 /// Commands in the Raft log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

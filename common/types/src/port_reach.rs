@@ -59,6 +59,10 @@ pub fn of(service: &Service, default: &[Clients], nodes: &[&Node], runs_on: &dyn
         };
         let admits_public = clients.is_empty() || clients.iter().any(|entry| !entry.is_within(&[Clients::Private]));
         let public = nodes.iter().filter(is_open).flat_map(|node| node.public_addresses());
+        let home = service.spec.port_home().and_then(|home| nodes.iter().find(|node| node.id == home));
+        let holders = nodes.iter().filter(|node| is_open(node) || home.is_some_and(|home| home.site == node.site));
+        let floating = holders.flat_map(|node| &node.description.floating).map(|own| own.address);
+        let public = public.chain(floating.filter(|address| site::is_public(*address)));
         let public: BTreeSet<IpAddr> = public.filter(|address| admits_public && port.opens_on(*address)).collect();
         let sites = if access.opens_at(ALL_SITES) { Vec::new() } else { access.sites.clone() };
         let is_unknown =

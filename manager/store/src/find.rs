@@ -112,7 +112,9 @@ impl State {
         if let Some(node) = text.parse().ok().and_then(|id: NodeId| self.node(id)) {
             return Ok(node);
         }
-        let (left, staying): (Vec<_>, Vec<_>) = self.nodes_named(text).partition(|node| self.has_left(node));
+        // While the old node is a manager, `node demote NAME` may mean either.
+        let is_past = |node: &&Arc<Node>| self.has_left(node) && node.spec.role == rswarm_types::spec::Role::Worker;
+        let (left, staying): (Vec<_>, Vec<_>) = self.nodes_named(text).partition(is_past);
         match if staying.is_empty() { left } else { staying } {
             named if named.is_empty() => one("node", text, by_prefix(&self.nodes, text, NodeId), print),
             named => one("node", text, named.into_iter(), print),

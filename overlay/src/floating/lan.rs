@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
-use nix::sys::socket::{LinkAddr, MsgFlags, sendto};
+use nix::sys::socket::{LinkAddr, MsgFlags, bind, sendto};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -45,7 +45,11 @@ impl Lan {
             .and_then(|own| Some((*own, own.addr()?)))
             .ok_or_else(|| io::Error::other("its interface is no Ethernet"))?;
         let socket = match address {
-            IpAddr::V4(_) => Socket::new(Domain::PACKET, Type::RAW, Some(i32::from(ETHER_TYPE_ARP.to_be()).into()))?,
+            IpAddr::V4(_) => {
+                let socket = Socket::new(Domain::PACKET, Type::RAW, Some(i32::from(ETHER_TYPE_ARP.to_be()).into()))?;
+                bind(socket.as_raw_fd(), &link)?;
+                socket
+            }
             IpAddr::V6(_) => {
                 let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
                 // Neighbours accept only this limit, which shows that no router has passed the message on.

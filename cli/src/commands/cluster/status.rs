@@ -52,8 +52,10 @@ async fn without(client: &Client, names: &[String]) -> Result<()> {
     }
     match Vec::from_iter(plan.rows.iter().filter(|row| row.stops).map(|row| row.object.as_str()))[..] {
         [] => Ok(()),
-        [only] => Err(Error::Failed(format!("{only} would stop"))),
-        [first, ref others @ ..] => Err(Error::Failed(format!("{first} and {} more would stop", others.len()))),
+        [only] => Err(Error::Failed(format!("{only} would stop or lack its data"))),
+        [first, ref others @ ..] => {
+            Err(Error::Failed(format!("{first} and {} more would stop or lack their data", others.len())))
+        }
     }
 }
 

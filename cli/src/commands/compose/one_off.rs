@@ -8,6 +8,7 @@ use rswarm_api::{Wire, pb};
 use rswarm_client::deploy::listed;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{MountKind, ServiceSpec};
+use rswarm_types::standalone::MAC_OPTION;
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::{NodeId, ServiceId};
 
@@ -124,6 +125,10 @@ async fn job(client: &Client, project: &Project, service: &ServiceSpec, args: &R
     let around = Surroundings { env: &|name| project.variable(name), read: &files::read_text };
     let mut job = one_off_spec(service, &format!("{:012x}", random.0 & 0xffff_ffff_ffff), args, &around)?;
     crate::enter::check_terminal(args.process.has_input() && !args.process.detach, job.task.container.tty)?;
+    // Two containers with one MAC address would take each other's packets.
+    if job.has_mac_address() && is_running(client, project, service).await? {
+        job.task.networks.iter_mut().for_each(|network| drop(network.driver_opts.remove(MAC_OPTION)));
+    }
     let mounts = &mut job.task.container.mounts;
     let given = mounts.len().saturating_sub(args.volume.len());
     let mut uses_host = false;
@@ -146,6 +151,14 @@ async fn job(client: &Client, project: &Project, service: &ServiceSpec, args: &R
         job.task.placement.constraints.push(format!("node.id=={node}"));
     }
     Ok(job)
+}
+
+async fn is_running(client: &Client, project: &Project, service: &ServiceSpec) -> Result<bool> {
+    let Some(found) = project.services(client).await?.into_iter().find(|own| own.spec.name == service.name) else {
+        return Ok(false);
+    };
+    let tasks = stack::tasks_of(client, &project.name).await?;
+    Ok(tasks.iter().any(|task| task.service == found.id && !task.status.state.is_terminal()))
 }
 
 /// Waits for the job's container, and returns the result of its command.

@@ -129,7 +129,10 @@ async fn until_empty(client: &Client, name: &str, moving: &mut BTreeSet<String>)
             let own = task.data_on(&node);
             task.is_live() && impossible(&plan).any(|group| group.volumes.iter().any(|volume| own.contains(volume)))
         };
-        let left = open.iter().filter(|task| !stays(task)).count();
+        // Global tasks stay as long as any other one.
+        let has_stayer = open.iter().any(stays);
+        let is_kept = |task: &Task| has_stayer && task.is_live() && task.spec.mode.is_global();
+        let left = open.iter().filter(|task| !stays(task) && !is_kept(task)).count();
         let mut stages = Vec::new();
         for volume in moving_in(&plan) {
             moving.insert(volume.clone());

@@ -117,11 +117,9 @@ fn a_container_has_its_own_addresses_in_the_lan(cluster: &Cluster) {
 fn a_mac_address_gives_the_project_a_bridge(cluster: &Cluster) {
     let app = Project::new(cluster, "licensed", "mac_address: '02:00:00:00:00:36'", "  other: {<<: *base}");
     let ask = "rswarm compose exec other sh -c 'ping -c 1 web; cat /proc/net/arp'";
+    app.says("rswarm compose run --rm web ip link", "02:00:00:00:00:36");
     app.says(&format!("rswarm compose up -d; {ask}"), "02:00:00:00:00:36");
-    app.says(&format!("cp compose.yml first; sed -i s/mac_address/hostname/\\;s/02:00:00:00:00:36/web/ compose.yml; rswarm compose up -d; {ask}"), "1 packets received");
-    app.refuses("cp first compose.yml; rswarm compose up -d", "run rswarm down first");
-    app.says("rswarm compose down; rswarm compose run --rm web ip link", "02:00:00:00:00:36");
-    app.says(&format!("rswarm compose up -d; {ask}"), "02:00:00:00:00:36");
+    assert!(!app.says("rswarm compose run --rm web ip link", "eth0").contains("02:00:00:00:00:36"));
 
     // A guest keeps the old namespace, in which the address must not answer any longer.
     let guest = Project::new(cluster, "guest", "network_mode: 'container:licensed-web-1'", "");

@@ -159,7 +159,10 @@ pub(super) fn judge(observed: &Observed, diagnosis: &mut Diagnosis) {
 
 /// Returns the name of the node that has an address.
 fn node_at(observed: &Observed, address: IpAddr) -> Option<String> {
-    let has = |node: &&Node| node.status.address == Some(address) || node.description.addresses.contains(&address);
+    let holds = |node: &Node| node.description.floating.iter().any(|own| own.address == address);
+    let has = |node: &&Node| {
+        node.status.address == Some(address) || node.description.addresses.contains(&address) || holds(node)
+    };
     observed.nodes.values().map(AsRef::as_ref).find(has).map(Node::display_name)
 }
 

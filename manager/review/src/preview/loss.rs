@@ -27,6 +27,8 @@ enum Fate {
     Continues,
     /// Other nodes start it again.
     Moves,
+    /// Like `Moves`, but its data stays behind.
+    StartsEmpty,
     FailsOver,
     Freezes,
     Stops,
@@ -36,12 +38,12 @@ impl Fate {
     fn row(self, object: &str, detail: String) -> pb::LossRow {
         let fate = match self {
             Self::Continues => "continues",
-            Self::Moves => "moves",
+            Self::Moves | Self::StartsEmpty => "moves",
             Self::FailsOver => "fails over",
             Self::Freezes => "freezes",
             Self::Stops => "stops",
         };
-        let stops = matches!(self, Self::Freezes | Self::Stops);
+        let stops = matches!(self, Self::StartsEmpty | Self::Freezes | Self::Stops);
         pb::LossRow { object: object.into(), fate: fate.into(), detail, stops }
     }
 }
@@ -102,7 +104,8 @@ pub fn plan(before: &State, nodes: &BTreeSet<NodeId>, now: TimestampMs, work: us
 
 fn serves(state: &State, task: &Task) -> bool {
     let is_up = task.node.and_then(|id| state.node(id)).is_some_and(|node| !node.is_lost());
-    task.is_live() && task.status.state == TaskState::Running && is_up && !task.is_attachment()
+    let is_running = task.status.state == TaskState::Running && state.frozen_by(task).is_none();
+    task.is_live() && is_running && is_up && !task.is_attachment()
 }
 
 impl Loss<'_> {
@@ -147,7 +150,7 @@ impl Loss<'_> {
         let (fate, data) = match (self.lost_writes(first), left_data(before, after, first)) {
             (Some(time), _) => (Fate::FailsOver, format!(", and loses up to {} of writes", format_duration(time))),
             (None, names) if names.is_empty() => (Fate::Moves, String::new()),
-            (None, names) => (Fate::Moves, format!(", without its data in {}", shorten(&names))),
+            (None, names) => (Fate::StartsEmpty, format!(", without its data in {}", shorten(&names))),
         };
         Some(fate.row(name, format!("to {hosts}{delay}{data}{waiting}")))
     }

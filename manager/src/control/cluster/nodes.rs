@@ -47,7 +47,6 @@ impl ControlService {
             description.images.clear();
             description.port_problems.clear();
             description.symptoms.clear();
-            description.floating.clear();
             description.pressure = None;
             description.edge.iter_mut().for_each(|edge| edge.errors.clear());
         }
@@ -210,8 +209,9 @@ impl ControlService {
         let is_leaving = |node: &Node| {
             node.spec.role == Role::Worker && (node.membership.role == Role::Manager || node.membership.member.0 != 0)
         };
-        let has_left =
-            |snapshot: &Snapshot| !node_named(&snapshot.state, name, this).is_ok_and(|node| is_leaving(node));
+        let has_left = |Snapshot { state, .. }: &Snapshot| {
+            !state.former_node_named(name).or(node_named(state, name, this).ok()).is_some_and(|node| is_leaving(node))
+        };
         // Without a current state or after the time limit, the command is rejected with the reason.
         if self.read().await.is_ok() {
             let _ = tokio::time::timeout(DEMOTED_WITHIN, self.core.consensus.watch().wait_for(has_left)).await;

@@ -252,9 +252,9 @@ fn as_listed<'a>(state: &State, task: &'a Task) -> Cow<'a, Task> {
     }
 }
 
-/// Returns a remark for a task that is frozen, or that should stop on a node that is down. Clients of 0.7.0 know neither.
+/// Returns a remark for a task that is frozen, or that should stop on a node that is down.
 fn untrue_report(state: &State, task: &Task) -> Option<Reason> {
-    if task.status.state.is_terminal() || state.level() < rswarm_types::level::SAFE_DEFAULTS_LEVEL {
+    if task.status.state.is_terminal() {
         return None;
     }
     if state.node(task.node?)?.is_lost() {
@@ -274,7 +274,9 @@ fn with_remark(state: &State, task: &Task, now: TimestampMs) -> pb::Task {
         .or_else(|| home::remark(state, task, now))
         .or_else(|| rswarm_reconcile::orchestrate::update::image_remark(state, task));
     if let Some(remark) = remark.or_else(|| restart::remark(state, task).map(Reason::other)) {
-        (told.desired_reason, told.reason_kind) = (remark.text, Some(remark.kind.to_pb()));
+        let is_new = matches!(remark.kind, StopReason::Frozen | StopReason::NodeLost);
+        let kind = if is_new { &mut told.remark_kind } else { &mut told.reason_kind };
+        (*kind, told.desired_reason) = (Some(remark.kind.to_pb()), remark.text);
     }
     told
 }

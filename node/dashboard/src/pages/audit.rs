@@ -22,6 +22,7 @@ const FOUND: Call<Question, Found> =
 /// Actions that are not named `KIND.VERB` with one of [`VERBS`]: what has happened, and what a refused caller tried.
 const PHRASES: &[(&str, &str, &str)] = &[
     ("access.change", "Changed users, tokens, roles or allowances", "change users, tokens, roles or allowances"),
+    ("address.move", "Moved the address", "move the address"),
     ("certificate.retry", "Requested a new certificate for", "request a new certificate for"),
     ("cluster.backup", "Backed up the cluster:", "back up the cluster:"),
     ("cluster.notify-test", "Sent a test alert", "send a test alert"),

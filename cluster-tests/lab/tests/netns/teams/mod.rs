@@ -38,7 +38,7 @@ const FOR_VIEWERS: [(&str, &str); 2] = [
         "GetCluster WatchCluster Events ListTroubles Diagnose GetLoad ListIncidents ListNodes GetNode ListNetworks GetNetwork \
          ListPayloads GetPayload ListServices GetService WatchService Logs ListTasks GetTask ExplainTasks Enter \
          ListClusterVolumes GetClusterVolume FindImage ListDomains EdgeLogs GetEdgeRoot GetCaller ListAccess ReadAudit \
-         GetStackHistory",
+         GetStackHistory PlanLoss",
     ),
     (
         "NodeApi",
