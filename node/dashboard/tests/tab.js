@@ -152,7 +152,13 @@ export class Tab {
     if (done.secret) return done;
     await this.dialog.waitFor({ state: "detached" });
     await this.shows(done.message, ".toasts");
-    // Messages would cover the next button.
+    await until("the messages cover nothing that stays in view", () =>
+      this.page.evaluate(() => {
+        const top = document.querySelector(".toasts")?.getBoundingClientRect().top ?? 0;
+        const staying = [...document.querySelectorAll(".sidebar, .plan .card-foot")];
+        return staying.every((part) => part.getBoundingClientRect().bottom <= top + 1);
+      }),
+    );
     await this.page.locator(".toast button").evaluateAll((all) => {
       for (const button of all) /** @type {HTMLElement} */ (button).click();
     });

@@ -12,9 +12,10 @@ import { badge, closeModal, command, copyButton, diff, icon, loading, notice, ri
  * @typedef {{action: string, object?: string, values?: Record<string, unknown>}} Request
  */
 /**
- * `edits` counts the user's inputs, and `previewed` is the count that `dialog` belongs to.
+ * `edits` counts the user's inputs, `previewed` is the count that `dialog` belongs to, and `submitted` is the count at
+ * which the user has confirmed.
  * @typedef {{request: Request, label: string, dialog: Dialog | null, done: Done | null, error: string | null,
- *   edits: number, previewed: number, isRunning: boolean, key: number}} Open
+ *   edits: number, previewed: number, submitted: number, isRunning: boolean, key: number}} Open
  */
 
 const TYPING_MS = 200;
@@ -38,7 +39,7 @@ export function actionButton({ label, icon: name, class: classes = "", spoken, .
  * @param {string} label The dialog's title until the server answers.
  */
 export function openAction(request, label) {
-  const progress = { edits: 0, previewed: -1, isRunning: false, key: ++opened };
+  const progress = { edits: 0, previewed: -1, submitted: -1, isRunning: false, key: ++opened };
   current = { request, label, dialog: null, done: null, error: null, ...progress };
   refresh(current);
   redraw();
@@ -78,9 +79,13 @@ async function refresh(open) {
   const edits = open.edits;
   const answer = await preview(open.request).catch(messageOf);
   if (edits !== open.edits) return;
+  const wasDangerous = open.dialog?.is_dangerous;
   open.error = typeof answer === "string" ? answer : null;
   if (typeof answer !== "string") [open.dialog, open.previewed] = [answer.dialog, edits];
   redraw();
+  // The user has not confirmed a danger that only this answer shows.
+  const isConfirmed = open.submitted === edits && (wasDangerous || !open.dialog?.is_dangerous);
+  if (isConfirmed && current === open) await submit(open);
 }
 
 /**
@@ -102,7 +107,10 @@ function canRun(open) {
 
 /** @param {Open} open */
 async function submit(open) {
-  if (!open.dialog || !canRun(open)) return;
+  if (!open.dialog) return;
+  // A user who types a value and presses Enter is faster than the preview.
+  open.submitted = open.edits;
+  if (!canRun(open)) return;
   // The server's defaults may have changed since the preview. The action must use the values that the user saw.
   const seen = Object.fromEntries(open.dialog.fields.map((field) => [field.name, field.value]));
   [open.isRunning, open.error] = [true, null];
@@ -140,11 +148,21 @@ export function actionDialog() {
     event.preventDefault();
     submit(open);
   };
+  const onkeydown = (/** @type {KeyboardEvent} */ event) => {
+    if (event.key !== "Enter" || event.isComposing || !(event.target instanceof Element)) return;
+    const isLineBreak = event.target.matches("textarea") && !event.ctrlKey && !event.metaKey;
+    if (isLineBreak) return;
+    // The key that has opened the dialog may still be down.
+    if (event.repeat) event.preventDefault();
+    else if (!event.target.matches("button, a")) onsubmit(event);
+  };
   const { dialog } = open;
-  const runs = { class: `button ${dialog?.is_dangerous ? "danger" : "primary"}`, "aria-disabled": !canRun(open) };
+  const ref = (/** @type {Element} */ button) => dialog?.fields.length || /** @type {HTMLElement} */ (button).focus();
+  const look = dialog?.is_dangerous ? "danger" : "primary";
+  const runs = { class: `button ${look}`, key: "run", ref, "aria-disabled": !canRun(open) };
   const form = h(
     "form",
-    { onsubmit, novalidate: true },
+    { onsubmit, onkeydown, novalidate: true },
     h(
       "div",
       { class: "card-head" },

@@ -299,8 +299,16 @@ export function toast(text, tone = "ok") {
   redraw();
 }
 
+/** The page gives up the height of the messages, so that they cover nothing. */
+const toastsSize = new ResizeObserver(() => {
+  const height = document.querySelector(".toasts")?.clientHeight ?? 0;
+  // A change of the layout within this callback would be reported as a loop.
+  requestAnimationFrame(() => document.documentElement.style.setProperty("--toasts", `${height}px`));
+});
+
 export function toasts() {
-  return h("div", { class: "toasts", role: "status" }, [...shownToasts]);
+  const ref = (/** @type {Element} */ bar) => toastsSize.observe(bar);
+  return h("div", { class: "toasts", role: "status", ref }, [...shownToasts]);
 }
 
 /** @param {Element} dialog */

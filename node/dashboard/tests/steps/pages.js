@@ -182,10 +182,12 @@ async function keyboard(tab) {
   await keyboard.press("Enter");
   await tab.dialog.locator("input:focus").waitFor();
   await keyboard.press("ArrowUp");
-  await tab.shows("keys=3", "dialog[open]");
   await tab.runs(() => keyboard.press("Enter"));
   await focuses("Scale…");
   await prints("service ls --filter name=keys", /3\/3/);
+  // This dialog has no field.
+  await tab.ask("Restart…");
+  await tab.runs(() => keyboard.press("Enter"));
   await rswarm("service rm keys");
 }
 
