@@ -89,7 +89,7 @@ async fn all(client: &Client) -> Result<Vec<(FloatingAddress, Option<Node>)>> {
         false => some_nodes(client, pb::ListNodesRequest { names, ..Default::default() }).await?,
     };
     let holder = |own: &FloatingAddress| nodes.iter().map(|view| &view.node).find(|node| Some(node.id) == own.holder);
-    Ok(addresses.iter().map(|own| (own.clone(), holder(own).map(|node| Node::clone(node)))).collect())
+    Ok(addresses.iter().map(|own| (own.clone(), holder(own).cloned())).collect())
 }
 
 fn listing(all: &[(FloatingAddress, Option<Node>)]) -> Listing {
