@@ -33,9 +33,9 @@ impl<'a> Project<'a> {
         let script = format!("exec 2>&1; cd {folder}; PATH=$(dirname {docker}):$PATH\n{script}");
         let output = self.cluster.manager().exec_within(&["sh", "-ec", &script], Duration::from_secs(180)).unwrap();
         self.cluster.manager().await_programs().unwrap();
-        // On a busy machine, any command may say that it waits.
-        let said =
-            output.stdout.split_inclusive('\n').filter(|line| !line.starts_with("still waiting after")).collect();
+        // On a busy machine, any command may say that it waits. At a terminal, it clears that line itself.
+        let is_wait = |line: &str| line.starts_with("still waiting after") && !line.contains('\r');
+        let said = output.stdout.split_inclusive('\n').filter(|line| !is_wait(line)).collect();
         if output.is_success() { Ok(said) } else { Err(said) }
     }
 
