@@ -7,4 +7,4 @@ mkdir /srv/clone && cp compose.yaml /srv/clone && rm -r $PWD && mv /srv/clone $P
 docker compose up -d
 docker compose down
 rm -r data
-docker compose create
+docker compose create && docker compose start
