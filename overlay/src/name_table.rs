@@ -151,7 +151,7 @@ pub fn service(
     let mut aliases = service.aliases.iter().find(|(n, _)| *n == network).map(|(_, aliases)| aliases.clone());
     let has_replicas = endpoints.iter().any(|endpoint| endpoint.slot != Slot::Number(1));
     let prefix = Some(&service.container_prefix).filter(|prefix| has_replicas && !prefix.is_empty());
-    // The first container's name is an alias of the service, and must not lead to other replicas.
+    // A service has its first container's name as an alias. With more replicas, that alias would reach all of them.
     if let Some((aliases, prefix)) = aliases.as_mut().zip(prefix) {
         aliases.retain(|name| name.strip_prefix(prefix) != Some("1"));
     }

@@ -125,7 +125,7 @@ async fn hold_in_lan(shared: &Shared, address: IpAddr) -> io::Result<()> {
             if !has_session(shared) {
                 return Ok(());
             }
-            // The other machine is a former holder, which gives up when it hears this one.
+            // The managers have chosen this node, so it announces the address again. The former holder then gives it up.
             sleep_until(announced + FIRST_PERIOD).await;
         }
     }

@@ -36,7 +36,7 @@ pub struct Move {
     /// The floating address
     #[arg(value_name = "ADDRESS")]
     pub address: IpAddr,
-    /// Its next node [default: any suitable one]
+    /// The node that gets the address [default: any suitable one]
     #[arg(value_name = "NODE")]
     pub node: Option<String>,
 }

@@ -143,7 +143,7 @@ pub struct Cluster {
     pub root_change: Option<RootChange>,
     /// Names for local networks that the cluster had before [`crate::level::stored::LAN_NAMES_LEVEL`]. Only the digest reads them.
     pub open_names: Vec<String>,
-    /// In the order of their creation. Since level 8.
+    /// The floating addresses, oldest first. Since level 8.
     pub addresses: Vec<crate::floating::FloatingAddress>,
 }
 

@@ -42,11 +42,11 @@ pub enum AddressVerb {
     Remove,
 }
 
-/// What a node reports about an address that it should have.
+/// A node's report on a floating address that the managers have given to it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AddressReport {
     pub address: IpAddr,
-    /// Empty = the node answers at the address.
+    /// Why the node does not answer at the address. Empty if it does.
     pub problem: String,
 }
 
@@ -54,7 +54,7 @@ pub struct AddressReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AddressState {
     Active,
-    /// Its holder has not reported it yet.
+    /// The chosen node has not yet reported whether it has added the address.
     Starting,
     Unavailable(String),
 }

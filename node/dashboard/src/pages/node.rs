@@ -33,7 +33,7 @@ pub struct View {
     resources: Vec<Resource>,
     labels: Vec<Label>,
     tasks: Rows<Row>,
-    /// What a failure of the node would do. Absent if it is down, or the caller sees only some stacks.
+    /// The effects of losing this node. `None` if the node is down, or if the user may see only some stacks.
     loss: Option<Later<Vec<Loss>>>,
 }
 
