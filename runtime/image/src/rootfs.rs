@@ -133,8 +133,10 @@ fn split(path: &str) -> (&str, &str) {
 /// # Errors
 /// If the volume cannot be read.
 pub fn is_filled(volume: &Path) -> io::Result<bool> {
-    let has = |name: &CStr| volume.join(&*name.to_string_lossy()).exists();
-    Ok(std::fs::read_dir(volume)?.next().is_some() && !has(FILLING) && !has(FILLED))
+    let copies = [FILLING, FILLED].map(|name| OsStr::from_bytes(name.to_bytes()));
+    // The folder of another container's copy is no content, because that copy may fail at any moment.
+    let has_content = std::fs::read_dir(volume)?.any(|entry| !entry.is_ok_and(|it| copies.contains(&&*it.file_name())));
+    Ok(has_content && !copies.iter().any(|name| volume.join(name).exists()))
 }
 
 /// Copies the folder `path` of the image into an empty volume, including owners, modes, times and extended attributes.
@@ -380,6 +382,19 @@ mod tests {
         root.make_file("/etc/conf").unwrap();
         assert!(dir.path().join("run/stub/conf").is_file() && dir.path().join("etc/conf").is_symlink());
         assert_eq!(root.make_dirs("/a").unwrap_err().raw_os_error(), Some(Errno::LOOP.raw_os_error()));
+    }
+
+    #[test]
+    fn a_copy_that_fails_meanwhile_is_no_content() {
+        let volume = tempfile::tempdir().unwrap();
+        let copy = &volume.path().join(".rswarm-filling");
+        std::thread::scope(|scope| {
+            let fail = move || fs::create_dir(copy).and_then(|()| fs::remove_dir(copy)).unwrap();
+            let other = scope.spawn(move || (0..2_000).for_each(|_| fail()));
+            while !other.is_finished() {
+                assert!(!is_filled(volume.path()).unwrap());
+            }
+        });
     }
 
     #[test]

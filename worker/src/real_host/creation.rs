@@ -77,7 +77,8 @@ impl RealHost {
         if volumes.is_empty() {
             return Ok(());
         }
-        let _held = self.volumes.hold(&plan.id, &names).await.map_err(|error| chain(&error))?;
+        // A container's creation and its preparation may both be here, and neither may end the other's mount.
+        let _held = self.hold_for_copy(&names).await?;
         self.runtime.fill_volumes(plan.layers.clone(), volumes).await.map_err(|error| error.to_string())
     }
 

@@ -138,9 +138,13 @@ impl RealHost {
             }
             names.push(name.as_str());
         }
-        // The copy holds them under an id of its own, because the container may start meanwhile.
+        self.hold_for_copy(&names).await.map(Some)
+    }
+
+    /// Mounts volumes under an id of their own, because their container may start or stop during the copy.
+    pub(super) async fn hold_for_copy(&self, names: &[&str]) -> Result<Held, String> {
         let holder = TaskId(self.random().into()).to_string();
-        self.volumes.hold(&holder, &names).await.map(Some).map_err(|error| chain(&error))
+        self.volumes.hold(&holder, names).await.map_err(|error| chain(&error))
     }
 
     /// Returns the source of a bind mount, or the `device` of a volume.
