@@ -1,11 +1,10 @@
 //! Formats the lines of `service logs`. Pure functions.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use jiff::Timestamp;
+use rswarm_client::moment::{is_future, time};
 use rswarm_types::log;
-use rswarm_types::parse::parse_duration;
 use rswarm_types::session::LogLine;
 use rswarm_types::spec::ServiceMode;
 use rswarm_types::task::{Slot, Task};
@@ -73,42 +72,14 @@ pub fn moment(flag: &str, text: &str, now: Timestamp) -> Result<u64> {
 /// # Errors
 /// Returns an error if the text is not a time, or if it is in the future.
 pub fn past_moment(flag: &str, text: &str, now: Timestamp) -> Result<u64> {
-    // The time may come from a node whose clock is a little ahead of ours.
-    const AHEAD_MAX_NS: i128 = 60_000_000_000;
     let at = moment(flag, text, now)?;
-    if i128::from(at) > now.as_nanosecond() + AHEAD_MAX_NS {
+    if is_future(at, now) {
         return Err(Error::Usage(format!(
             "invalid {flag} \"{text}\": this time is in the future\n       a time without a zone is in UTC, where it is now {}",
             now.strftime("%Y-%m-%dT%H:%M")
         )));
     }
     Ok(at)
-}
-
-/// Parses a time, or a duration before `now`. Returns Unix nanoseconds.
-pub fn time(text: &str, now: Timestamp) -> Option<u64> {
-    let ago = |ago: Duration| now.as_nanosecond() - i128::try_from(ago.as_nanos()).unwrap_or(i128::MAX);
-    let nanos =
-        parse_duration(text).map(ago).ok().or_else(|| unix(text)).or_else(|| civil(text).map(|at| at.as_nanosecond()));
-    nanos.map(|n| u64::try_from(n).unwrap_or(0))
-}
-
-/// Parses Unix seconds, `SECONDS[.FRACTION]`. Returns nanoseconds.
-fn unix(text: &str) -> Option<i128> {
-    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-    if !fraction.bytes().all(|b| b.is_ascii_digit()) || fraction.len() > 9 {
-        return None;
-    }
-    let nanos: i128 = format!("{fraction:0<9}").parse().ok()?;
-    Some(i128::from(seconds.parse::<u64>().ok()?) * 1_000_000_000 + nanos)
-}
-
-/// Parses a date with or without a time. The default time zone is UTC.
-fn civil(text: &str) -> Option<Timestamp> {
-    // Listings print times with this ending.
-    let text = text.strip_suffix(" +0000 UTC").unwrap_or(text);
-    let utc = |civil: jiff::civil::DateTime| civil.to_zoned(jiff::tz::TimeZone::UTC).ok().map(|z| z.timestamp());
-    text.parse::<Timestamp>().ok().or_else(|| utc(text.parse::<jiff::civil::DateTime>().ok()?))
 }
 
 /// Returns the prefix for the lines of a task: `web.1.8lz2cx0q7v5d@w1    | `. Padding makes the prefixes of all slots

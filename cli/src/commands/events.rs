@@ -2,12 +2,12 @@
 
 use rswarm_api::pb;
 use rswarm_client::EventStream;
+use rswarm_client::moment::time;
 
 use crate::args::events::Events;
 use crate::client::Client;
 use crate::errors::{Error, Result};
 use crate::filter::Filters;
-use crate::logs::time;
 use crate::output::{note, out};
 use crate::patience::hush;
 use crate::render::events::{FILTERS, Form, is_wanted};

@@ -1,6 +1,7 @@
 //! The output of `audit`.
 
 use rswarm_api::{Wire, pb};
+use rswarm_types::access::audit::Work;
 use rswarm_types::{TimestampMs, TokenId};
 
 use crate::errors::Result;
@@ -89,18 +90,30 @@ fn record(entry: &pb::AuditEntry, is_whole: bool) -> Object {
         .with("Action", &entry.action)
         .with("Object", &entry.object)
         .with("Stack", &entry.stack)
-        .with("Result", if entry.refusal.is_empty() { "ok" } else { "refused" })
+        .with(
+            "Result",
+            if entry.refusal.is_empty() { work(entry).as_ref().map_or("ok", Work::result) } else { "refused" },
+        )
         .with("Refusal", &entry.refusal)
         .with("Count", entry.count)
         .with("Changes", list(&entry.changes, change))
         .with("Details", if is_whole { details(entry) } else { ellipsis(&details(entry), DETAILS_LENGTH) })
 }
 
+fn work(entry: &pb::AuditEntry) -> Option<Work> {
+    Work::from_pb(entry.work.clone()?).ok()
+}
+
 fn details(entry: &pb::AuditEntry) -> String {
     let count = (entry.count > 1).then(|| format!("{} times", entry.count));
-    let why = entry.refusal.lines().map(str::trim).collect::<Vec<_>>().join(" ");
-    let refusal = (!why.is_empty()).then(|| format!("refused: {why}"));
-    count.into_iter().chain(refusal).chain(entry.changes.iter().map(change_text)).collect::<Vec<_>>().join("; ")
+    let in_one_line = |text: &str| text.lines().map(str::trim).collect::<Vec<_>>().join(" ");
+    let result = match work(entry) {
+        None => (!entry.refusal.is_empty()).then(|| format!("refused: {}", in_one_line(&entry.refusal))),
+        Some(Work { ended: None, .. }) => Some("began".into()),
+        Some(Work { failure, .. }) if failure.is_empty() => Some("succeeded".into()),
+        Some(Work { failure, .. }) => Some(format!("failed: {}", in_one_line(&failure))),
+    };
+    count.into_iter().chain(result).chain(entry.changes.iter().map(change_text)).collect::<Vec<_>>().join("; ")
 }
 
 fn change_text(pb::AuditChange { object, field, before, after }: &pb::AuditChange) -> String {
@@ -141,6 +154,14 @@ mod tests {
         let long = "x".repeat(DETAILS_LENGTH);
         let refused = pb::AuditEntry { refusal: format!("no\n    {long}"), count: 3, ..entry(2, "ci") };
         assert_eq!(printer.text(&[refused]).unwrap(), format!("2 refused 3 times; refused: no {long}\n"));
+        for (ended, failure, expected) in [
+            (None, "", "3 began began\n"),
+            (Some(1), "", "3 ok succeeded\n"),
+            (Some(1), "no disk", "3 failed failed: no disk\n"),
+        ] {
+            let work = Some(pb::AuditWork { ended, failure: failure.into(), ..Default::default() });
+            assert_eq!(printer.text(&[pb::AuditEntry { work, ..entry(3, "ci") }]).unwrap(), expected);
+        }
     }
 
     #[test]

@@ -12,7 +12,6 @@ use crate::filter::Filters;
 use crate::human::listed_time;
 use crate::json::Object;
 use crate::listing::{Listing, labels_text};
-use crate::logs;
 use crate::template::LABELS;
 
 /// Keys of `--filter`.
@@ -27,7 +26,7 @@ pub const PRUNE_FILTERS: [&str; 3] = ["until", "label", "label!"];
 /// # Errors
 /// Returns an error for any other value.
 pub fn until(text: &str, now: jiff::Timestamp) -> Result<u64> {
-    logs::time(text, now).map(|at| at.max(1)).ok_or_else(|| {
+    rswarm_client::moment::time(text, now).map(|at| at.max(1)).ok_or_else(|| {
         Error::Usage(format!(
             "invalid --filter \"until={text}\": not a time\n       \
              allowed: 2026-01-02T13:23:37Z, 2026-01-02, Unix seconds, or how long ago, e.g. 24h"

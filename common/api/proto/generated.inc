@@ -844,6 +844,68 @@ pub struct AuditEntry {
     pub is_change: bool,
     #[prost(string, tag = "11")]
     pub subject: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "8000")]
+    pub work: ::core::option::Option<AuditWork>,
+}
+/// Work that goes on after its command. ended: absent = it has no result yet.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditWork {
+    #[prost(enumeration = "audit_work::Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub group: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint64, optional, tag = "3")]
+    pub ended: ::core::option::Option<u64>,
+    #[prost(string, tag = "4")]
+    pub failure: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `AuditWork`.
+pub mod audit_work {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Transfer = 0,
+        Backup = 1,
+        Operation = 2,
+        StackBackup = 3,
+        ClusterBackup = 4,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Transfer => "KIND_TRANSFER",
+                Self::Backup => "KIND_BACKUP",
+                Self::Operation => "KIND_OPERATION",
+                Self::StackBackup => "KIND_STACK_BACKUP",
+                Self::ClusterBackup => "KIND_CLUSTER_BACKUP",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_TRANSFER" => Some(Self::Transfer),
+                "KIND_BACKUP" => Some(Self::Backup),
+                "KIND_OPERATION" => Some(Self::Operation),
+                "KIND_STACK_BACKUP" => Some(Self::StackBackup),
+                "KIND_CLUSTER_BACKUP" => Some(Self::ClusterBackup),
+                _ => None,
+            }
+        }
+    }
 }
 /// object: a part of a stack; empty = the entry's object. before, after: empty if the values are hidden.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1221,6 +1283,8 @@ pub struct VolumeGroup {
     pub pause: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "8000")]
     pub host_path: ::core::option::Option<HostData>,
+    #[prost(string, tag = "8001")]
+    pub failed_restore: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FormerGroups {

@@ -137,7 +137,7 @@ codes! {
     DockerCopy = "docker-copy":
         "Docker runs a project or stack that rswarm runs too; only commands on that host see this";
     TasksMissing = "tasks-missing":
-        "fewer tasks run than should; canaries do not count";
+        "fewer tasks run than should; canaries do not count, and a task in its `start_period` is not missing";
     TaskFrozen = "task-frozen":
         "a task's node has frozen it, because the managers do not renew the lease of its volume";
     ReplicasTogether = "replicas-together":
@@ -171,7 +171,7 @@ codes! {
     FolderUnused = "folder-unused":
         "a project's folder is not in use, because a move or a restore has put its data into a volume";
     OperationFailed = "operation-failed":
-        "the last restore, move or rollback with data of a stack has failed";
+        "the last restore of a volume or a stack has failed, or a stack's last move or rollback with data";
     VolumeSplit = "volume-split", VolumeWriters = "volume-writers":
         "services have a volume of one name on different nodes; a database's replicas write a volume \
          without the setting `writers`";

@@ -3,7 +3,7 @@
 use rswarm_store::State;
 use rswarm_types::TimestampMs;
 use rswarm_types::service::Service;
-use rswarm_types::slot_condition::{Condition, FAILURES_MIN, Now, SlotCondition, slot_condition};
+use rswarm_types::slot_condition::{self, Condition, FAILURES_MIN, Now, SlotCondition, slot_condition};
 use rswarm_types::task::Slot;
 
 use crate::orchestrate::restart;
@@ -27,6 +27,12 @@ pub fn of_slot<'a>(state: &'a State, service: &Service, slot: Slot, now: Timesta
         condition => condition,
     };
     Some(SlotCondition { condition, ..verdict })
+}
+
+/// See [`slot_condition::in_start_period`].
+pub fn in_start_period(state: &State, service: &Service, now: TimestampMs) -> u64 {
+    let tasks = Vec::from_iter(state.tasks_of_service(service.id).map(AsRef::as_ref));
+    slot_condition::in_start_period(service, tasks.into_iter(), Now::Cluster(now))
 }
 
 /// Returns whether the service's version was restarted in a slot as often as a failing one.

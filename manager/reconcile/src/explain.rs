@@ -49,7 +49,15 @@ pub fn stall(state: &State, service: &Service, now: TimestampMs) -> Option<Strin
     };
     let progress = new().filter(is_first).map(|task| task.running_since).filter(|at| *at > status.started).max();
     let due = progress.map_or(status.started, |at| at.after(config.delay.max(config.monitor))).max(status.started);
-    if now < due.after(Duration::from_millis(UPDATE_STALL_MS)) {
+    let is_late = |allowed: Duration| now >= due.after(allowed.saturating_add(Duration::from_millis(UPDATE_STALL_MS)));
+    let is_in_stop_period = |task: &Arc<Task>| {
+        let container = &task.spec.task.container;
+        task.is_active() && !task.is_live() && container.stop_grace.is_some() && !is_late(container.stop_time())
+    };
+    if !is_late(Duration::ZERO)
+        || tasks().any(is_in_stop_period)
+        || crate::condition::in_start_period(state, service, now) > 0
+    {
         return None;
     }
     let held = |task: &Arc<Task>| {

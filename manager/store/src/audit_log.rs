@@ -43,6 +43,10 @@ impl State {
         self.audit_entries.range::<_, u64>((Bound::Excluded(index), Bound::Unbounded)).map(|(_, row)| &row.record)
     }
 
+    pub fn audit_entry(&self, index: u64) -> Option<&Arc<AuditEntry>> {
+        self.audit_entries.get(&index).map(|row| &row.record)
+    }
+
     /// Adds an entry, or counts it in the entry that it repeats. Returns the stored entry.
     pub(crate) fn add_to_audit_log(&mut self, entry: AuditEntry) -> Arc<AuditEntry> {
         let entry = entry.limited();

@@ -101,6 +101,8 @@ pub(crate) struct Indexes {
     /// Weight of all entries of the audit log, and the weight and the log indexes of those in each share.
     pub audit_weight: usize,
     pub audit_shares: OrdMap<Share, (usize, OrdSet<u64>)>,
+    /// Log indexes of the entries whose work has no result yet.
+    pub audit_open: OrdSet<u64>,
 }
 
 impl Indexes {

@@ -201,6 +201,7 @@ impl State {
         let (total, entries) = indexes.audit_shares.entry(share).or_default();
         *total += weight;
         entries.insert(index);
+        indexes.audit_open.extend(entry.is_open().then_some(index));
         let row = Row::new(entry);
         self.audit_entries.insert(index, row.clone());
         row.record
@@ -210,6 +211,7 @@ impl State {
         let Some(row) = self.audit_entries.remove(&index) else { return };
         let (share, weight, indexes) = (Share::of(&row.record), row.record.weight(), &mut self.indexes);
         indexes.audit_weight -= weight;
+        indexes.audit_open.remove(&index);
         let Some((total, entries)) = indexes.audit_shares.get_mut(&share) else { return };
         *total -= weight;
         entries.remove(&index);

@@ -188,6 +188,16 @@ impl State {
         Some(BackupSettings::new(stack.backup.clone()))
     }
 
+    /// Returns the groups with a stack's data that have a backup target.
+    pub fn protected_groups(&self, stack: &StackRecord) -> Vec<&Arc<VolumeGroup>> {
+        let mut groups = self.groups_of_stack(&stack.name);
+        groups.retain(|group| {
+            self.volume_settings(group).backup.is_some()
+                && group.volumes.iter().any(|name| !self.belongs_elsewhere(name, &stack.name))
+        });
+        groups
+    }
+
     /// Returns the groups with a stack's data, ordered by id.
     pub fn groups_of_stack(&self, stack: &str) -> Vec<&Arc<VolumeGroup>> {
         let paths = self.data_of_stack(stack).into_iter().flat_map(|data| &data.paths);

@@ -104,7 +104,7 @@ impl State {
     pub fn without_logs(mut self) -> Self {
         let Tables { indexes, requests, audit_entries, .. } = &mut *self;
         (*requests, indexes.requests_by_time) = Default::default();
-        (*audit_entries, indexes.audit_weight, indexes.audit_shares) = Default::default();
+        (*audit_entries, indexes.audit_weight, indexes.audit_shares, indexes.audit_open) = Default::default();
         self
     }
 

@@ -4,6 +4,7 @@ import type { View } from "../types/stack.ts";
 export default [
   {
     "badge": {"icon":"warning","text":"1 problem","tone":"fault"},
+    "can_back_up": false,
     "can_start": false,
     "can_stop": true,
     "deploy": "/deploy?stack=shop",

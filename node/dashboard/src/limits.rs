@@ -85,6 +85,8 @@ pub const LOG_LINE_SPANS_MAX: usize = 200;
 /// Size of the lines in one message, and the shortest time between two messages.
 pub const LOG_BATCH_BYTES: usize = 256 * 1024;
 pub const LOG_BATCH_GAP: Duration = Duration::from_millis(80);
+/// Time for which a filter searches the earlier lines of a log.
+pub const LOG_SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Services in one merged log. Each needs a call.
 pub const LOG_SERVICES_MAX: usize = 50;
 

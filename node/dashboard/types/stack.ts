@@ -29,6 +29,7 @@ export type View = {
   deploy: string | null;
   can_stop: boolean;
   can_start: boolean;
+  can_back_up: boolean;
   follow: string | null;
   problems: string[];
   services: Rows<Row>;

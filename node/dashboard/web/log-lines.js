@@ -5,10 +5,13 @@ import { redraw } from "./state.js";
 
 /** @import { Entry, Subject } from "../types/logs.ts" */
 /** @typedef {Entry & {key: number, plain: string, folded: string}} Kept `folded` is what the search reads. */
+/** @typedef {{words: string[], only_errors: boolean}} Search */
 
 export const LINES_MAX = 10_000;
 /** The ids of this many lines fit into one message. */
 const OUTPUTS_MAX = 3000;
+/** Time after the last key until the servers search the whole log. */
+const TYPING_MS = 300;
 const RETRY_MS = [250, 1000, 2000, 5000];
 
 let lastKey = 0;
@@ -21,9 +24,13 @@ export class Lines {
   /** Whether the server has answered at least once. */
   isLoaded = false;
   isConnected = false;
+  /** Whether `all` still has the lines of an earlier search. */
+  isSearching = false;
   error = "";
 
   #since;
+  /** @type {Search} */
+  #search = { words: [], only_errors: false };
   /** @type {Subject | null} */
   #subject = null;
   #stop = () => {};
@@ -42,11 +49,18 @@ export class Lines {
   /**
    * Follows a subject. The lines stay if it changes.
    * @param {Subject} subject
+   * @param {Search} search
    */
-  follow(subject) {
-    if (JSON.stringify(subject) === JSON.stringify(this.#subject)) return;
-    this.#subject = subject;
-    this.#open();
+  follow(subject, search) {
+    const isTyped = JSON.stringify(search) !== JSON.stringify(this.#search);
+    if (!isTyped && JSON.stringify(subject) === JSON.stringify(this.#subject)) return;
+    [this.#subject, this.#search] = [subject, search];
+    if (isTyped) {
+      this.#stop();
+      this.isSearching = true;
+      const timer = setTimeout(() => this.#open(), TYPING_MS);
+      this.#stop = () => clearTimeout(timer);
+    } else this.#open();
   }
 
   stop() {
@@ -62,6 +76,7 @@ export class Lines {
       ondata: (/** @type {Entry[]} */ entries) => {
         this.isLoaded = this.isConnected = true;
         this.error = "";
+        if (this.isSearching) [this.all, this.isSearching] = [[], false];
         this.#add(entries);
         redraw();
       },
@@ -79,6 +94,8 @@ export class Lines {
   }
 
   #request() {
+    const request = { subject: this.#subject, search: this.#search, since: this.#since, after: [] };
+    if (this.isSearching) return request;
     /** @type {Map<string, string>} */
     const last = new Map();
     for (const entry of this.all) if ("spans" in entry) last.set(entry.id.slice(0, entry.id.indexOf(" ")), entry.id);
@@ -87,7 +104,7 @@ export class Lines {
       last.clear();
     }
     const oldest = this.all.length >= LINES_MAX ? this.all[0]?.at : undefined;
-    return { subject: this.#subject, since: oldest ?? this.#since, after: [...last.values()] };
+    return { ...request, since: oldest ?? this.#since, after: [...last.values()] };
   }
 
   /** @param {Entry[]} entries */

@@ -10,7 +10,7 @@ import { clock, now } from "./time.js";
 import { blank, cell, choices, command, icon, linkButton, loading, memo, notice, rich, typed } from "./ui.js";
 
 /** @import { Child, Tag } from "./dom.js" */
-/** @import { Kept } from "./log-lines.js" */
+/** @import { Kept, Search } from "./log-lines.js" */
 /** @import { Group, Line, Source } from "../types/logs.ts" */
 /**
  * @typedef {object} Log
@@ -47,7 +47,8 @@ export function logCard(source, hasButtons = true) {
     placeholder: "Filter lines",
     maxlength: 200,
     value: query("find"),
-    oninput: (event) => setQuery({ find: typed(event) }),
+    // A search begins with the whole log, and the user can narrow it afterwards.
+    oninput: (event) => setQuery({ find: typed(event), since: query("since") || (query("find") ? "" : "all") }),
   });
   const head = [
     h("label", { class: "field grow" }, icon("search"), input, h("kbd", { class: "wide-only" }, "/")),
@@ -137,8 +138,14 @@ function open(source) {
     const lines = new Lines(since, () => scroller.element?.isConnected === true);
     current = { key, name: source.name, since, lines, scroller, paused: null, found: null };
   }
-  current.lines.follow(source.subject);
+  current.lines.follow(source.subject, search());
+  if (current.lines.isSearching) current.paused = null;
   return current;
+}
+
+/** @returns {Search} */
+function search() {
+  return { words: query("find").toLowerCase().split(/\s+/).filter(Boolean), only_errors: query("only") === "errors" };
 }
 
 function hidden() {
@@ -154,8 +161,7 @@ function find(log) {
   const filter = JSON.stringify(["find", "hide", "only"].map(query));
   const last = log.found;
   if (last?.all === all && last.filter === filter) return last;
-  const words = query("find").toLowerCase().split(/\s+/).filter(Boolean);
-  const [groups, isErrors] = [hidden(), query("only") === "errors"];
+  const [groups, { words, only_errors: isErrors }] = [hidden(), search()];
   const rows = all.filter((row) => {
     if (isErrors && row.tone !== "fault" && row.tone !== "warning") return false;
     if ("spans" in row && groups.includes(row.origin.group.id)) return false;
@@ -276,8 +282,8 @@ function volume(rows, log) {
  * @param {Kept[]} all
  */
 function empty(log, all) {
-  if (!log.lines.isLoaded) return !log.lines.error && loading();
-  if (all.length > 0) {
+  if (!log.lines.isLoaded || log.lines.isSearching) return !log.lines.error && loading();
+  if (all.length > 0 || query("find") || query("only")) {
     const clear = linkButton(withQuery({ find: "", hide: "", only: "" }), "Clear the filters");
     return blank({ icon: "search", tone: "neutral", title: "No matches", text: "No line passes the filters." }, clear);
   }
@@ -297,6 +303,7 @@ function status({ lines, paused }, source, shown, kept) {
   const total = `${kept >= LINES_MAX ? "the last " : ""}${number(kept)} ${kept === 1 ? "line" : "lines"}`;
   const counts = shown < kept ? `${number(shown)} of ${total}` : total;
   if (paused) return `Paused · ${counts} · ${number(lines.count - paused.count)} new`;
+  if (lines.isSearching) return `Searching · ${counts}`;
   const waiting = lines.isLoaded ? "Reconnecting" : "Connecting";
   return `${lines.isConnected && !state.offline ? source.status : waiting} · ${counts}`;
 }

@@ -1,5 +1,6 @@
 //! The command `audit`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rswarm_api::pb;
@@ -20,6 +21,8 @@ pub async fn run(client: &Client, args: &Audit) -> Result<()> {
     let (mut request, mut printer) = (request(args, jiff::Timestamp::now())?, Printer::new(&args.list, args.no_trunc));
     // The index of the newest entry that was printed or skipped; `None` before the first answer.
     let mut seen: Option<u64> = None;
+    // An entry whose work goes on comes a second time, with its result.
+    let mut open = BTreeSet::new();
     loop {
         let mut batches = client.read(request.clone(), async |mut c, r| c.read_audit(r).await).await?;
         let mut entries = Vec::new();
@@ -29,11 +32,20 @@ pub async fn run(client: &Client, args: &Audit) -> Result<()> {
                 Ok(None) => return Ok(()),
                 Err(status) => break status,
             };
-            entries.extend(batch.entries.into_iter().filter(|entry| Some(entry.index) > seen));
+            let is_new =
+                |entry: &pb::AuditEntry| Some(entry.index) > seen || !is_open(entry) && open.contains(&entry.index);
+            entries.extend(batch.entries.into_iter().filter(is_new));
             // The columns are aligned over all entries that are already in the log.
             if batch.is_current {
                 let is_skipped = seen.is_none() && args.tail == Some(0);
-                seen = entries.last().map(|entry| entry.index).or(seen).or(Some(0));
+                seen = entries.iter().map(|entry| entry.index).max().max(seen).or(Some(0));
+                for entry in &entries {
+                    if is_open(entry) {
+                        open.insert(entry.index)
+                    } else {
+                        open.remove(&entry.index)
+                    };
+                }
                 out(&printer.text(if is_skipped { &[] } else { entries.as_slice() })?)?;
                 entries.clear();
                 hush();
@@ -48,6 +60,10 @@ pub async fn run(client: &Client, args: &Audit) -> Result<()> {
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
+}
+
+fn is_open(entry: &pb::AuditEntry) -> bool {
+    entry.work.as_ref().is_some_and(|work| work.ended.is_none())
 }
 
 fn request(args: &Audit, now: jiff::Timestamp) -> Result<pb::AuditRequest> {

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use rswarm_api::pb::change_volume_request::{Action, Plain};
 use rswarm_api::{Wire, pb};
+use rswarm_client::stack_data::StackData;
 use rswarm_types::spec::{Mount, ServiceSpec};
-use rswarm_types::stack::{FolderState, StackEdit, StackRecord, StackVerb};
+use rswarm_types::stack::{FolderState, StackEdit, StackVerb};
 use tonic::Code;
 
 use super::operation::{self, ROUND_CONTINUES, Until};
@@ -30,66 +31,8 @@ const MANAGED_WITHIN: Duration = Duration::from_secs(30);
 /// Maximum time to wait until the leader finds a new database ready for its first backup.
 const INITIALISED_WITHIN: Duration = Duration::from_secs(45);
 
-/// The record of a stack, and the list of its data.
-pub struct StackData {
-    pub record: StackRecord,
-    pub rows: Vec<pb::StackDataRow>,
-    pub has_lost_home: bool,
-    /// One volume of each deleted group that a restore brings back.
-    pub removed: Vec<String>,
-    pub round: Vec<pb::RoundProgress>,
-    /// Why a move does not change the stack's home; empty = it does.
-    why_home_stays: String,
-}
-
-impl StackData {
-    pub async fn read(client: &Client, stack: &str) -> Result<Self> {
-        Self::of(client.read(reference(stack), async |mut c, r| c.get_stack_data(r).await).await?)
-    }
-
-    fn of(view: pb::StackDataView) -> Result<Self> {
-        let record = StackRecord::from_pb(view.record.unwrap_or_default())?;
-        // A one-off job may have created a volume again, which then has a row.
-        let has_row = |name: &String| view.rows.iter().any(|row| row.volume == *name && row.no_backup.is_empty());
-        let removed = view.removed.iter().filter(|group| !group.volumes.iter().any(has_row));
-        let removed = removed.filter_map(|group| group.volumes.first().cloned()).collect();
-        let has_lost_home = record.home.is_some() && view.home.is_empty();
-        let pb::StackDataView { rows, round, why_home_stays, .. } = view;
-        Ok(Self { record, rows, has_lost_home, removed, round, why_home_stays })
-    }
-
-    /// Returns one row of each group that has a backup target.
-    pub fn protected(&self) -> Vec<&pb::StackDataRow> {
-        let mut rows: Vec<&pb::StackDataRow> = Vec::new();
-        for row in self.rows.iter().filter(|row| row.no_backup.is_empty()) {
-            if row.group.is_empty() || rows.iter().all(|other| other.group != row.group) {
-                rows.push(row);
-            }
-        }
-        rows
-    }
-
-    /// Returns the groups of [`Self::protected`] that have no backup yet, apart from the large host paths.
-    fn unsaved(&self) -> Vec<&pb::StackDataRow> {
-        self.protected().into_iter().filter(|row| row.backed_up == 0 && !row.is_large).collect()
-    }
-
-    /// Returns whether a latest backup is from before the last change of an image.
-    pub fn predates_its_images(&self) -> bool {
-        let mut saved = self.record.save_points.last().into_iter().flat_map(|point| &point.backups);
-        saved.any(|saved| self.rows.iter().any(|row| row.backed_up == saved.wall.0))
-    }
-
-    /// Fails if nothing has a backup target.
-    pub fn check_protected(&self) -> Result<()> {
-        if self.protected().is_empty() {
-            let name = &self.record.name;
-            return Err(Error::Conflict(format!(
-                "no data of stack {name} has a backup target\n       deploy it with --backup TARGET, or look at: rswarm stack data {name}"
-            )));
-        }
-        Ok(())
-    }
+pub async fn read(client: &Client, stack: &str) -> Result<StackData> {
+    Ok(StackData::of(client.read(reference(stack), async |mut c, r| c.get_stack_data(r).await).await?)?)
 }
 
 pub async fn edit(client: &Client, stack: &str, verb: StackVerb, names: Vec<String>) -> Result<()> {
@@ -109,13 +52,13 @@ pub async fn list(client: &Client, args: &Data) -> Result<()> {
 }
 
 async fn show(client: &Client, stack: &str, list: &ListArgs) -> Result<()> {
-    out(&render::stack_data::listing(&StackData::read(client, stack).await?.rows).show(list)?)
+    out(&render::stack_data::listing(&read(client, stack).await?.rows).show(list)?)
 }
 
 /// Returns the list as soon as the cluster manages all data with a backup target.
 async fn managed(client: &Client, stack: &str) -> Result<StackData> {
     let look = async || {
-        let data = StackData::read(client, stack).await?;
+        let data = read(client, stack).await?;
         let Some(row) = data.protected().into_iter().find(|row| row.group.is_empty()) else {
             return Ok(Look::Done(()));
         };
@@ -124,7 +67,7 @@ async fn managed(client: &Client, stack: &str) -> Result<StackData> {
     watch::finish(Some(MANAGED_WITHIN), look).await?;
     // A node that fails or falls silent gives its row a reason.
     let measure = async || {
-        let data = StackData::read(client, stack).await?;
+        let data = read(client, stack).await?;
         let Some(row) = data.protected().into_iter().find(|row| row.is_host_path && row.size.is_none()) else {
             return Ok(Look::Done(data));
         };
@@ -165,7 +108,7 @@ async fn first_backups(client: &Client, stack: &str, flags: &WaitFlags) -> Resul
         failed.extend(result.err());
     }
     if is_admin && failed.is_empty() && !unsaved.is_empty() {
-        let now = StackData::read(client, stack).await?;
+        let now = read(client, stack).await?;
         if !now.unsaved().is_empty() {
             let round = operation::back_up(client, &now, u64::MAX, (&wait, Until::Stored));
             failed.extend(patiently(round, wait.timeout, ROUND_CONTINUES).await.err());
@@ -243,7 +186,7 @@ async fn await_initialised(client: &Client, stack: &str) -> Result<()> {
 
 /// Returns whether a stack was saved before its last change of an image.
 pub async fn has_save_point(client: &Client, stack: &str) -> Result<bool> {
-    let data = StackData::read(client, stack).await?;
+    let data = read(client, stack).await?;
     Ok(data.record.save_points.last().is_some_and(|point| point.deploy > 0 && !point.backups.is_empty()))
 }
 
@@ -289,7 +232,7 @@ pub async fn backup(client: &Client, args: &Backup) -> Result<()> {
         let advice = if row.is_host_path { "" } else { "\n       to leave it out, give it x-rswarm: {backup: none}" };
         Error::Failed(format!("the backup of stack {stack} lacks {}: {}{advice}", row.name, row.no_backup))
     };
-    let rows = StackData::read(client, stack).await?.rows;
+    let rows = read(client, stack).await?.rows;
     let mut errors: Vec<Error> = rows.iter().filter(|row| row.is_lacking).map(lacking).collect();
     // Without other data, the reasons above explain why nothing has a target.
     let has_other_data = errors.is_empty() || rows.iter().any(|row| row.no_backup.is_empty());
@@ -343,7 +286,7 @@ async fn back_up_until(client: &Client, stack: &str, after: u64, (wait, until): 
 
 pub async fn move_to(client: &Client, args: &Move) -> Result<()> {
     let (stack, node) = (&args.stack, crate::commands::node::node_named(client, &args.node).await?.node);
-    let (data, name) = (StackData::read(client, stack).await?, node.display_name());
+    let (data, name) = (read(client, stack).await?, node.display_name());
     // A folder that is only read stays with its services, and keeps no other data from moving.
     let is_only_read = |row: &pb::StackDataRow| {
         row.volume.is_empty() && data.record.folders.iter().any(|folder| folder.path == row.name && !folder.is_written)
@@ -363,7 +306,7 @@ pub async fn move_to(client: &Client, args: &Move) -> Result<()> {
         pb::stack_data_request::Move { node: node.id.to_string(), volumes: volumes.into_iter().cloned().collect() };
     let answer = operation::request(client, stack, pb::stack_data_request::Action::MoveTo(moving)).await?;
     operation::finish(client, stack, answer.version, &args.wait).await?;
-    let now = StackData::read(client, stack).await?;
+    let now = read(client, stack).await?;
     if !args.wait.detach && now.record.home != Some(node.id) && !now.why_home_stays.is_empty() {
         note(&format!("note: {}\n", now.why_home_stays));
     }
@@ -373,7 +316,7 @@ pub async fn move_to(client: &Client, args: &Move) -> Result<()> {
 /// Carries out `--to-volume` for a path in the project.
 pub async fn convert(client: &Client, stack: &str, path: &Path, wait: &WaitFlags) -> Result<()> {
     let path = path.components().collect::<PathBuf>().display().to_string();
-    let StackData { record, rows, .. } = StackData::read(client, stack).await?;
+    let StackData { record, rows, .. } = read(client, stack).await?;
     let volume = rswarm_types::spec::folder_volume(stack, Path::new(&path));
     let folder = record.folders.iter().find(|folder| folder.path == path);
     // A first deploy from another machine has made a volume at once.

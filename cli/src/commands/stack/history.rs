@@ -1,14 +1,14 @@
 //! The commands `stack history` and `stack rollback`, and the wait of `stack deploy --rollback-on-failure`.
 
 use rswarm_api::Wire;
-use rswarm_client::restore::Answers;
+use rswarm_client::restore::{Answers, Restores};
 use rswarm_types::history::{Deploy, DeployState, StackRollback};
 use rswarm_types::service::Service;
 use rswarm_types::spec::ServiceSpec;
 use tokio::time::Instant;
 
 use super::deploy::awaited;
-use super::restore::Restores;
+use super::restore;
 use super::summary::{self, Summary};
 use super::{diff, tell};
 use crate::args::service_flags::WaitFlags;
@@ -41,7 +41,7 @@ pub async fn history(client: &Client, args: History) -> Result<()> {
 pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
     let mut skipped_volumes = args.skip_volume.clone();
     let mut restores = match args.with_data {
-        true => Some(Restores::of_deploy(client, &args.stack, args.to, &mut skipped_volumes).await?),
+        true => Some(restore::of_deploy(client, &args.stack, args.to, &mut skipped_volumes).await?),
         false => None,
     };
     let to = restores.as_ref().map_or(args.to.unwrap_or(0), |restores| restores.point.deploy);
@@ -57,7 +57,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
         restores.answers = Answers { accept_data: request.accept_data.clone(), keep_data: args.keep_data.clone() };
         // A refusal must come before any task is held.
         client.read(request.to_pb(), async |mut c, r| c.plan_stack_rollback(r).await).await?;
-        restores.check(client, args.dry_run).await?;
+        restore::check(client, restores, args.dry_run).await?;
     }
     if args.dry_run {
         let plan = client.daemon().plan_stack_rollback(&request).await.map_err(|status| client.explain(status))?;
@@ -108,7 +108,7 @@ async fn roll_back_with_data(
     request: &StackRollback,
     flags: &WaitFlags,
 ) -> Result<()> {
-    let (stack, answer) = (&request.name, restores.begin(client, Some(request)).await?);
+    let (stack, answer) = (&request.name, restore::begin(client, restores, Some(request)).await?);
     line(&format!("Rolling back stack {stack} to deploy {}", request.to))?;
     tell(&answer)?;
     let WaitFlags { detach, quiet, timeout, .. } = *flags;

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use rswarm_api::pb::change_volume_request::{self as request};
 use rswarm_api::pb::stack_data_request::Action;
 use rswarm_api::pb::{self, RoundProgress};
+use rswarm_client::stack_data::StackData;
 use rswarm_client::volume::{Stage, backup_stage, stage};
 use rswarm_types::stack::FolderState;
 use rswarm_types::volume::{Operation, OperationPhase, VolumeGroup};
 
-use super::data::StackData;
+use super::data;
 use crate::args::cluster_volume::Waiting;
 use crate::client::Client;
 use crate::commands::volume::cluster_volume;
@@ -48,7 +49,7 @@ pub async fn finish(client: &Client, stack: &str, index: u64, wait: &Waiting) ->
     let finishing = async {
         let operation = outcome(client, stack, index, wait.quiet).await?;
         // A move also ends with the folders that were already on the node.
-        let (record, mut volumes) = (StackData::read(client, stack).await?.record, operation.volumes);
+        let (record, mut volumes) = (data::read(client, stack).await?.record, operation.volumes);
         let away = record.folders.iter().filter(|folder| operation.is_move && folder.state == FolderState::Away);
         for volume in away.map(|folder| record.volume_of(folder)) {
             let group = cluster_volume::record(client, &volume).await?;
@@ -73,7 +74,7 @@ pub async fn finish(client: &Client, stack: &str, index: u64, wait: &Waiting) ->
 async fn outcome(client: &Client, stack: &str, index: u64, is_quiet: bool) -> Result<Operation> {
     let mut meter = Meter::new(is_quiet);
     let look = async || {
-        let operation = StackData::read(client, stack).await?.record.operation;
+        let operation = data::read(client, stack).await?.record.operation;
         let operation = operation.filter(|own| index == 0 || own.began.index == index);
         let operation = operation
             .ok_or_else(|| Error::Failed(format!("another command has taken over the data of stack {stack}")))?;
@@ -138,7 +139,7 @@ pub async fn back_up(client: &Client, data: &StackData, after: u64, (wait, until
     }
     let mut meter = Meter::new(wait.quiet);
     let look = async || {
-        let mut round = StackData::read(client, stack).await?.round;
+        let mut round = data::read(client, stack).await?.round;
         round.retain(|own| !own.is_large || until == Until::AllStored);
         let is_awaited =
             |own: &&RoundProgress| !wait.detach && own.is_due && (until != Until::Paused || !own.is_copied);

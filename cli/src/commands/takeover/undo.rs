@@ -13,7 +13,6 @@ use super::{cannot, docker, is_in_cluster, node_info, swarm};
 use crate::args::up::DownFlags;
 use crate::client::Client;
 use crate::commands::docker_project::may_have_data;
-use crate::commands::stack::data::StackData;
 use crate::commands::volume::cluster_volume;
 use crate::commands::{compose, nodes, services, stack, volume};
 use crate::errors::{Error, Result};
@@ -48,7 +47,7 @@ pub async fn managed_groups(client: &Client, record: &Record) -> Result<Vec<Volu
         return Ok(groups);
     }
     for project in &record.projects {
-        let data = match StackData::read(client, project).await {
+        let data = match crate::commands::stack::data::read(client, project).await {
             Err(Error::NotFound(_)) => continue,
             read => read?,
         };

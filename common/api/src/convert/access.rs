@@ -1,11 +1,11 @@
 //! Conversions for users, tokens, allowances and the audit log.
 
 use rswarm_types::access::allowance::{Allowance, Allowed};
-use rswarm_types::access::audit::{AuditEntry, Author, FieldChange, Note};
+use rswarm_types::access::audit::{AuditEntry, Author, FieldChange, Note, Work, WorkKind};
 use rswarm_types::access::{AccessChange, Holder, Subject, Token};
 
 use crate::pb;
-use crate::wire::{Wire, WireError, required, wire_struct};
+use crate::wire::{Wire, WireError, required, wire_enum, wire_struct};
 
 wire_struct!(Subject => pb::Subject { kind, name, issuer, password_hash, grants, created_at });
 wire_struct!(Token => pb::Token { id, name, hash, created_by, created_at, expires_at; holder });
@@ -13,6 +13,8 @@ wire_struct!(Allowance => pb::Allowance { stack, allowed });
 wire_struct!(Author => pb::Author { kind, name, address, client, token });
 wire_struct!(Note => pb::Note { action, object, stack, refusal });
 wire_struct!(FieldChange => pb::AuditChange { object, field, before, after });
+wire_struct!(Work => pb::AuditWork { kind, group, ended, failure });
+wire_enum!(WorkKind { Transfer = 0, Backup = 1, Operation = 2, StackBackup = 3, ClusterBackup = 4 });
 
 impl Wire for Allowed {
     type Pb = pb::Allowed;
@@ -127,6 +129,7 @@ impl Wire for AuditEntry {
             is_change: self.is_change,
             changes: self.changes.to_pb(),
             count: self.count,
+            work: self.work.to_pb(),
         }
     }
 
@@ -140,6 +143,7 @@ impl Wire for AuditEntry {
             is_change: pb.is_change,
             changes: Wire::from_pb(pb.changes)?,
             count: pb.count,
+            work: Wire::from_pb(pb.work)?,
         })
     }
 }

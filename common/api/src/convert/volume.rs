@@ -21,7 +21,7 @@ wire_struct!(FailoverSettings => pb::FailoverSettings { max_loss });
 wire_struct!(EntryId => pb::EntryId { era, index });
 wire_struct!(VolumeGroup => pb::VolumeGroup {
     id, name, volumes, owner, is_marked, has_lease, since, progressed, replicas, kept, size, outcome, problem,
-    needs_lease, holders, hook_error, protected, former, pause, host_path;
+    needs_lease, holders, hook_error, protected, former, pause, host_path, failed_restore;
     sent, extended, owned_since, origin, phase, entry, progress, backup
 });
 wire_struct!(FormerGroups => pb::FormerGroups { names });

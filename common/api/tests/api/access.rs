@@ -5,7 +5,7 @@
 use prost::Message;
 use rswarm_api::{Wire, pb};
 use rswarm_types::access::allowance::{Allowance, Allowed};
-use rswarm_types::access::audit::{AuditEntry, Author, AuthorKind, FieldChange, Note};
+use rswarm_types::access::audit::{AuditEntry, Author, AuthorKind, FieldChange, Note, Work, WorkKind};
 use rswarm_types::access::{AccessChange, Grant, Holder, Subject, SubjectKind, Token};
 use rswarm_types::command::{Body, NetworkSpecWithId, Record};
 use rswarm_types::history::{Deploy, DeployState, DeployedService, Origin};
@@ -96,6 +96,12 @@ fn an_entry_of_every_kind_of_caller_survives() {
             is_change: true,
             changes: vec![FieldChange { object: "p".into(), field: "f".into(), before: "1".into(), after: "2".into() }],
             count: 4,
+            work: Some(Work {
+                kind: WorkKind::Backup,
+                group: Some(rswarm_types::GroupId(5)),
+                ended: Some(TimestampMs(6)),
+                failure: "x".into(),
+            }),
         })));
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::id::TokenId;
+use crate::id::{GroupId, TokenId};
 use crate::limits::{
     AUDIT_BYTES_MAX, AUDIT_ENTRIES_MAX, AUDIT_ENTRY_BYTES_MAX, AUDIT_REFUSAL_BYTES_MAX, AUDIT_TEXT_BYTES_MAX,
 };
@@ -73,6 +73,43 @@ pub struct AuditEntry {
     pub changes: Vec<FieldChange>,
     /// 1, plus the repeats within a minute.
     pub count: u64,
+    /// The work that the command has begun, if it goes on afterwards. Since level 8.
+    pub work: Option<Work>,
+}
+
+/// Work that outlasts its command, with its result.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Work {
+    pub kind: WorkKind,
+    /// Set for the kinds that concern volumes. The entry's object names a stack or a target.
+    pub group: Option<GroupId>,
+    /// Wall time; `None` = the work goes on.
+    pub ended: Option<TimestampMs>,
+    /// Empty = the work has not failed.
+    pub failure: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum WorkKind {
+    /// A move, restore or failover of volumes.
+    #[default]
+    Transfer,
+    Backup,
+    /// A move, restore or rollback of a stack's data.
+    Operation,
+    StackBackup,
+    ClusterBackup,
+}
+
+impl Work {
+    /// Returns `began`, `ok` or `failed`.
+    pub fn result(&self) -> &'static str {
+        match self.ended {
+            None => "began",
+            Some(_) if self.failure.is_empty() => "ok",
+            Some(_) => "failed",
+        }
+    }
 }
 
 /// A changed field. `before` and `after` are empty if viewers may not see the values.
@@ -129,6 +166,9 @@ impl AuditEntry {
             *text = into_printable(std::mem::take(text));
         }
         *refusal = shortened(refusal, AUDIT_REFUSAL_BYTES_MAX, true);
+        if let Some(Work { failure, .. }) = &mut self.work {
+            *failure = shortened(failure, AUDIT_REFUSAL_BYTES_MAX, true);
+        }
         let changes = std::mem::take(&mut self.changes);
         // The rest of the room is for the field that counts the others.
         let mut room = AUDIT_ENTRY_BYTES_MAX - self.bytes() - 4 * FIELD_BYTES;
@@ -147,6 +187,11 @@ impl AuditEntry {
         self
     }
 
+    /// Returns whether the entry's work has no result yet.
+    pub fn is_open(&self) -> bool {
+        self.work.as_ref().is_some_and(|work| work.ended.is_none())
+    }
+
     /// Returns the entry's part of [`AUDIT_BYTES_MAX`]. Small entries count as larger, so that this one limit also
     /// keeps the log within [`AUDIT_ENTRIES_MAX`].
     pub fn weight(&self) -> usize {
@@ -158,6 +203,7 @@ impl AuditEntry {
             (&self.author, &self.note);
         let texts = [name, address, client, action, object, stack, refusal, &self.subject];
         ENTRY_BYTES
+            + self.work.as_ref().map_or(0, |work| work.failure.len())
             + texts.map(String::len).iter().sum::<usize>()
             + self.changes.iter().map(FieldChange::bytes).sum::<usize>()
     }

@@ -81,6 +81,24 @@ pub fn slot_condition<'a>(
     Some(SlotCondition { condition, task, failures, is_series_open })
 }
 
+/// Returns the number of a service's tasks that are within the start period of their health check. A slot whose earlier
+/// task has failed to start gets no further time, and canaries do not count.
+pub fn in_start_period<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task> + Clone, now: Now) -> u64 {
+    let is_in_period = |task: &&Task| {
+        let period = task.spec.task.container.healthcheck.as_ref().and_then(|check| check.start_period);
+        let is_canary = service.canary().is_some() && task.spec_version == service.spec_version;
+        task.is_live()
+            && task.status.state == TaskState::Starting
+            && Some(now.since_status(task)) < period
+            && !is_canary
+    };
+    let is_first_try = |task: &&Task| {
+        let slot = slot_condition(service, tasks.clone().filter(|other| other.slot == task.slot), now);
+        slot.is_some_and(|slot| slot.failures.iter().all(|failed| failed.has_run()))
+    };
+    tasks.clone().filter(is_in_period).filter(is_first_try).count() as u64
+}
+
 impl SlotCondition<'_> {
     /// Returns whether the slot has a running task that should run, whatever has happened before.
     pub fn is_running(&self) -> bool {

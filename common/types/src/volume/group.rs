@@ -70,6 +70,8 @@ pub struct VolumeGroup {
     pub pause: Option<Duration>,
     /// The group is a path of its owner, and never moves. Since level 8.
     pub host_path: Option<super::HostData>,
+    /// Why the last restore of the group alone failed; empty = it succeeded, or a user has dismissed it. Since level 8.
+    pub failed_restore: String,
 }
 
 /// Groups from which a group has got volumes that have backups.
@@ -395,6 +397,11 @@ impl VolumeGroup {
     /// Returns whether the group is a host path that its owner has yet to look at.
     pub fn awaits_survey(&self) -> bool {
         self.host_path.as_ref().is_some_and(|host| host.found.is_none())
+    }
+
+    /// Returns whether the cluster began to manage the volumes after this log index.
+    pub fn is_newer_than(&self, index: u64) -> bool {
+        self.origin == Origin::Adopted && self.owned_since.index > index
     }
 
     /// Returns the copy on a node.

@@ -87,7 +87,7 @@ fn search(state: &State, clock: &Clock) -> Vec<Change> {
     let mut groups: Vec<_> = state.volume_groups().collect();
     groups.order_by_key(|group| group.backup.scheduled_from);
     let is_asking = |stack: &&StackRecord| {
-        let lacks_round = || rounds::protected_groups(state, stack).iter().any(|group| rounds::is_asked(stack, group));
+        let lacks_round = || state.protected_groups(stack).iter().any(|group| rounds::is_asked(stack, group));
         stack.open_save_point().is_some() || stack.round_asked.is_some() && lacks_round()
     };
     let mut search =
@@ -236,7 +236,7 @@ fn is_wanted_by_stack(state: &State, group: &VolumeGroup, clock: &Clock, asking:
         let is_in = |groups: Vec<&Arc<VolumeGroup>>| groups.iter().any(|other| other.id == group.id);
         stack.open_save_point().is_some_and(|point| tried.index <= point.asked || tried <= group.extended)
             && is_in(state.unsaved_groups(stack))
-            || rounds::is_asked(stack, group) && is_in(rounds::protected_groups(state, stack))
+            || rounds::is_asked(stack, group) && is_in(state.protected_groups(stack))
     };
     // After `down -v`, a backup of the remaining volumes would be from another instant than that of the removed ones.
     let is_remainder = || group.shares_last_backup() && usage::services(state, &group.volumes).is_empty();

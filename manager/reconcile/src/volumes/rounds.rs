@@ -7,7 +7,7 @@ use rswarm_store::State;
 use rswarm_types::service::Service;
 use rswarm_types::stack::StackRecord;
 use rswarm_types::task_state::{DesiredState, TaskState};
-use rswarm_types::volume::{BackupSettings, OperationPhase, Origin, VolumeGroup};
+use rswarm_types::volume::{BackupSettings, OperationPhase, VolumeGroup};
 
 use super::{backups, usage};
 use crate::orchestrate::depend;
@@ -41,26 +41,15 @@ pub(super) fn round_of<'a>(state: &'a State, group: &VolumeGroup, asking: &[&'a 
 
 /// Returns the groups of a stack's rounds. A large host path would delay the others, so it is backed up alone.
 fn in_rounds<'a>(state: &'a State, stack: &StackRecord) -> Vec<&'a Arc<VolumeGroup>> {
-    let mut groups = protected_groups(state, stack);
+    let mut groups = state.protected_groups(stack);
     groups.retain(|group| !group.is_large_path());
-    groups
-}
-
-/// Returns the groups with a stack's data that have a backup target.
-pub(crate) fn protected_groups<'a>(state: &'a State, stack: &StackRecord) -> Vec<&'a Arc<VolumeGroup>> {
-    let mut groups = state.groups_of_stack(&stack.name);
-    groups.retain(|group| {
-        state.volume_settings(group).backup.is_some()
-            && group.volumes.iter().any(|name| !state.belongs_elsewhere(name, &stack.name))
-    });
     groups
 }
 
 /// Returns whether a group has yet to try the backup that its stack has asked for. Newer data waits for its first one.
 pub(super) fn is_asked(stack: &StackRecord, group: &VolumeGroup) -> bool {
     let tried = group.backup.last.as_ref().map_or(0, |last| last.entry.index);
-    let is_newer = |asked| group.origin == Origin::Adopted && group.owned_since.index > asked;
-    stack.round_asked.is_some_and(|asked| tried <= asked && !is_newer(asked))
+    stack.round_asked.is_some_and(|asked| tried <= asked && !group.is_newer_than(asked))
 }
 
 /// Returns whether a save point stores a group's whole items without hooks, because no task could run these.
@@ -142,5 +131,5 @@ pub fn progress(state: &State, stack: &StackRecord) -> Vec<pb::RoundProgress> {
             is_large: group.is_large_path(),
         }
     };
-    protected_groups(state, stack).into_iter().map(of_group).collect()
+    state.protected_groups(stack).into_iter().map(of_group).collect()
 }

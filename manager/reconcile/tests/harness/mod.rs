@@ -41,6 +41,8 @@ pub(crate) enum Fate {
     Runs,
     /// The container fails before it reaches the state `Running`.
     FailsAtOnce,
+    /// The container starts, but does not pass its health check.
+    KeepsStarting,
     /// The container cannot be prepared.
     Rejected,
     /// The node has no disk space for the image.
@@ -58,6 +60,8 @@ pub(crate) type Watcher = Box<dyn FnMut(&State, &Changed)>;
 pub(crate) struct Lab {
     pub state: State,
     pub now: u64,
+    /// The author of the next command.
+    pub author: Option<Arc<rswarm_types::access::audit::Author>>,
     pub fate: Oracle,
     pub memory: Memory,
     pub dirty: Changed,
@@ -87,6 +91,7 @@ impl Lab {
         let mut lab = Self {
             state: State::empty(),
             now: 1_000,
+            author: None,
             fate: Box::new(|_| Fate::Runs),
             memory: Memory::default(),
             dirty: Changed::default(),
@@ -225,7 +230,7 @@ impl Lab {
             caller: Caller { node: MANAGER, role: Role::Manager },
             needs_level: 1,
             asked: None,
-            author: None,
+            author: self.author.take(),
             body,
         };
         let applied = self.state.apply(self.state.index() + 1, &command, [0; 32]);
@@ -335,6 +340,9 @@ impl Lab {
             TaskState::Ready if task.spec.writes_data() && self.has_running_mate(task) => None,
             TaskState::Ready if task.desired == DesiredState::Running && fate == Fate::FailsAtOnce => {
                 status(TaskState::Failed, false)
+            }
+            TaskState::Ready if task.desired == DesiredState::Running && fate == Fate::KeepsStarting => {
+                status(TaskState::Starting, false)
             }
             TaskState::Ready if task.desired == DesiredState::Running => status(TaskState::Running, false),
             TaskState::Running => match fate {

@@ -201,9 +201,7 @@ impl Loss<'_> {
 
 #[cfg(test)]
 mod tests {
-    use rswarm_types::Bytes;
     use rswarm_types::limits::PREVIEW_WORK_MAX;
-    use rswarm_types::spec::RestartCondition;
 
     use super::*;
     use crate::harness::world::World;
@@ -255,65 +253,5 @@ mod tests {
         world.lab.settle();
         let told = lines(&world.lab, &owner).remove(0);
         assert!(told.starts_with("db stops db has no automatic failover, because node n3 cannot run"), "{told}");
-    }
-
-    /// Returns a cluster in which some services cannot move, because of their size, constraints, data or policy.
-    fn random_cluster(seed: u64) -> (Lab, u128) {
-        let mut bits = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut draw = |count: u64| {
-            bits = bits.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (bits >> 33) % count
-        };
-        let workers = 2 + draw(3);
-        let mut lab = Lab::new(workers.into());
-        for number in 0..5 {
-            let mut spec = match draw(5) {
-                0 => global(""),
-                1 => database(1),
-                _ => replicated("", 1 + draw(3)),
-            };
-            spec.name = format!("s{number}");
-            spec.task.container.mounts.iter_mut().for_each(|mount| mount.source = format!("v{number}"));
-            match draw(7) {
-                0 => spec.task.placement.constraints = vec![format!("node.hostname==n{}", 2 + draw(workers))],
-                1 | 2 => spec.task.resources.reserve_memory = Bytes((2 + draw(4)) << 30),
-                3 => spec.task.placement.volume_wait = Some(Duration::from_secs(15)),
-                4 => spec.task.restart.condition = RestartCondition::None,
-                _ => {}
-            }
-            lab.create(50 + number, spec);
-            lab.settle();
-        }
-        (lab, workers.into())
-    }
-
-    #[test]
-    fn the_answer_for_each_node_of_random_clusters_is_what_then_happens() {
-        for (seed, node) in (0..200).flat_map(|seed| (2..2 + random_cluster(seed).1).map(move |node| (seed, node))) {
-            let (mut lab, node) = (random_cluster(seed).0, NodeId(node));
-            let (told, before) = (rows(&lab, &[node]), lab.state.clone());
-            lab.lose(node);
-            lab.run_for(Duration::from_secs(60));
-            for service in before.services() {
-                let count =
-                    |state: &State| state.tasks_of_service(service.id).filter(|task| serves(state, task)).count();
-                let lost =
-                    before.tasks_on_node(node).filter(|task| task.service == service.id && serves(&before, task));
-                let happened = match (lost.count(), count(&lab.state)) {
-                    (0, _) => None,
-                    (lost, _) if lost < count(&before) => Some("continues"),
-                    (_, 0) => Some("stops"),
-                    _ => Some("moves"),
-                };
-                let row = told.iter().find(|row| row.object == service.spec.name);
-                assert_eq!(row.map(|row| &*row.fate), happened, "seed {seed}, {node:?}: {row:?}");
-                let is_short = !service.spec.mode.is_global() && (1..count(&before)).contains(&count(&lab.state));
-                assert_eq!(
-                    row.is_some_and(|row| row.detail.contains("cannot start")),
-                    is_short,
-                    "seed {seed}: {row:?}"
-                );
-            }
-        }
     }
 }

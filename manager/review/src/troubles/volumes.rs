@@ -147,6 +147,10 @@ pub fn of_group(state: &State, group: &VolumeGroup, now: TimestampMs, wall: Time
             add(Code::DataLeftBehind, false, problem, format!("start {node} to read them, or remove that node"));
         }
     }
+    if !group.failed_restore.is_empty() {
+        let advice = format!("repeat the restore; or dismiss this: rswarm volume move --cancel {name}");
+        add(Code::OperationFailed, false, format!("its last restore failed: {}", group.failed_restore), advice);
+    }
     let again = format!("remove the cause, and try again: rswarm volume backup {name}");
     if let Some(host) = group.host_path.as_ref().filter(|_| state.lacks_backup_setting(group)) {
         let (why, advice) = host_paths::needed_setting();

@@ -1,6 +1,6 @@
 //! Writes the entries of the audit log to the daemon's log as JSON, where they can stay longer than in the state.
 
-use rswarm_types::access::audit::{AuditEntry, FieldChange};
+use rswarm_types::access::audit::{AuditEntry, FieldChange, Work};
 use serde::Serialize;
 
 pub fn write(entry: &AuditEntry) {
@@ -15,11 +15,15 @@ struct Line<'a> {
     changes: Vec<Change<'a>>,
     client: &'a str,
     count: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failure: Option<&'a str>,
     index: u64,
     is_change: bool,
     kind: String,
     object: &'a str,
     refusal: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<&'a str>,
     stack: &'a str,
     subject: &'a str,
     time: Option<String>,
@@ -35,7 +39,7 @@ struct Change<'a> {
 }
 
 fn as_json(entry: &AuditEntry) -> String {
-    let AuditEntry { index, at, author, subject, note, is_change, changes, count } = entry;
+    let AuditEntry { index, at, author, subject, note, is_change, changes, count, work } = entry;
     let time = i64::try_from(at.0).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
     let changes =
         changes.iter().map(|FieldChange { object, field, before, after }| Change { after, before, field, object });
@@ -46,11 +50,13 @@ fn as_json(entry: &AuditEntry) -> String {
         changes: changes.collect(),
         client: &author.client,
         count: *count,
+        failure: work.as_ref().map(|work| work.failure.as_str()),
         index: *index,
         is_change: *is_change,
         kind: author.kind.to_string(),
         object: &note.object,
         refusal: &note.refusal,
+        result: work.as_ref().map(Work::result),
         stack: &note.stack,
         subject,
         time: time.map(|time| time.to_string()),

@@ -141,7 +141,7 @@ impl StateMachine for Machine {
             (state.cluster().is_some(), state.level())
         };
         let (command, body_hash) = decode(bytes, has_cluster, level)?;
-        let (mut answer, mut audit) = (None, None);
+        let (mut answer, mut audit, mut completed) = (None, None, Vec::new());
         let before = is_told(&command.body).then(|| self.current.borrow().state.clone().without_logs());
         // Publish the changes under the same lock as the state, so that readers always find both.
         self.current.send_modify(|snapshot| {
@@ -160,10 +160,10 @@ impl StateMachine for Machine {
                     self.feed.events.tell(event);
                 }
             }
-            (answer, audit) = (Some(applied.result), applied.audit);
+            (answer, audit, completed) = (Some(applied.result), applied.audit, applied.completed);
         });
-        if let Some(entry) = audit.filter(|_| self.journal_since.is_some_and(|since| command.wall >= since)) {
-            journal::write(&entry);
+        if self.journal_since.is_some_and(|since| command.wall >= since) {
+            audit.iter().chain(&completed).for_each(|entry| journal::write(entry));
         }
         let answer = answer.ok_or_else(|| Halt("the store returned no answer".into()))?;
         Ok(answer.to_pb().to_vec().into())

@@ -57,11 +57,13 @@ struct Reader {
     unsent: VecDeque<Arc<AuditEntry>>,
     /// Log index up to which entries were selected.
     seen: u64,
+    /// Log indexes of the entries that the client has got without their results.
+    open: Vec<u64>,
 }
 
 impl Reader {
     fn new(request: pb::AuditRequest, rights: Rights) -> Self {
-        Self { request, rights, unsent: VecDeque::new(), seen: 0 }
+        Self { request, rights, unsent: VecDeque::new(), seen: 0, open: Vec::new() }
     }
 
     fn start(&mut self, state: &State) {
@@ -73,6 +75,9 @@ impl Reader {
     }
 
     fn catch_up(&mut self, state: &State) {
+        let is_open = |index: &mut u64| state.audit_entry(*index).is_some_and(|entry| entry.is_open());
+        let ended = self.open.extract_if(.., |index| !is_open(index));
+        self.unsent.extend(ended.filter_map(|index| state.audit_entry(index)).cloned());
         let new: Vec<_> = state.audit_after(self.seen).filter(|entry| self.selects(entry)).cloned().collect();
         self.unsent.extend(new);
         self.seen = self.seen.max(state.index());
@@ -95,6 +100,7 @@ impl Reader {
             shown
         };
         let count = self.unsent.len().min(BATCH_ENTRIES);
+        self.open.extend(self.unsent.iter().take(count).filter(|entry| entry.is_open()).map(|entry| entry.index));
         let entries = self.unsent.drain(..count).map(shown).collect();
         pb::AuditBatch { entries, is_current: self.unsent.is_empty() }
     }

@@ -202,7 +202,7 @@ impl ControlService {
     ) -> Look {
         let consensus = &self.core.consensus;
         let mut known = diagnose(&self.observe(snapshot, Vec::new(), Vec::new())).findings;
-        known.extend(missing_tasks(&snapshot.state, &|_| true));
+        known.extend(missing_tasks(&snapshot.state, consensus.now(), &|_| true));
         let down = snapshot.state.nodes().filter(|node| node.status.state != NodeState::Ready);
         let silent = down.map(|node| node.display_name()).collect_tree();
         let mut look = Look { known, measured: None, silent, now: since(started), wall: consensus.wall() };
@@ -257,8 +257,12 @@ fn no_leader(state: &State, node: rswarm_types::NodeId) -> Finding {
 }
 
 /// Reports the services that have fewer tasks than they should. An update replaces tasks on purpose, so it begins no
-/// such problem, and it ends none either.
-pub(in crate::control) fn missing_tasks(state: &State, selects: &dyn Fn(&Service) -> bool) -> Vec<Finding> {
+/// such problem, and it ends none either. The same holds for a task in its start period. `now` is the cluster time.
+pub(in crate::control) fn missing_tasks(
+    state: &State,
+    now: TimestampMs,
+    selects: &dyn Fn(&Service) -> bool,
+) -> Vec<Finding> {
     let mut found = Vec::new();
     for service in state.services().filter(|service| !service.removing && selects(service)) {
         let Counts { running: all, desired, completed } = counts(state, service);
@@ -273,7 +277,8 @@ pub(in crate::control) fn missing_tasks(state: &State, selects: &dyn Fn(&Service
         // Canaries replace no task, and may wait for a long time.
         let replaces_tasks =
             matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted)) && service.canary().is_none();
-        if is_recorded || !replaces_tasks {
+        let starting = rswarm_reconcile::condition::in_start_period(state, service, now);
+        if is_recorded || !replaces_tasks && service.spec.lacks_tasks(running + starting, completed, desired) {
             found.push(finding);
         }
     }
@@ -306,12 +311,38 @@ mod tests {
             spec.task.force_update = 1;
         });
         lab.settle();
-        assert!(lab.state.are_canaries_running(lab.service(web)) && missing_tasks(&lab.state, &|_| true).is_empty());
+        assert!(
+            lab.state.are_canaries_running(lab.service(web))
+                && missing_tasks(&lab.state, TimestampMs(lab.now), &|_| true).is_empty()
+        );
         lab.fate = Box::new(|task| if task.spec.task.force_update == 0 { Fate::FailsAtOnce } else { Fate::Runs });
         lab.scale(web, 3);
         lab.settle();
-        let found = missing_tasks(&lab.state, &|_| true);
+        let found = missing_tasks(&lab.state, TimestampMs(lab.now), &|_| true);
         assert!(lab.service(web).canary().is_some() && found.len() == 1, "{found:?}");
+    }
+
+    #[test]
+    fn a_task_in_its_start_period_is_not_missing() {
+        let (mut lab, mut spec) = (Lab::new(1), replicated("db", 1));
+        spec.task.container.healthcheck.get_or_insert_default().start_period = Some(Duration::from_secs(600));
+        lab.fate = Box::new(|_| Fate::KeepsStarting);
+        let db = lab.create(50, spec);
+        lab.settle();
+        let missing = |lab: &Lab, after_s: u64| {
+            missing_tasks(&lab.state, TimestampMs(lab.now + after_s * 1_000), &|_| true).len()
+        };
+        assert_eq!([missing(&lab, 590), missing(&lab, 610)], [0, 1]);
+
+        let has_failed = std::cell::Cell::new(None);
+        lab.fate = Box::new(move |task| {
+            let first = has_failed.get().unwrap_or(task.id);
+            has_failed.set(Some(first));
+            if task.id == first { Fate::FailsAtOnce } else { Fate::KeepsStarting }
+        });
+        lab.scale(db, 2);
+        lab.run_for(Duration::from_secs(30));
+        assert_eq!(missing(&lab, 0), 1, "a task that follows a failed start gets no time");
     }
 
     #[test]
@@ -320,8 +351,12 @@ mod tests {
         let web = lab.create(50, replicated("web", 2));
         lab.create(60, replicated("idle", 0));
         lab.settle();
-        let told =
-            |lab: &Lab| missing_tasks(&lab.state, &|_| true).into_iter().map(|found| found.problem).collect::<Vec<_>>();
+        let told = |lab: &Lab| {
+            missing_tasks(&lab.state, TimestampMs(lab.now), &|_| true)
+                .into_iter()
+                .map(|found| found.problem)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(told(&lab), [""; 0]);
         lab.lose(NodeId(2));
         lab.settle();

@@ -157,7 +157,8 @@ impl ControlService {
                 .filter_map(|follow| troubles::follow::of_stack(state, follow)),
         );
         // Clients see missing tasks from their numbers, except those that canaries make up for.
-        troubles.extend(missing_tasks(state, &|service| service.canary().is_some() && permit.sees_service(service)));
+        troubles
+            .extend(missing_tasks(state, now, &|service| service.canary().is_some() && permit.sees_service(service)));
         let (mut summary, mut alerts) = (String::new(), String::new());
         if permit.sees(None) {
             troubles.extend(troubles::volumes::all(state, now, wall));
@@ -219,7 +220,7 @@ impl ControlService {
         let judged = self.threads.run(latest.state.object_count(), move || {
             let mut diagnosis = diagnose(&service.observe(&latest, examined, probes));
             let (state, now) = (&latest.state, service.core.consensus.now());
-            let mut missing = missing_tasks(state, &|own| {
+            let mut missing = missing_tasks(state, now, &|own| {
                 state.tasks_of_service(own.id).map(|task| task.created).max().is_some_and(|at| now.since(at) >= START)
             });
             missing.retain(|new| diagnosis.findings.iter().all(|known| known.object != new.object));

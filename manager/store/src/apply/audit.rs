@@ -58,6 +58,8 @@ pub(super) fn entry(
     }
     if let Err(refusal) = result {
         (entry.note.refusal, entry.is_change, entry.changes) = (refusal.to_string(), false, Vec::new());
+    } else if after.level() >= rswarm_types::level::SAFE_DEFAULTS_LEVEL {
+        entry.work = super::audit_work::begun_by(&command.body);
     }
     Some(entry)
 }

@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod audit_work;
 mod canary;
 mod cluster;
 mod compose;
@@ -72,6 +73,8 @@ pub struct Applied {
     pub changed: Changed,
     /// The entry of the audit log that the command added, or in which it was counted as a repeat.
     pub audit: Option<Arc<AuditEntry>>,
+    /// The entries of the audit log whose work has ended with this command.
+    pub completed: Vec<Arc<AuditEntry>>,
 }
 
 /// A working copy of the state that one entry changes. Discarded if the entry is refused.
@@ -118,7 +121,7 @@ impl State {
         let author = command.author.as_deref().filter(|_| level >= level::stored::ACCESS_LEVEL);
         let token = author.and_then(|author| author.token);
         if let Some(result) = self.answered(command.caller.node, command.request, body_hash, token) {
-            return Applied { result, changed: Changed::default(), audit: None };
+            return Applied { result, changed: Changed::default(), audit: None, completed: Vec::new() };
         }
         let applied = self.apply_body(index, command, author);
         if command.request != RequestId(0) {
@@ -204,7 +207,10 @@ impl State {
             draft.follow_edge_network();
             (*self, changed) = (draft.state, draft.changed);
         }
-        Applied { result, changed, audit: entry.map(|entry| self.add_to_audit_log(entry)) }
+        let audit = entry.map(|entry| self.add_to_audit_log(entry));
+        let concerns_work = !changed.groups.is_empty() || changed.concerns_volume_settings();
+        let completed = if concerns_work { self.record_results(command.wall) } else { Vec::new() };
+        Applied { result, changed, audit, completed }
     }
 
     /// Removes answers to old requests, and node numbers that are no longer reserved.
@@ -453,7 +459,7 @@ fn check_version(kind: &str, name: &str, at: u64, from: u64) -> Result<(), Refus
 }
 
 fn refused(refusal: Refusal) -> Applied {
-    Applied { result: Err(refusal), changed: Changed::default(), audit: None }
+    Applied { result: Err(refusal), changed: Changed::default(), audit: None, completed: Vec::new() }
 }
 
 /// Returns the hash under which an answer is stored. It includes the token, so that nobody gets the answer of another

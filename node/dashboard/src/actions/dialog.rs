@@ -1,5 +1,6 @@
 //! An action's dialog, with the values that the user has entered. `web/actions.js` draws it.
 
+use rswarm_client::human::capital;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -86,6 +87,16 @@ impl Dialog {
     /// Sets the question, and the label of the button that confirms it.
     pub fn ask(&mut self, title: impl Into<String>, button: impl Into<String>) {
         (self.title, self.button) = (title.into(), button.into());
+    }
+
+    /// Shows the messages that a command would print.
+    pub fn tell(&mut self, notes: &[String]) {
+        for note in notes {
+            match note.strip_prefix("warning: ") {
+                Some(warning) => self.warnings.push(capital(warning)),
+                None => self.notes.push(capital(note)),
+            }
+        }
     }
 
     /// Returns a refusal that asks for a value, such as "Enter a name.", and does not look like an error.

@@ -1,9 +1,9 @@
 //! The actions `volume.VERB`. Each preview is the managers' dry run.
 
+use rswarm_api::pb;
 use rswarm_api::pb::change_volume_request::{self as request, Action, Plain};
-use rswarm_api::{pb, status};
 use rswarm_client::volume::ClusterVolume;
-use rswarm_client::{Daemon, STALE_TRIES, human, reference, shell};
+use rswarm_client::{Daemon, STALE_TRIES, human, shell};
 use rswarm_types::TimestampMs;
 use rswarm_types::node::NodeState;
 use rswarm_types::parse::parse_bytes;
@@ -31,7 +31,7 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
     if !mirror.rights.is_admin() {
         return Err(Status::permission_denied("only admins move, back up, restore and remove volumes"));
     }
-    let volume = volume_named(&daemon, &dialog.object).await?;
+    let volume = daemon.cluster_volume(&dialog.object).await?;
     let Planned { name, action, done, hint } = describe(&mirror, &volume, verb, dialog)?;
     let request = pb::ChangeVolumeRequest { name, is_dry_run: false, action: Some(action) };
     let trial = pb::ChangeVolumeRequest { is_dry_run: true, ..request.clone() };
@@ -44,7 +44,7 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
         let mut created = None;
         if let Some(Action::Restore(wanted)) = &request.action {
             let name = if wanted.new_name.is_empty() { &request.name } else { &wanted.new_name };
-            created = volume_named(&daemon, name).await?.group.is_none().then(|| name.clone());
+            created = daemon.cluster_volume(name).await?.group.is_none().then(|| name.clone());
         }
         let answer = change(&daemon, request).await?;
         if answer.is_unchanged {
@@ -55,11 +55,6 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
         }
         Ok(done.with_warnings(answer.notes.into_iter().filter(|it| !notes.contains(it)).collect()))
     }))
-}
-
-async fn volume_named(daemon: &Daemon, name: &str) -> Result<ClusterVolume, Status> {
-    let view = daemon.read(reference(name), |mut c, r| c.get_cluster_volume(r)).await?;
-    ClusterVolume::read(view).map_err(status::from_wire)
 }
 
 /// Requests a change, and asks again if the volume's record has changed at the same moment.
@@ -79,7 +74,7 @@ async fn undo_if_failed(daemon: &Daemon, name: String) -> Result<(), Status> {
     let ended = async {
         loop {
             // The restore continues after an error of this call, and the volume's page shows both.
-            if let Ok(volume) = volume_named(daemon, &name).await
+            if let Ok(volume) = daemon.cluster_volume(&name).await
                 && volume.group.as_ref().is_none_or(|group| group.target().is_none())
             {
                 return volume;
@@ -104,12 +99,7 @@ fn failure(volume: &ClusterVolume) -> Option<String> {
 
 /// Also makes the notes and the group's volumes the basis, so that the action does no more than the user has read.
 fn show_notes(volume: &ClusterVolume, notes: &[String], dialog: &mut Dialog) {
-    for note in notes {
-        match note.strip_prefix("warning: ") {
-            Some(warning) => dialog.warnings.push(human::capital(warning)),
-            None => dialog.notes.push(human::capital(note)),
-        }
-    }
+    dialog.tell(notes);
     dialog.basis = format!("{:?} {notes:?}", volumes_of(volume));
 }
 

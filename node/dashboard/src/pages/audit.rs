@@ -24,7 +24,7 @@ const PHRASES: &[(&str, &str, &str)] = &[
     ("access.change", "Changed users, tokens, roles or allowances", "change users, tokens, roles or allowances"),
     ("address.move", "Moved the address", "move the address"),
     ("certificate.retry", "Requested a new certificate for", "request a new certificate for"),
-    ("cluster.backup", "Backed up the cluster:", "back up the cluster:"),
+    ("cluster.backup", "Began to back up the cluster:", "back up the cluster:"),
     ("cluster.notify-test", "Sent a test alert", "send a test alert"),
     ("cluster.read-join-tokens", "Read the join tokens", "read the join tokens"),
     ("cluster.read-unlock-key", "Read the unlock key", "read the unlock key"),
@@ -63,8 +63,11 @@ const VERBS: &[(&str, &str, &str)] = &[
     ("scale", "Scaled", "scale"),
     ("set", "Set", "set"),
     ("update", "Updated", "update"),
-    ("verify", "Began to verify", "verify"),
+    ("verify", "Verified", "verify"),
 ];
+/// The words for the verbs of work that has succeeded.
+const SUCCESSES: &[(&str, &str)] =
+    &[("backup", "Backed up"), ("failover", "Failed over"), ("move", "Moved"), ("restore", "Restored")];
 
 #[derive(Debug, Serialize)]
 pub struct View {
@@ -115,7 +118,10 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
     let mut newest = 0;
     if question.request.before == 0 {
         let last = scene.ask(&calls::AUDIT, pb::AuditRequest { limit: 1, ..Default::default() });
-        newest = last.get().and_then(|entries| entries.last()).map_or(0, |entry| entry.index);
+        // The result of work changes its entry.
+        let version =
+            |entry: &pb::AuditEntry| entry.index + entry.work.as_ref().and_then(|work| work.ended).unwrap_or(0);
+        newest = last.get().and_then(|entries| entries.last()).map_or(0, version);
     }
     let log = scene.ask_for_version(&FOUND, question, newest).show(|found| Log {
         entries: found.iter().take(PAGE_ROWS).map(entry).collect(),
@@ -220,7 +226,9 @@ pub fn entry(entry: &pb::AuditEntry) -> Entry {
         details = details.plain(format!(" ({via})"));
     }
     let times = (entry.count > 1).then(|| format!("{} times", grouped(entry.count)));
+    let failure = entry.work.as_ref().map_or("", |work| &work.failure);
     let badge = match (entry.refusal.is_empty(), times) {
+        _ if !failure.is_empty() => Some(Badge::new(Tone::Fault, "Failed")),
         (true, times) => times.map(|times| Badge::new(Tone::Neutral, times)),
         (false, None) => Some(Badge::new(Tone::Fault, "Refused")),
         (false, Some(times)) => Some(Badge::new(Tone::Fault, format!("Refused {times}"))),
@@ -233,7 +241,7 @@ pub fn entry(entry: &pb::AuditEntry) -> Entry {
         what: sentence(entry),
         badge,
         via,
-        refusal: entry.refusal.clone(),
+        refusal: format!("{}{failure}", entry.refusal),
         changes: entry.changes.iter().map(change).collect(),
         details,
     }
@@ -264,7 +272,17 @@ pub fn sentence(entry: &pb::AuditEntry) -> Text {
 fn phrase(entry: &pb::AuditEntry) -> Option<String> {
     let words = |table: &[(&str, &str, &str)], key: &str| {
         let (_, done, tried) = table.iter().find(|(name, ..)| *name == key)?;
-        Some(if entry.refusal.is_empty() { (*done).to_owned() } else { format!("Tried to {tried}") })
+        let success = SUCCESSES.iter().find(|(verb, _)| key.ends_with(verb));
+        Some(match &entry.work {
+            None if entry.refusal.is_empty() => (*done).to_owned(),
+            None => format!("Tried to {tried}"),
+            Some(work) if work.ended.is_none() => format!("Began to {tried}"),
+            Some(work) if !work.failure.is_empty() => format!("Could not {tried}"),
+            Some(_) => success.map_or_else(
+                || (*done).to_owned(),
+                |(_, word)| format!("{word}{}", tried.strip_prefix("back up").unwrap_or_default()),
+            ),
+        })
     };
     words(PHRASES, &entry.action).or_else(|| {
         let (kind, verb) = entry.action.split_once('.')?;

@@ -76,7 +76,7 @@ struct Group {
 #[derive(Debug, Serialize)]
 pub struct Origin {
     pub name: String,
-    node: String,
+    pub node: String,
     group: Group,
 }
 

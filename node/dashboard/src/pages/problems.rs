@@ -14,7 +14,7 @@ use rswarm_types::examination::DiskProbe;
 use rswarm_types::message::{Summary, bare_error, health_words};
 use rswarm_types::node::NodeState;
 use rswarm_types::pressure::Resource;
-use rswarm_types::slot_condition::{Condition, Now, slot_condition};
+use rswarm_types::slot_condition::{Condition, Now, in_start_period, slot_condition};
 use rswarm_types::sort::SortExt as _;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
@@ -272,7 +272,10 @@ fn short(scene: &Scene<'_>, view: &ServiceView) -> Option<Problem> {
         return None;
     }
     let tasks = scene.mirror.tasks_of(view.service.id).iter().map(|row| &row.task);
-    if tasks.clone().any(|task| is_recent(task.status.at.max(task.meta.updated_at))) {
+    let starting = in_start_period(&view.service, tasks.clone(), Now::Wall(scene.now));
+    if !view.service.spec.lacks_tasks(view.running + starting, view.completed, view.desired)
+        || tasks.clone().any(|task| is_recent(task.status.at.max(task.meta.updated_at)))
+    {
         return None;
     }
     let name = &view.service.spec.name;

@@ -31,6 +31,13 @@ const HISTORY: Call<String, History> =
 const FOLLOW: Call<String, Option<Following>> =
     Call::new("stack follow", 3, |daemon, stack: String| Box::pin(async move { daemon.follow_of(&stack).await }));
 
+/// Returns whether a stack has data with a backup target.
+const HAS_BACKUPS: Call<String, bool> = Call::new("stack data", 10, |daemon, stack: String| {
+    Box::pin(async move {
+        daemon.stack_data(&stack).await.map(|data| !data.protected().is_empty() || !data.removed.is_empty())
+    })
+});
+
 #[derive(Debug, Serialize)]
 pub struct View {
     /// The messages of the last commit. Absent unless the stack follows a repository.
@@ -44,6 +51,7 @@ pub struct View {
     deploy: Option<String>,
     can_stop: bool,
     can_start: bool,
+    can_back_up: bool,
     services: Rows<services::Row>,
     load: Later<Charts>,
     objects: Vec<Objects>,
@@ -164,6 +172,7 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
         deploy: mirror.can_change_stack(name).then(|| href_with("deploy", &[("stack", name)])),
         can_stop: can_switch(false),
         can_start: can_switch(true),
+        can_back_up: mirror.rights.is_admin() && scene.ask(&HAS_BACKUPS, name.to_owned()).get() == Some(&true),
         services: services::table(scene, &all, load.get()),
         load: load.show(|load| chart::charts(load, &measures(has_domains, reserved))),
         objects,

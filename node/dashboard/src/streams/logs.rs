@@ -15,19 +15,20 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Status, Streaming};
 
 use super::Items;
 use super::backlog::{Backlog, ENTRY_COST, Entry, NS_PER_MS};
 use super::events::{self, Event, Told};
 use super::resume::Resume;
+use super::search::Search;
 use crate::Context;
 use crate::calls::explain;
 use crate::feed::too_slow;
 use crate::limits::{
     CALL_RETRY, CHANGE_GAP, DAEMON_TIMEOUT, LOG_BATCH_GAP, LOG_BYTES_PER_S, LOG_FLOOD_PAUSE, LOG_HISTORY_BYTES,
-    LOG_HISTORY_LINES, LOG_LINES_MAX, LOG_SERVICES_MAX, RECONNECT_PAUSE,
+    LOG_HISTORY_LINES, LOG_LINES_MAX, LOG_SEARCH_TIMEOUT, LOG_SERVICES_MAX, RECONNECT_PAUSE,
 };
 use crate::mirror::Mirror;
 use crate::pages::logs::Subject;
@@ -40,6 +41,8 @@ struct Request {
     since: u64,
     /// The id of the last line that the tab has of each output.
     after: Vec<String>,
+    #[serde(default)]
+    search: Search,
 }
 
 /// State that the readers and the stream share.
@@ -47,6 +50,9 @@ struct Shared {
     context: Context,
     subject: Subject,
     since_ns: u64,
+    search: Search,
+    /// See [`Search::pattern`].
+    pattern: String,
     backlog: Mutex<Backlog>,
     news: Notify,
 }
@@ -61,13 +67,23 @@ struct Following {
 
 pub fn open(context: Context, request: Value) -> Result<Items, Status> {
     let invalid = |why: String| Status::invalid_argument(format!("invalid request for logs: {why}"));
-    let Request { subject, since, after } = serde_json::from_value(request).map_err(|why| invalid(why.to_string()))?;
+    let Request { subject, since, after, search } =
+        serde_json::from_value(request).map_err(|why| invalid(why.to_string()))?;
     if subject.names().len() > LOG_SERVICES_MAX {
         return Err(invalid(format!("more than {LOG_SERVICES_MAX} services")));
     }
     let since_ns = since.saturating_mul(NS_PER_MS);
     let resume = Resume::new(since_ns, &after).ok_or_else(|| invalid("wrong id of a line".into()))?;
-    let shared = Arc::new(Shared { context, subject, since_ns, backlog: Mutex::default(), news: Notify::new() });
+    let pattern = search.pattern(&*context.mirror()?, &subject);
+    let shared = Arc::new(Shared {
+        context,
+        subject,
+        since_ns,
+        search,
+        pattern,
+        backlog: Mutex::default(),
+        news: Notify::new(),
+    });
     let following = Following { shared, readers: JoinSet::new(), resume: Some(resume) };
     let next = |mut following: Following| async move { Some((following.next().await, following)) };
     Ok(stream::unfold(following, next).boxed())
@@ -91,13 +107,14 @@ impl Following {
         let mirror = shared.context.mirror()?;
         let names = shared.subject.names();
         let tail = (LOG_HISTORY_LINES / writers(&mirror, &shared.subject)).clamp(1, LOG_LINES_MAX);
+        drop(mirror);
         let mut calls = Vec::new();
         for name in names {
-            calls.push(shared.call(name, tail));
-        }
-        for (name, lines) in names.iter().zip(try_join_all(calls).await?) {
             let credit = Credit { bytes: LOG_HISTORY_BYTES / names.len(), at: Instant::now() };
-            let reader = Reader { shared: shared.clone(), name: name.clone(), resume: resume.clone(), credit };
+            calls
+                .push(Reader { shared: shared.clone(), name: name.clone(), resume: resume.clone(), credit }.open(tail));
+        }
+        for (reader, lines) in try_join_all(calls).await? {
             self.readers.spawn(reader.run(lines));
         }
         if !matches!(shared.subject, Subject::Domain(_)) {
@@ -152,9 +169,17 @@ impl Shared {
         self.tell(Event::note(format!("note {words}"), self.context.now().0, tone, words));
     }
 
-    async fn call(&self, name: &str, tail: usize) -> Result<Streaming<pb::StreamData>, Status> {
-        let (name, tail, since_ns) = (name.to_owned(), Some(tail as u64), self.since_ns);
-        let request = pb::LogsRequest { name, follow: true, tail, since_ns, with_history: true, ..Default::default() };
+    /// Follows a log from its last lines on. Without `tail`, reads the whole log up to its present end.
+    async fn call(&self, name: &str, tail: Option<usize>) -> Result<Streaming<pb::StreamData>, Status> {
+        let request = pb::LogsRequest {
+            name: name.to_owned(),
+            follow: tail.is_some(),
+            tail: tail.map(|tail| tail as u64),
+            since_ns: self.since_ns,
+            with_history: true,
+            grep: self.pattern.clone(),
+            ..Default::default()
+        };
         let is_of_edges = matches!(self.subject, Subject::Domain(_));
         let call =
             self.context.daemon.read(request, move |mut c, r| if is_of_edges { c.edge_logs(r) } else { c.logs(r) });
@@ -171,22 +196,41 @@ struct Reader {
 }
 
 impl Reader {
+    /// Searches the whole log if the tab has a filter, and opens the call for the newest lines.
+    async fn open(mut self, tail: usize) -> Result<(Self, Streaming<pb::StreamData>), Status> {
+        if !self.shared.search.is_empty() {
+            let mut lines = self.shared.call(&self.name, None).await?;
+            let deadline = Instant::now() + LOG_SEARCH_TIMEOUT;
+            loop {
+                match timeout_at(deadline, lines.message()).await {
+                    Ok(Ok(None)) => break,
+                    Ok(Ok(Some(data))) if Instant::now() < deadline => _ = self.add(data, "")?,
+                    Ok(Err(status)) => return Err(status),
+                    _ => {
+                        let words =
+                            "The search took too long, and has skipped lines. Choose a shorter time or a rarer word.";
+                        self.shared.note(Tone::Warning, words.to_owned());
+                        break;
+                    }
+                }
+            }
+            self.resume.restart();
+        }
+        let lines = self.shared.call(&self.name, Some(tail)).await?;
+        Ok((self, lines))
+    }
+
     async fn run(mut self, mut lines: Streaming<pb::StreamData>) -> Result<(), Status> {
         let mut cause = "";
         while let Some(data) = lines.message().await? {
-            if !data.error.is_empty() {
-                self.shared.note(if data.is_gone { Tone::Neutral } else { Tone::Warning }, capital(&data.error));
-            }
-            let batch: Vec<LogLine> = Wire::from_pb(data.lines).map_err(status::from_wire)?;
-            let (count, bytes) = (batch.len(), batch.iter().map(|line| ENTRY_COST + line.text.len()).sum::<usize>());
-            let mirror = self.shared.context.mirror()?;
-            self.add(&mirror, batch, cause);
+            let (count, bytes) = self.add(data, cause)?;
             if !self.credit.spend(bytes, Instant::now()) {
+                let mirror = self.shared.context.mirror()?;
                 // Reading more slowly would show ever older lines. The next call starts with a second's worth.
                 let tail = LOG_BYTES_PER_S * count / bytes.max(1) / writers(&mirror, &self.shared.subject);
                 drop(lines);
                 sleep(LOG_FLOOD_PAUSE).await;
-                lines = self.shared.call(&self.name, tail).await?;
+                lines = self.shared.call(&self.name, Some(tail)).await?;
                 self.resume.restart();
                 cause = ": the log grows faster than the dashboard shows it";
             }
@@ -199,21 +243,31 @@ impl Reader {
         if has_ended { Ok(()) } else { Err(Status::unavailable("the manager closed the connection")) }
     }
 
-    fn add(&mut self, mirror: &Mirror, lines: Vec<LogLine>, cause: &str) {
+    /// Returns the number of lines in `data`, and their size.
+    fn add(&mut self, data: pb::StreamData, cause: &str) -> Result<(usize, usize), Status> {
+        if !data.error.is_empty() {
+            self.shared.note(if data.is_gone { Tone::Neutral } else { Tone::Warning }, capital(&data.error));
+        }
+        let lines: Vec<LogLine> = Wire::from_pb(data.lines).map_err(status::from_wire)?;
+        let size = (lines.len(), lines.iter().map(|line| ENTRY_COST + line.text.len()).sum());
+        let mirror = &self.shared.context.mirror()?;
+        // The last match of a search may be far older than the lines that a call starts with.
+        let shows_gaps = self.shared.search.is_empty() || !cause.is_empty();
         let mut backlog = self.shared.backlog();
         for line in lines {
             let verdict = self.resume.judge(&line);
-            if verdict.follows_gap {
+            if verdict.follows_gap && shows_gaps {
                 let name = self.shared.subject.origin(mirror, line.task, line.node).name;
                 let (id, at) = (format!("gap {} {}", line.task, line.at_ns), line.at_ns / NS_PER_MS);
                 let words = format!("Lines of {name} may be missing here{cause}");
                 backlog.add_event(Event::note(id, at, Tone::Warning, words));
             }
-            if let Some(id) = verdict.id {
+            if let Some(id) = verdict.id.filter(|_| self.shared.search.selects(mirror, &self.shared.subject, &line)) {
                 backlog.add_line(id, line);
             }
         }
         self.shared.news.notify_one();
+        Ok(size)
     }
 }
 

@@ -4,6 +4,7 @@ mod backlog;
 mod events;
 mod logs;
 mod resume;
+mod search;
 
 use futures::stream::BoxStream;
 use serde_json::Value;

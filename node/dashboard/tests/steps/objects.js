@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { HOSTILE, join, load, SLEEP } from "../cluster.js";
-import { lab, on, prints, rswarm, running, until } from "../lab.js";
+import { BUSYBOX, lab, on, prints, rswarm, running, until } from "../lab.js";
 
 /** @import { Tab } from "../tab.js" */
 
@@ -92,6 +92,29 @@ async function volume(tab) {
   await until("no task uses the volume", async () => !(await on("w1", "rswarm ps -aq --filter name=store")));
   await tab.act("volume-remove", "Remove…", { "Volume's name": "files" });
   await until("the volume is gone", async () => !/files/.test(await rswarm("volume ls --cluster")));
+  await stackData(tab);
+}
+
+/** @param {Tab} tab */
+async function stackData(tab) {
+  const deploy = { placement: { constraints: ["node.hostname==w1"] } };
+  const db = { image: BUSYBOX, command: "sleep 1000000", volumes: ["data:/data"], deploy };
+  const file = JSON.stringify({ services: { db }, volumes: { data: {} } });
+  await rswarm("stack deploy --resolve-image never --backup spare -c - notes", file);
+  const inside = (/** @type {string} */ line) => rswarm(`exec notes_db sh -c '${line}'`);
+  await inside("echo saved > /data/note");
+  await tab.go("/stacks/notes");
+  await tab.act("stack-backup", "Back up…");
+  await prints("audit --object notes --format '{{.Client}} {{.Action}} {{.Result}}'", /dashboard stack.backup ok/);
+  await inside("echo later > /data/note");
+
+  await tab.ask("Restore…", { "Latest backups before this time": "2020-01-01" });
+  await tab.shows("has no backup from that time", "dialog[open]");
+  await tab.click("Cancel");
+  await tab.act("stack-restore", "Restore…");
+  await until("the task has the saved data", async () => (await inside("cat /data/note")) === "saved");
+  await tab.go("/audit?stack=notes", "Restored the stack", "Backed up the stack");
+  await rswarm("stack rm notes");
 }
 
 /** @param {Tab} tab */

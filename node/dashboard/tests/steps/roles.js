@@ -126,6 +126,7 @@ function requests(stack) {
     "stack.variable": [stack, { name: "PASSWORD", value: "new" }],
     "stack.pull": [stack, { image: BUSYBOX }],
     "stack.rollback": [stack, { to: 1 }],
+    ...alike("stack", "backup restore", [stack]),
     "stack.stop": [stack],
     "stack.start": [stack],
     "stack.sync": [stack],
@@ -188,7 +189,7 @@ async function matrix(tab) {
     ["viewer", /^doctor\./],
     ["viewer:team", /^$/],
     ["deployer:other", /^$/],
-    ["deployer:team", /^(network|payload|service|stack)\.(?!sync)/],
+    ["deployer:team", /^(network|payload|service|stack)\.(?!sync|backup|restore)/],
   ];
   for (const [role, allowed] of roles) {
     await as(tab, role.replace(":", "-"), role, async () => {

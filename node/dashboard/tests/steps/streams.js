@@ -49,6 +49,15 @@ async function logs(tab) {
   const [download] = await Promise.all([page.waitForEvent("download"), tab.click("Download")]);
   assert.match(readFileSync(await download.path(), "utf8"), /^\S+ \S*talker.1@w1 \| ERROR the order 17 failed\n$/);
 
+  // The line is far older than those that a tab keeps.
+  await say("needle > /proc/1/fd/1; seq 40000");
+  await tab.go("/logs?service=odd_talker", "40000");
+  await page.getByLabel("Filter lines").fill("NEEDLE");
+  await tab.shows("needle", ".log");
+  await say("another needle");
+  await tab.shows(/needle[\s\S]*another needle/, ".log");
+  assert.equal(await page.locator(".log samp").count(), 2);
+
   await tab.go("/logs?service=shop_web", /shop_web|web\.\d/);
   await tab.click("Terminal");
   await tab.shows("/ #", ".screen");

@@ -17,6 +17,10 @@ export const page = {
       linkButton(view.logs, "Logs", "logs"),
       view.can_stop && actionButton({ action: "stack.stop", object: view.name, label: "Stop…", icon: "pause" }),
       view.can_start && actionButton({ action: "stack.start", object: view.name, label: "Start…", icon: "play" }),
+      view.can_back_up && [
+        actionButton({ action: "stack.backup", object: view.name, label: "Back up…", icon: "download" }),
+        actionButton({ action: "stack.restore", object: view.name, label: "Restore…", icon: "undo" }),
+      ],
       view.deploy && actionButton({ action: "stack.remove", object: view.name, label: "Remove…", icon: "trash" }),
       view.deploy &&
         view.follow === null && [

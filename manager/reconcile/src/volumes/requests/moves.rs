@@ -151,6 +151,7 @@ impl Planner<'_> {
     pub(super) fn cancel(&mut self) -> Result<Option<VolumeChange>, Refusal> {
         let group = self.managed()?;
         match &group.phase {
+            _ if group.target().is_none() && !group.failed_restore.is_empty() => {}
             Phase::Ready | Phase::Unconfirmed { .. } | Phase::Releasing { .. } => {
                 let on = group.owner.map(|owner| format!("; it is on {}", self.state.node_name(owner)));
                 let why = format!("no move, restore or failover is under way{}", on.unwrap_or_default());

@@ -1,5 +1,6 @@
 mod deploys;
 mod moves;
+mod results;
 mod volumes;
 
 use std::time::Duration;
@@ -50,6 +51,24 @@ fn an_update_without_progress_is_reported_with_its_cause() {
         let (told, expected) =
             (told(&lab), format!("update-stalled service web: the update makes no progress: {cause}"));
         assert!(told.len() == 1 && told[0].starts_with(&expected), "{told:?}");
+    }
+}
+
+#[test]
+fn an_update_is_not_stalled_within_the_times_that_its_file_allows() {
+    for is_stopping in [true, false] {
+        let (mut lab, mut spec) = (Lab::new(1), replicated("web", 1));
+        spec.task.container.stop_grace = Some(300 * SECOND);
+        spec.task.container.healthcheck.get_or_insert_default().start_period = (!is_stopping).then_some(300 * SECOND);
+        let web = lab.create(50, spec);
+        lab.settle();
+        lab.stubborn.extend(is_stopping.then_some(NodeId(2)));
+        lab.fate = Box::new(|_| Fate::KeepsStarting);
+        lab.update(web, |spec| spec.task.force_update = 1);
+        lab.run_for(290 * SECOND);
+        assert_eq!(told(&lab), [""; 0]);
+        lab.run_for(50 * SECOND);
+        assert!(told(&lab).concat().starts_with("update-stalled"), "{is_stopping}");
     }
 }
 

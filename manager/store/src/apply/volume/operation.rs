@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rswarm_types::history::StackRollback;
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::stack::StackRecord;
 use rswarm_types::volume::{
     EntryId, Invariant, NewOperation, Operation, OperationPhase, OperationStep, Phase, Restore, Step, VolumeGroup,
@@ -161,12 +162,13 @@ impl Draft {
     }
 
     /// Lets a user's change of a stack's services overrule a rollback that has not happened yet, and dismisses an
-    /// earlier failure.
+    /// earlier failure. After a failed restore, the wanted data is still missing, so that failure stays.
     pub(in crate::apply) fn overrule_operation(&mut self, stack: &str, by: &str) {
         let Some(operation) = self.state.stack(stack).and_then(|own| own.operation.clone()) else { return };
+        let is_kept = !operation.is_move && operation.rollback.is_none() && self.state.level() >= SAFE_DEFAULTS_LEVEL;
         if operation.rollback.is_some() && operation.is_before_switch() {
             self.cancel_operation(stack, operation, &format!("{by} has cancelled it"));
-        } else if !operation.failure.is_empty() {
+        } else if !operation.failure.is_empty() && !is_kept {
             self.cancel_operation(stack, operation, "");
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
 use rswarm_types::level::stored::{DATA_LEVEL, OPERATION_LEVEL, SEPARATE_LEVEL};
 use rswarm_types::limits::{FENCING_MS, VOLUME_GROUPS_MAX};
 use rswarm_types::node::NodeState;
@@ -60,7 +61,10 @@ impl Draft {
                     RestoreSource::Volumes { .. } => {
                         (Origin::Converted { entry }, format!("now a folder on node {node}"))
                     }
-                    _ => (Origin::Restored { entry }, format!("restored on node {node}")),
+                    _ => {
+                        group.failed_restore.clear();
+                        (Origin::Restored { entry }, format!("restored on node {node}"))
+                    }
                 };
                 // An owner keeps its own folders, which are newer than all copies.
                 if !is_owned {
@@ -69,7 +73,15 @@ impl Draft {
                 self.hand_over(&mut group, restore.to, origin);
                 group.outcome = Some(Outcome { began: restore.began, at, is_success: true, message });
             }
-            (Step::Cancel { reason }, _) if group.target().is_some() => self.cancel(&mut group, reason),
+            (Step::Cancel { reason }, _) if group.target().is_some() => {
+                let known = group.failed_restore.clone();
+                self.cancel(&mut group, reason);
+                // A restore that a user cancels has not failed.
+                if !self.author.is_empty() {
+                    group.failed_restore = known;
+                }
+            }
+            (Step::Cancel { .. }, _) if !group.failed_restore.is_empty() => group.failed_restore.clear(),
             (Step::Revoke { to }, _) if group.can_be_fenced() => {
                 self.check_other_node(&group, *to)?;
                 self.check_copy(&group, *to, CopyId::default())?;
@@ -163,6 +175,11 @@ impl Draft {
 
     /// Ends the move, restore or failover that is under way. The owner stays.
     pub(super) fn cancel(&self, group: &mut VolumeGroup, reason: &str) {
+        // A stack's record has the failure of its own restore.
+        let is_restore = matches!(&group.phase, Phase::Restoring(own) if !own.keeps_data() && own.stack.is_empty());
+        if is_restore && self.state.level() >= SAFE_DEFAULTS_LEVEL {
+            reason.clone_into(&mut group.failed_restore);
+        }
         group.fail(self.at, reason);
         group.enter(Phase::Ready, self.entry(), self.at);
     }

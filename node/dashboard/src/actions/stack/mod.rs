@@ -1,5 +1,6 @@
 //! The actions `stack.VERB`.
 
+mod data;
 mod deploy;
 mod edit;
 mod git;
@@ -38,6 +39,8 @@ pub async fn plan(context: &Context, verb: &str, dialog: &mut Dialog) -> Result<
         "unfollow" => git::follow(context, FollowVerb::Stop, dialog),
         "stop" => run_state::switch(context, StackVerb::Stop, dialog),
         "start" => run_state::switch(context, StackVerb::Start, dialog),
+        "backup" => data::back_up(context, dialog).await,
+        "restore" => data::restore(context, dialog).await,
         "rollback" => roll_back(context, dialog).await,
         "remove" => {
             let mirror = context.mirror()?;

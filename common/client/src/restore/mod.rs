@@ -1,4 +1,6 @@
-//! Turns the choice of a stack's backups into the request that restores them. Pure.
+//! Turns the choice of a stack's backups into the request that restores them.
+
+mod choice;
 
 use rswarm_api::Wire as _;
 use rswarm_api::pb::change_volume_request::Restore;
@@ -6,6 +8,8 @@ use rswarm_api::pb::stack_data_request::{self as request, Action};
 use rswarm_types::NodeId;
 use rswarm_types::history::StackRollback;
 use rswarm_types::stack::{SavePoint, SavedGroup};
+
+pub use choice::Restores;
 
 /// Returns the restores that bring a save point back, each with one of its volumes. The `skipped` volumes stay as they
 /// are, and so does whatever else a snapshot contains.
