@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use clap::Parser;
 use rswarm_cluster_tests::sequences::{Failure, Script, in_lab};
 use rswarm_cluster_tests::sim::{
-    Act, Events, Outcome, Sequence, Story, backups, command, failover, recovery, run, scaling, sequence, volumes,
+    Act, Events, Outcome, Sequence, Story, backups, command, failover, loss, recovery, run, scaling, sequence, volumes,
 };
 
 /// Number of lines to show from a failed run without --verbose.
@@ -43,6 +43,9 @@ struct Arguments {
     /// Boot the owner of a project's database without managers, in each phase of a move or a restore
     #[arg(long, conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes", "sequences"])]
     boots: bool,
+    /// Cut the power of each node of a random cluster, and compare the result with the answer of `status --without`
+    #[arg(long, conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes", "boots", "sequences", "backups"])]
+    loss: bool,
     /// Let a random administrator type commands; a single seed that fails is shortened
     #[arg(long, conflicts_with_all = ["quick", "failover", "recovery", "scaling", "volumes"])]
     sequences: bool,
@@ -73,6 +76,7 @@ impl Arguments {
             _ if self.scaling => Story::Scaling,
             _ if self.volumes => Story::Volumes,
             _ if self.boots => Story::Boots,
+            _ if self.loss => Story::Loss,
             (true, _) => Story::Recovery,
             (_, true) => Story::Quick,
             _ => Story::Faults,
@@ -103,6 +107,7 @@ fn main() -> ExitCode {
             Story::Failover => failover(seed),
             Story::Recovery => recovery(seed),
             Story::Scaling => scaling(seed),
+            Story::Loss => loss(seed),
             Story::Volumes => volumes(seed, &Act::of_seed(seed), None),
             Story::Boots => volumes(seed, &Act::boots_of_seed(seed), None),
         };

@@ -35,6 +35,7 @@ fn run(case: &Case) -> Result<Counts> {
         Story::Failover => sim::failover(seed),
         Story::Recovery => sim::recovery(seed),
         Story::Scaling => sim::scaling(seed),
+        Story::Loss => sim::loss(seed),
         Story::Volumes => sim::volumes(seed, &Act::of_seed(seed), None),
         Story::Boots => sim::volumes(seed, &Act::boots_of_seed(seed), None),
     };

@@ -6,7 +6,7 @@
 //! cluster must converge.
 
 mod run;
-pub use run::{Outcome, Story, absence, backups, command, failover, recovery, run, scaling, sequence, volumes};
+pub use run::{Outcome, Story, absence, backups, command, failover, loss, recovery, run, scaling, sequence, volumes};
 pub use sequences::backups::{Loss, Order, Sequence, Verdict};
 pub use trace::{Event, Events};
 pub use volumes::{Act, Moment};
@@ -22,6 +22,7 @@ mod gossip;
 mod host;
 mod kernel;
 mod link;
+mod loss;
 mod manager;
 mod mounts;
 mod moves;

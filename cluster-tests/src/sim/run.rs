@@ -74,6 +74,8 @@ pub enum Story {
     Volumes,
     /// [`volumes`] with [`Act::boots_of_seed`].
     Boots,
+    /// See [`loss`].
+    Loss,
 }
 
 /// Returns the command that repeats a run.
@@ -86,6 +88,7 @@ pub fn command(seed: u64, story: Story) -> String {
         Story::Scaling => " --scaling",
         Story::Volumes => " --volumes",
         Story::Boots => " --boots",
+        Story::Loss => " --loss",
     };
     format!("cargo run -p rswarm-cluster-tests --bin swarmsim -- --seed {seed}{flag} --verbose")
 }
@@ -135,6 +138,15 @@ pub fn recovery(seed: u64) -> Outcome {
 /// Panics if the tokio runtime cannot be created.
 pub fn scaling(seed: u64) -> Outcome {
     block_on(seed, async |cluster| super::scaling::play(cluster).await)
+}
+
+/// Runs a simulation in which each node of a random cluster loses its power, after `status --without` has said what
+/// would happen.
+///
+/// # Panics
+/// Panics if the tokio runtime cannot be created.
+pub fn loss(seed: u64) -> Outcome {
+    block_on_hosts(seed, super::loss::size(seed), async |cluster| super::loss::play(cluster).await)
 }
 
 /// Runs a simulation in which a database with a managed volume goes through these acts, with all invariants of volumes

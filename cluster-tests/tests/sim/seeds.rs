@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use rswarm_cluster_tests::sim::{Event, Events, Outcome, Story, absence, command, failover, recovery, run, scaling};
+use rswarm_cluster_tests::sim::{
+    Event, Events, Outcome, Story, absence, command, failover, loss, recovery, run, scaling,
+};
 
 /// Number of simulated clusters. Use `swarmsim` to run more.
 const SEEDS: u64 = 80;
@@ -63,6 +65,11 @@ fn nodes_that_leave_at_any_moment_and_lost_managers_end_in_one_cluster() {
     let never = never_seen(RECOVERY_SEEDS, |seed| holds(recovery(seed), Story::Recovery));
     let missing: Vec<&Event> = OF_RECOVERY.iter().chain([&Event::Left]).filter(|event| never.contains(event)).collect();
     assert!(missing.is_empty(), "in none of the seeds did these happen: {missing:?}");
+}
+
+#[test]
+fn the_loss_of_each_node_has_the_effects_that_were_foretold() {
+    never_seen(4, |seed| holds(loss(seed), Story::Loss));
 }
 
 #[test]

@@ -31,6 +31,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("containers", &["runc", "crun"]),
     ("leader", &["docker", "etcd"]),
     ("node", &["docker"]),
+    ("address", &["keepalived"]),
     ("writes", &["etcd"]),
     ("idle", &[]),
     ("growth", &[]),

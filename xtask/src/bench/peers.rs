@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use crate::{Result, docker, install, sh, unpacked};
 
 /// Debian's packages with their programs.
-const OF_DEBIAN: [(&str, &str); 4] = [
+const OF_DEBIAN: [(&str, &str); 5] = [
     ("dnsmasq-base", "sbin/dnsmasq"),
     ("etcd-server", "bin/etcd"),
     ("haproxy", "sbin/haproxy"),
+    ("keepalived", "sbin/keepalived"),
     ("nginx", "sbin/nginx"),
 ];
 const OF_CONDA: [&str; 5] = ["crun", "nginx", "rsync", "runc", "traefik"];
@@ -48,7 +49,7 @@ pub fn unpack() -> Result<Vec<String>> {
             std::fs::set_permissions(script, std::fs::Permissions::from_mode(0o755))?;
         }
     }
-    let script = "PATH=$0:$PATH; for line in 'crun -V' 'dnsmasq -v' 'etcd --version' 'haproxy -v' 'nginx -v' 'rsync -V' \
-                  'runc -v' 'traefik version'; do echo $line: $($line 2>&1 | head -1); done";
+    let script = "PATH=$0:$PATH; for line in 'crun -V' 'dnsmasq -v' 'etcd --version' 'haproxy -v' 'keepalived -v' \
+                  'nginx -v' 'rsync -V' 'runc -v' 'traefik version'; do echo $line: $($line 2>&1 | head -1); done";
     Ok(sh::output(sh::command("sh", &["-c", script]).arg(folder()))?.lines().map(str::to_owned).collect())
 }

@@ -5,6 +5,7 @@
 //! tabs. Lines that start with `note` are notes.
 #![expect(clippy::print_stdout, reason = "its output is read by cargo xtask bench")]
 
+mod address;
 mod ageing;
 mod build;
 mod containers;
@@ -57,9 +58,9 @@ const TAKES_TURNS: &str = "RSWARM_TAKES_TURNS";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, pull, stack, up, exec, lists, build, density, leader, node, writes, idle, growth, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
+    /// Group: create, update, pull, stack, up, exec, lists, build, density, leader, node, address, writes, idle, growth, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
     row: String,
-    /// System: rswarm, docker, etcd, runc, crun, dnsmasq, nginx, haproxy or traefik, if the group supports it
+    /// System: rswarm, docker, etcd, runc, crun, dnsmasq, keepalived, nginx, haproxy or traefik, if the group supports it
     who: String,
     /// Number of containers for the group density
     #[arg(long, default_value_t = 500)]
@@ -121,6 +122,8 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("leader", "etcd") => failover::leader(&Etcd::new()?, 20),
         ("node", "rswarm") => failover::node(&Rswarm::new(3, 2)?, 10),
         ("node", "docker") => failover::node(&Docker::new(3, 2)?, 3),
+        ("address", "rswarm") => address::ours(),
+        ("address", "keepalived") => address::keepalived(),
         ("writes", "rswarm") => Rswarm::new(3, 0)?.writes(),
         ("writes", "etcd") => Etcd::new()?.writes(),
         ("idle", "rswarm") => idle::run(&Rswarm::new(3, 0)?),

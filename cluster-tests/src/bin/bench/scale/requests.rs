@@ -31,6 +31,13 @@ impl Run<'_> {
             let words: Vec<&str> = line.split(' ').collect();
             measure(&line.replace(' ', "-"), LIST_ROUNDS, &mut |_| manager.rswarm(&words)?.text().map(drop));
         }
+        let without = ["status", "--without", &hostname(self.nodes / 2)];
+        measure("status-without", LIST_ROUNDS, &mut |_| {
+            // The command exits with 1 if something would stop.
+            let answer = manager.rswarm(&without)?;
+            ensure!(!answer.stdout.is_empty(), "{}", answer.stderr);
+            Ok(())
+        });
         let socket = manager.socket().with_file_name("docker.sock");
         let service = self.workload.as_ref().map(|workload| ("service", workload.service(workload.services / 2)));
         for (kind, name) in [("node", hostname(self.nodes / 2))].into_iter().chain(service) {
