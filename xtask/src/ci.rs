@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::rights::Rights;
 use crate::test::{self, Request, Suite};
 use crate::times::Times;
-use crate::{Result, bytecode, docs, fuzz, lab, npm, sh, stacks, tidy};
+use crate::{Result, bytecode, docs, examples, fuzz, lab, npm, sh, stacks, tidy};
 
 type Check = (&'static str, fn() -> Result<ExitCode>);
 
@@ -16,6 +16,7 @@ const WITH_TOOLS: &[Check] = &[
     ("bytecode", bytecode::run),
     ("web", npm::check),
     ("tools", || test::tools::provide_all().map(|()| ExitCode::SUCCESS)),
+    ("examples", examples::check),
 ];
 const OF_PROGRAM: &[Check] = &[("size", report_size), ("stacks", || stacks::run(None, stacks::Client::Rswarm))];
 

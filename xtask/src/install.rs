@@ -131,6 +131,10 @@ pub const PROVE: &[Package] =
 /// Package that brings the libraries for the unpacked clients of PostgreSQL.
 pub const DATABASE: &[Package] = &[package("postgresql-client", "/usr/bin/psql")];
 
+/// Additional packages for the test of `examples/production`.
+pub const EXAMPLE: &[Package] =
+    &[package("apt-utils", "apt-ftparchive"), package("mmdebstrap", "mmdebstrap"), package("socat", "socat")];
+
 /// Additional packages for the benchmark of volumes.
 pub const VOLUME_BENCH: &[Package] = &[package("btrfs-progs", "mkfs.btrfs"), package("time", "/usr/bin/time")];
 

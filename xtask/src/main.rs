@@ -18,6 +18,7 @@ mod cross;
 mod demo;
 mod docker;
 mod docs;
+mod examples;
 mod fuzz;
 mod host;
 mod images;
@@ -83,8 +84,9 @@ cargo xtask COMMAND
   fuzz [TARGET [FILE]]
                       search for inputs that break a parser until you stop it, or repeat the
                       input in FILE; without TARGET, list the targets
-  ci [--rest]         run check, docs, bytecode, check-web, accept-stacks and test --all,
+  ci [--rest]         run check, docs, bytecode, check-web, check-examples, accept-stacks and test --all,
                       and skip nothing; --rest leaves out what a plain `test` runs
+  check-examples      check the types and lints of the programs in examples/
   check-web           check the types, lints and formatting of the dashboard's JavaScript;
                       unpacks Node.js if the machine has no recent one
   check-arm64         type-check rswarm for arm64; installs the cross compiler
@@ -175,6 +177,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
         ["check-macos"] => client::check_macos().map(|()| ExitCode::SUCCESS),
         ["client"] => client::build().map(|()| ExitCode::SUCCESS),
         ["check-web"] => npm::check(),
+        ["check-examples"] => examples::check(),
         ["docs"] => docs::build(),
         ["docs", "--serve"] => docs::serve(),
         ["bytecode"] => bytecode::run(),
@@ -205,6 +208,7 @@ fn run(args: &[String]) -> Result<ExitCode> {
                 "check-macos",
                 "client",
                 "check-web",
+                "check-examples",
                 "docs",
                 "bytecode",
                 "tidy",

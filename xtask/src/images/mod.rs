@@ -1,6 +1,7 @@
 //! `cargo xtask images`: builds real images from Debian packages, as `docker save` archives in target/images.
 
 mod archive;
+pub mod debian;
 mod debs;
 mod recipes;
 mod rootfs;

@@ -91,6 +91,8 @@ pub enum Need {
     Node,
     Browser,
     Postgres,
+    /// Debian's base image, with the packages of `examples/production`.
+    Debian,
     /// `rswarm` itself.
     Program,
     /// `rswarm` without the daemon.
@@ -124,6 +126,7 @@ pub const NEEDS: &[(Need, &[&str])] = &[
     (Need::Node, &["::netns dashboard::", "::netns sign_in::"]),
     (Need::Browser, &["::netns dashboard::"]),
     (Need::Postgres, &["::netns volumes::postgres::"]),
+    (Need::Debian, &["::netns production::"]),
     (Need::Program, LABS),
     (Need::Program, &["::package "]),
     (Need::Client, &["::netns laptop::", "::netns node_add::", "::netns sign_in::"]),

@@ -51,6 +51,10 @@ impl Tools {
                     install::ensure(&[install::DATABASE])?;
                     images::build_postgres()?;
                 }
+                Need::Debian => {
+                    install::ensure(&[install::EXAMPLE])?;
+                    images::debian::build()?;
+                }
                 Need::Program => build(&["--bin=rswarm"])?,
                 Need::Client => client::build()?,
                 Need::OlderProgram => self.older_program = Some(release::older()?),
@@ -98,6 +102,7 @@ pub fn obstacle(need: Need) -> Option<String> {
         | Need::NewestDocker
         | Need::Node
         | Need::Browser
+        | Need::Debian
         | Need::Postgres => host::obstacle().map(|why| format!("each of them {why}")),
         Need::Program | Need::Client | Need::OlderProgram | Need::Helpers | Need::Examples => None,
     }

@@ -46,6 +46,7 @@ mod node_add;
 mod one_host;
 mod own_data;
 mod prepare;
+mod production;
 mod prometheus;
 mod readme;
 mod records;

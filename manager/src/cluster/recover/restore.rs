@@ -157,9 +157,7 @@ pub fn notes(state: &State) -> Vec<String> {
         }
     }
     unmanaged.retain(|name| state.group_of_volume(name).is_none());
-    notes.extend(
-        unmanaged.iter().map(|name| format!("volume {name} is not managed, so its tasks start with an empty one")),
-    );
+    notes.extend(unmanaged.iter().map(|name| format!("volume {name} is not managed, so its data is not restored")));
     for stack in state.stacks() {
         let groups = state.groups_of_stack(&stack.name);
         let is_latest = |snapshot: &str| {
