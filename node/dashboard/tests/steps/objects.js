@@ -108,7 +108,8 @@ async function stackData(tab) {
   await prints("audit --object notes --format '{{.Client}} {{.Action}} {{.Result}}'", /dashboard stack.backup ok/);
   await inside("echo later > /data/note");
 
-  await tab.ask("Restore…", { "Latest backups before this time": "2020-01-01" });
+  await tab.click("Restore…");
+  await tab.page.getByLabel("Latest backups before this time").fill("2020-01-01");
   await tab.shows("has no backup from that time", "dialog[open]");
   await tab.click("Cancel");
   await tab.act("stack-restore", "Restore…");
