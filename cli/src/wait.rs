@@ -259,7 +259,9 @@ fn pending<'a>(frames: &'a [Frame], verdicts: &'a [Verdict]) -> impl Iterator<It
 /// Summarizes the state of the first services that have not converged.
 fn summary(prefix: &dyn Fn(usize) -> String, frames: &[Frame], verdicts: &[Verdict]) -> String {
     let told = pending(frames, verdicts).take(SERVICES_TOLD).map(|(at, frame, verdict)| match verdict {
-        Verdict::Blocked { why, .. } => format!("{}{}", prefix(at), why.lines().next().unwrap_or_default()),
+        Verdict::Blocked { why, .. } | Verdict::Struggles { why, .. } => {
+            format!("{}{}", prefix(at), why.lines().next().unwrap_or_default())
+        }
         _ => format!("{}{}", prefix(at), frame.summary()),
     });
     told.collect::<Vec<_>>().join("; ")

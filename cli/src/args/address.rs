@@ -25,7 +25,7 @@ pub struct Create {
     #[arg(long, value_name = "EXPRESSION")]
     pub constraint: Vec<String>,
     /// An IPv4 or IPv6 address, without a prefix length
-    #[arg(value_name = "ADDRESS")]
+    #[arg(value_name = "ADDRESS", value_parser = address)]
     pub address: IpAddr,
 }
 
@@ -34,7 +34,7 @@ pub struct Create {
 #[command(after_help = "Example:\n  rswarm address move 192.0.2.50 n2")]
 pub struct Move {
     /// The floating address
-    #[arg(value_name = "ADDRESS")]
+    #[arg(value_name = "ADDRESS", value_parser = address)]
     pub address: IpAddr,
     /// The node that gets the address [default: any suitable one]
     #[arg(value_name = "NODE")]
@@ -46,6 +46,10 @@ pub struct Move {
 #[command(after_help = "Example:\n  rswarm address rm 192.0.2.50")]
 pub struct Rm {
     /// The floating addresses
-    #[arg(value_name = "ADDRESS", required = true)]
+    #[arg(value_name = "ADDRESS", required = true, value_parser = address)]
     pub addresses: Vec<IpAddr>,
+}
+
+fn address(text: &str) -> Result<IpAddr, &'static str> {
+    text.parse().map_err(|_| "expected an address without a prefix length, such as 192.0.2.50 or 2001:db8::50")
 }

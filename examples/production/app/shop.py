@@ -20,9 +20,20 @@ TIME_LIMITS = "tcp_user_timeout=5000 keepalives_idle=2 keepalives_interval=1 kee
 connections = threading.local()
 
 
+def is_connected() -> bool:
+    """Tests the thread's connection, because a failover may have ended it while it was idle."""
+    if not hasattr(connections, "own"):
+        return False
+    try:
+        connections.own.execute("")
+    except psycopg.Error:
+        connections.own.close()
+    return not connections.own.closed
+
+
 def query(sql: str, *values: object) -> list[tuple[object, ...]]:
     """Commits one statement on the primary. After an error, its outcome is unknown, so it is not repeated."""
-    if not hasattr(connections, "own") or connections.own.closed:
+    if not is_connected():
         password = Path("/run/secrets/app_password").read_text()
         connections.own = psycopg.connect(TIME_LIMITS, user="shop", password=password, autocommit=True)
     try:

@@ -41,7 +41,8 @@ impl Agent {
         let named = container.mounts.iter().filter(|m| m.kind == MountKind::Volume && !m.source.is_empty());
         let volumes = named.map(|mount| {
             let driver = if mount.volume.driver.is_empty() { LOCAL_DRIVER } else { &mount.volume.driver };
-            (mount.source.clone(), mount.target.clone(), driver.to_owned())
+            let name = task.spec.volume_name(mount, task.service, task.slot).unwrap_or_else(|| mount.source.clone());
+            (name, mount.target.clone(), driver.to_owned())
         });
         let wanted = task.spec.task.networks.iter().filter_map(|network| network.target.parse().ok());
         let mesh = self.merged.iter().flat_map(|table| table.networks.iter());

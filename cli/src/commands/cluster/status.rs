@@ -52,9 +52,9 @@ async fn without(client: &Client, names: &[String]) -> Result<()> {
     }
     match Vec::from_iter(plan.rows.iter().filter(|row| row.stops).map(|row| row.object.as_str()))[..] {
         [] => Ok(()),
-        [only] => Err(Error::Failed(format!("{only} would stop or lack its data"))),
+        [only] => Err(Error::Failed(format!("{only} would not survive this loss"))),
         [first, ref others @ ..] => {
-            Err(Error::Failed(format!("{first} and {} more would stop or lack their data", others.len())))
+            Err(Error::Failed(format!("{first} and {} more would not survive this loss", others.len())))
         }
     }
 }

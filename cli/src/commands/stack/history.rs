@@ -197,8 +197,9 @@ impl Watch {
         // As without the flag, the command must end, so that its script can try the canaries and promote them.
         let is_left_open = problem.is_none()
             && services_of_stack(client, stack).await?.iter().any(|view| awaits_promotion(&view.service, awaited));
+        let latest = if is_left_open { Some(Instant::now()) } else { end };
         let deploy = tokio::select! {
-            deploy = self.verdict(client, number, if is_left_open { Some(Instant::now()) } else { end }) => deploy?,
+            deploy = self.verdict(client, number, latest, problem.as_ref()) => deploy?,
             _ = tokio::signal::ctrl_c() => {
                 note(&format!("\nOperation continuing in background.\nUse `rswarm stack history {stack}` to check progress.\n"));
                 return Ok(false);
@@ -252,15 +253,22 @@ impl Watch {
         own.map(|deploy| deploy.number)
     }
 
-    /// Returns an entry as soon as it has a verdict, or at the time `end`.
-    async fn verdict(&self, client: &Client, number: u64, end: Option<Instant>) -> Result<Deploy> {
+    /// Returns an entry as soon as it has a verdict, or at the time `end`. `problem` is what keeps the services from running.
+    async fn verdict(
+        &self,
+        client: &Client,
+        number: u64,
+        end: Option<Instant>,
+        problem: Option<&Error>,
+    ) -> Result<Deploy> {
+        let cause = problem.map(|error| format!("\n       {error}")).unwrap_or_default();
         let look = async || {
             let deploy = deploys(client, &self.stack).await?.into_iter().find(|deploy| deploy.number == number);
             let deploy = deploy.unwrap_or_else(|| Deploy { state: DeployState::Replaced, ..Deploy::default() });
             if deploy.state != DeployState::Watched || end.is_some_and(|end| end <= Instant::now()) {
                 return Ok(Look::Done(deploy));
             }
-            Ok(Look::Pending(format!("the managers have not decided yet whether deploy {number} has succeeded")))
+            Ok(Look::Pending(format!("the managers have not decided yet whether deploy {number} has succeeded{cause}")))
         };
         watch::finish(None, look).await
     }

@@ -204,7 +204,7 @@ pub(crate) fn awaited_backup(state: &State, service: &Service) -> Option<Reason>
     };
     Some(StopReason::Held.with(format!(
         "{HELD}the new version waits for a backup of {volume}, but {why}; \
-         try again: rswarm stack backup {0}; or go on without it: rswarm stack backup --skip {0}",
+         an admin can try again: rswarm stack backup {0}; or go on without it: rswarm stack backup --skip {0}",
         stack.name
     )))
 }

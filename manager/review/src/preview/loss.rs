@@ -13,6 +13,7 @@ use rswarm_types::floating::FloatingAddress;
 use rswarm_types::parse::format_duration;
 use rswarm_types::service::Service;
 use rswarm_types::sort::{CollectExt, SortExt};
+use rswarm_types::spec::ServiceMode;
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
 use rswarm_types::{NodeId, Refusal, ServiceId, TimestampMs};
@@ -119,7 +120,7 @@ impl Loss<'_> {
                 Fate::Freezes.row(name, "its volumes have automatic failover, which needs the managers".into()),
             );
         }
-        let lacks_image = staying.is_empty() && self.without_image.contains(&service.id);
+        let lacks_image = self.has_majority && staying.is_empty() && self.without_image.contains(&service.id);
         let successor = |old: &Arc<Task>| {
             after.tasks_of_slot(service.id, old.slot).find(|new| serves(after, new)).filter(|_| !lacks_image)
         };
@@ -132,7 +133,9 @@ impl Loss<'_> {
         let waiting = waiting.unwrap_or_default();
 
         if !staying.is_empty() {
-            let (count, all) = (staying.len(), staying.len() + gone.len());
+            // Replicas that are missing already count too, because a database may need a majority of all.
+            let wanted = if let ServiceMode::Replicated { replicas } = service.spec.mode { replicas } else { 0 };
+            let (count, all) = (staying.len(), wanted.max((staying.len() + gone.len()) as u64));
             let moved = match next.len() {
                 0 => String::new(),
                 moved => format!("; {hosts} {verb} {moved} more"),
@@ -237,6 +240,18 @@ mod tests {
         let without_managers = lines(&lab, &[MANAGER, NodeId(2)]);
         assert_eq!(without_managers[2], "single stops the managers cannot replace it");
         assert!(without_managers[4].starts_with("managers stop 0 of 1"), "{without_managers:?}");
+    }
+
+    #[test]
+    fn replicas_that_are_missing_already_are_counted() {
+        let mut lab = Lab::new(2);
+        let mut spec = replicated("etcd", 3);
+        spec.task.placement.max_replicas_per_node = 1;
+        spec.task.placement.constraints = vec!["node.role==worker".into()];
+        lab.create(50, spec);
+        lab.settle();
+        let told = lines(&lab, &[NodeId(2)]).remove(0);
+        assert!(told.starts_with("etcd continues 1 of 3 tasks run elsewhere"), "{told}");
     }
 
     #[test]

@@ -110,10 +110,11 @@ fn check_new(state: &State, new: &FloatingAddress) -> Result<(), Status> {
 }
 
 fn no_node(state: &State, own: &FloatingAddress) -> Status {
+    const NODES_EXPLAINED: usize = 10;
     let others = state.nodes().filter(|node| Some(node.id) != own.holder);
-    let reasons = Vec::from_iter(
-        others.filter_map(|node| Some(format!("{} {}", node.display_name(), own.check_node(node).err()?))).take(3),
-    );
+    let mut all = others.filter_map(|node| Some(format!("{} {}", node.display_name(), own.check_node(node).err()?)));
+    let mut reasons = Vec::from_iter(all.by_ref().take(NODES_EXPLAINED));
+    reasons.extend(Some(all.count()).filter(|more| *more > 0).map(|more| format!("and {more} more")));
     let why = if reasons.is_empty() { "the cluster has no other node".to_owned() } else { reasons.join("\n       ") };
     conflict(format!("no node can take {}\n       {why}", own.address))
 }

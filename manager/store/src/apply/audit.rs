@@ -349,7 +349,10 @@ impl<'a> Compared<'a> {
             VolumeChange::Adopt { volumes, .. } => of_volumes("volume.manage", volumes, Vec::new()),
             VolumeChange::Step { group, step, .. } => {
                 let (action, to) = step_action(step);
-                let from = self.before.volume_group(*group)?.owner.map(|node| self.before.node_name(node));
+                let owner = self.before.volume_group(*group)?.owner;
+                let to = to
+                    .filter(|to| Some(*to) != owner || self.before.level() < rswarm_types::level::SAFE_DEFAULTS_LEVEL);
+                let from = owner.map(|node| self.before.node_name(node));
                 let node = to.map(|to| field("Node", &from.unwrap_or_default(), &self.before.node_name(to)));
                 of_volumes(action, volumes_of(*group)?, node.into_iter().collect())
             }

@@ -109,7 +109,7 @@ async function stackData(tab) {
   await inside("echo later > /data/note");
 
   await tab.click("Restore…");
-  await tab.page.getByLabel("Latest backups before this time").fill("2020-01-01");
+  await tab.page.getByLabel("Not after").fill("2020-01-01");
   await tab.shows("has no backup from that time", "dialog[open]");
   await tab.click("Cancel");
   await tab.act("stack-restore", "Restore…");

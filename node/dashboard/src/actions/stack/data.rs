@@ -51,7 +51,7 @@ pub async fn restore(context: &Context, dialog: &mut Dialog) -> Result<Run, Stat
         "The tasks run until all data is complete, and then restart with it. The replaced data stays as kept copies.",
     );
     dialog.is_dangerous = true;
-    let time = dialog.text("at", "Latest backups before this time", "");
+    let time = dialog.text("at", "Not after", "");
     dialog.command = command(&name, &time, &Answers::default());
     let daemon = daemon_for_admin(context)?;
     let now = jiff::Timestamp::now();
@@ -95,8 +95,7 @@ async fn choose(
     notes.extend(plan);
     if !occupied.is_empty() {
         let options = Vec::from_iter(occupied.iter().map(|path| (path.as_str(), path.as_str())));
-        let accept_data =
-            dialog.choices("paths", "Also replace these host paths, which other programs may use", &options, &[])?;
+        let accept_data = dialog.choices("paths", "Also replace host paths", &options, &[])?;
         let keep_data = occupied.iter().filter(|path| !accept_data.contains(path)).cloned().collect();
         restores.answers = Answers { accept_data, keep_data };
     }
