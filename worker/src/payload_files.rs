@@ -10,7 +10,7 @@ use rswarm_runtime::UserMap;
 use rswarm_types::TaskId;
 use rswarm_types::assignment::{AssignedTask, Assignments};
 use rswarm_types::payload::PayloadKind;
-use rswarm_types::spec::{FileRef, OnUpdate};
+use rswarm_types::spec::{AsEnv, ContainerSpec, FileRef, OnUpdate};
 use rswarm_types::template::{self, Sources, Subject};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
@@ -31,6 +31,11 @@ impl PayloadFiles {
     /// Returns the folder of a container.
     pub fn of(&self, task: TaskId) -> PathBuf {
         self.0.join(task.to_string())
+    }
+
+    /// Returns the file with the variables from a container's secrets, if it has any.
+    pub fn variables_of(&self, task: TaskId, files: &[FileRef]) -> Option<PathBuf> {
+        files.iter().any(|file| file.env.is_some()).then(|| self.of(task).join("env"))
     }
 
     /// Returns the path of a file of the node itself.
@@ -69,10 +74,13 @@ impl PayloadFiles {
         }
         let dir = self.of(subject.task);
         let path = |place: usize| dir.join(place.to_string());
-        let replace = |contents: Vec<Vec<u8>>| {
+        let replace = |contents: &[Vec<u8>], variables: Vec<String>| {
             self.mounted()?;
             removed(&dir)?;
             fs::create_dir(&dir)?;
+            if let Some(path) = self.variables_of(subject.task, files) {
+                fs::write(path, serde_json::to_vec(&variables)?)?;
+            }
             contents.iter().enumerate().try_for_each(|(place, content)| match &files[place] {
                 // Without managers, an archive whose original is mounted has no content.
                 file if !file.fills.is_empty() || content.is_empty() => fs::write(path(place), ""),
@@ -91,7 +99,8 @@ impl PayloadFiles {
             // Without a manager, the orders do not contain the secrets. If a user restarts the container then, keep its
             // existing files.
             Err(_) if self.has_all(subject.task, files) => Ok(()),
-            contents => replace(contents?),
+            Err(problem) => return Err(problem),
+            Ok(contents) => replace(&contents, variables(&subject.spec.task.container, &contents)?),
         };
         written
             .and_then(|()| files.iter().enumerate().filter(|(_, file)| !file.is_archive).try_for_each(hand_over))
@@ -208,6 +217,23 @@ fn contents(subject: &Subject<'_>, orders: &Assignments) -> Result<Vec<Vec<u8>>,
             .map_err(|problem| format!("the template of {} \"{}\": {problem}", file.kind, file.source))
     };
     container.files.iter().zip(&found).map(content).collect()
+}
+
+/// Returns the variables from a container's secrets, as `KEY=VALUE`. Files of variables yield to all other settings.
+fn variables(container: &ContainerSpec, contents: &[Vec<u8>]) -> Result<Vec<String>, String> {
+    let (mut all, mut named) = (BTreeMap::new(), BTreeMap::new());
+    for (file, content) in container.files.iter().zip(contents) {
+        let Some(env) = &file.env else { continue };
+        let unusable = |why| format!("secret \"{}\" cannot be a variable, because {why}", file.source);
+        let text = env.text(content).map_err(unusable)?;
+        match env {
+            AsEnv::Variable(name) => drop(named.insert(name.clone(), text.to_owned())),
+            AsEnv::File { is_raw } => all.extend(rswarm_stack::secret_variables(text, *is_raw).map_err(unusable)?),
+        }
+    }
+    container.env.iter().filter_map(|own| own.split_once('=')).for_each(|(name, _)| drop(all.remove(name)));
+    all.extend(named);
+    Ok(all.into_iter().map(|(name, value)| format!("{name}={value}")).collect())
 }
 
 /// Returns the values for templates in a task's spec.

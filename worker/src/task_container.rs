@@ -139,7 +139,7 @@ impl TaskContainer<'_> {
 
 /// Returns the mounts that Docker would show for those files, secrets and configs of a project that are on this node.
 fn file_mounts(task: &AssignedTask, node: NodeId) -> impl Iterator<Item = Mount> {
-    task.spec.task.container.files.iter().filter(|file| file.fills.is_empty()).filter_map(move |file| {
+    task.spec.task.container.files.iter().filter(|file| file.is_mounted()).filter_map(move |file| {
         let (source, read_only) = match file.original.as_ref().filter(|original| original.node == node) {
             Some(original) => (&original.path, !original.is_writable),
             None => (&task.source_files.iter().find(|own| own.id == file.id)?.path, true),

@@ -126,7 +126,8 @@ pub struct Holder {
 
 /// Let a stack's deployers use more than the defaults, or list the allowances
 ///
-/// Flags with a value can be repeated. Without such flags, the command lists the allowances of one stack or of all.
+/// Most flags with a value can be repeated. Without such flags, the command lists the allowances of one stack or of all,
+/// and the use of each quota.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm stack allow --domain '*.shop.example.org' --port 8000-8099 shop")]
 pub struct Allow {
@@ -139,6 +140,12 @@ pub struct Allow {
     /// Config outside the stack
     #[arg(long, value_name = "CONFIG")]
     pub config: Vec<String>,
+    /// Limit of CPUs for tasks that have none
+    #[arg(long, value_name = "NUMBER")]
+    pub default_cpus: Option<String>,
+    /// Limit of memory for tasks that have none
+    #[arg(long, value_name = "BYTES")]
+    pub default_memory: Option<String>,
     /// Device by its path or as VENDOR/CLASS[=NAME], or a kind of generic resource
     #[arg(long, value_name = "DEVICE")]
     pub device: Vec<String>,
@@ -154,6 +161,12 @@ pub struct Allow {
     /// Tasks may run on managers
     #[arg(long)]
     pub managers: bool,
+    /// Quota for the CPU limits of all tasks together
+    #[arg(long, value_name = "NUMBER")]
+    pub max_cpus: Option<String>,
+    /// Quota for the memory limits of all tasks together
+    #[arg(long, value_name = "BYTES")]
+    pub max_memory: Option<String>,
     /// Overlay network outside the stack
     #[arg(long, value_name = "NETWORK")]
     pub network: Vec<String>,
@@ -186,9 +199,29 @@ pub struct Allow {
     pub rm: bool,
     #[command(flatten)]
     pub list: ListArgs,
-    /// Name of the stack
+    /// Name of the stack, or a pattern such as 'pr-*'
     #[arg(value_name = "STACK")]
     pub stack: Option<String>,
+}
+
+/// Print the age recipient for a stack's SOPS files, or change its keys
+///
+/// The first call creates the key. The managers keep its private half, also after stack rm.
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  sops encrypt --age $(rswarm stack key shop) prod.env > prod.sops.env")]
+pub struct Key {
+    /// List all keys that decrypt the stack's files
+    #[arg(long, short, conflicts_with_all = ["rm", "rotate"])]
+    pub all: bool,
+    /// Remove the key with this recipient
+    #[arg(long, value_name = "RECIPIENT", conflicts_with = "rotate")]
+    pub rm: Vec<String>,
+    /// Create a new key; the old ones decrypt until they are removed
+    #[arg(long)]
+    pub rotate: bool,
+    /// Name of the stack, or a pattern such as 'pr-*'
+    #[arg(value_name = "STACK")]
+    pub stack: String,
 }
 
 /// Show who changed what

@@ -40,6 +40,7 @@ pub enum Stack {
     #[command(visible_aliases = ["remove", "down"])]
     Rm(Rm),
     Allow(Box<super::access::Allow>),
+    Key(super::access::Key),
 }
 
 /// Flags for reading compose files.

@@ -182,7 +182,7 @@ fn of_files() -> Vec<Change> {
         TmpfsOptions(spec.task.container.mounts[2].tmpfs) { size: Bytes(1 << 20), mode: Some(0o700), options: list("exec") }
         FileRef(spec.task.container.files[0]) {
             kind: PayloadKind::Config, source: "token".into(), version: 2, target: "/key".into(), uid: 7, gid: 7,
-            mode: 0o400, on_update: OnUpdate::Keep,
+            mode: 0o400, on_update: OnUpdate::Keep, env: Some(rswarm_types::spec::AsEnv::Variable("KEY".into())),
             original: Some(Original { node: NodeId(1), path: "/srv/key".into(), is_writable: false });
             id, is_archive, fills
         }

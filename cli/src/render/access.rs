@@ -105,17 +105,27 @@ pub fn allowances(stacks: &[pb::AllowanceView]) -> Listing {
     for view in stacks {
         for pb::Allowed { kind, value } in &view.allowed {
             let flag = if value.is_empty() { format!("--{kind}") } else { format!("--{kind}={value}") };
-            records.push(
-                Object::new().with("Stack", &view.stack).with("Kind", kind).with("Value", value).with("Flag", flag),
-            );
+            let own = Object::new().with("Stack", &view.stack).with("Kind", kind).with("Value", value);
+            records.push(own.with("Flag", flag).with("Used", view.used.get(kind).map_or("", String::as_str)));
         }
     }
     Listing {
-        headers: &[("Stack", "STACK"), ("Kind", "KIND"), ("Value", "VALUE"), ("Flag", "FLAG")],
-        table: "{{.Stack}}\t{{.Kind}}\t{{.Value}}",
+        headers: &[("Stack", "STACK"), ("Kind", "KIND"), ("Value", "VALUE"), ("Flag", "FLAG"), ("Used", "USED")],
+        table: match stacks.iter().all(|view| view.used.is_empty()) {
+            true => "{{.Stack}}\t{{.Kind}}\t{{.Value}}",
+            false => "{{.Stack}}\t{{.Kind}}\t{{.Value}}\t{{.Used}}",
+        },
         quiet: "Flag",
         records,
     }
+}
+
+pub fn keys(keys: &[pb::StackKeyView], now: TimestampMs) -> String {
+    let row =
+        |key: &pb::StackKeyView| format!("{}\t{}\t{}", key.recipient, key.stack, ago(TimestampMs(key.created_at), now));
+    crate::table::align(&Vec::from_iter(
+        ["RECIPIENT\tSTACK\tCREATED".to_owned()].into_iter().chain(keys.iter().map(row)),
+    ))
 }
 
 pub fn caller_json(caller: &pb::CallerView) -> Json {
@@ -170,7 +180,7 @@ mod tests {
                 subject("oidc", "17", &["admin"], "https://old.test"),
             ],
             tokens: vec![token("al", true, NOW.0 + 7_200_000), token("ci", false, 0)],
-            allowances: vec![pb::AllowanceView { stack: "a".into(), allowed: allowed.into(), locked: Vec::new() }],
+            allowances: vec![pb::AllowanceView { stack: "a".into(), allowed: allowed.into(), ..Default::default() }],
         }
     }
 

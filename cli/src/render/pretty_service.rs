@@ -263,7 +263,8 @@ fn files(page: &mut Page, name: &str, files: &[FileRef], kind: PayloadKind) {
         page.line(name, "");
     }
     for file in files {
-        page.line(" Target:", file.path());
+        page.line(" Target:", if file.is_mounted() || file.env.is_none() { file.path() } else { "variables".into() });
+        page.some("  Env:", file.env.as_ref().map(ToString::to_string).unwrap_or_default());
         page.line("  Source:", &file.source);
         page.line("  Version:", file.version);
     }

@@ -48,14 +48,18 @@ pub fn allowances(args: &Allow) -> Result<Vec<pb::Allowed>> {
     let managers = if args.managers { vec![String::new()] } else { Vec::new() };
     let (mut all, mut problems) = (Vec::new(), Problems::default());
     for (kind, values) in [
-        ("bind", &args.bind),
+        ("bind", args.bind.as_slice()),
         ("cap", &args.cap),
         ("config", &args.config),
+        ("default-cpus", args.default_cpus.as_slice()),
+        ("default-memory", args.default_memory.as_slice()),
         ("device", &args.device),
         ("domain", &args.domain),
         ("image", &args.image),
         ("log-driver", &args.log_driver),
         ("managers", &managers),
+        ("max-cpus", args.max_cpus.as_slice()),
+        ("max-memory", args.max_memory.as_slice()),
         ("network", &args.network),
         ("port", &args.port),
         ("port-allow", &args.port_allow),
@@ -133,7 +137,7 @@ mod tests {
         let all = allowed(
             "--bind /srv/a:ro --cap net_admin --config c --device /dev/fuse --domain *.a.test --image web --log-driver \
              journald --managers --network n --port 80-90 --port-allow any --priority high --secret s --security-opt userns=host --sysctl a.b --ulimit \
-             core --volume data,size=1g",
+             core --default-cpus 1 --default-memory 1g --max-cpus 2 --max-memory 2g --volume data,size=1g",
         )
         .unwrap();
         assert_eq!(all.iter().map(|one| one.kind.as_str()).collect::<Vec<_>>(), KINDS);

@@ -15,6 +15,7 @@ mod gossip;
 mod logs;
 mod proxy;
 mod raft;
+mod sops;
 mod traefik;
 
 #[cfg(test)]
@@ -36,5 +37,6 @@ pub static TARGETS: &[Target] = &[
     proxy::TARGET,
     raft::LOG,
     raft::SNAPSHOT,
+    sops::TARGET,
     traefik::TARGET,
 ];

@@ -601,6 +601,7 @@ pub struct TokenView {
     pub is_session: bool,
 }
 /// locked: why only admins can change or enter the stack, one line for each service; empty = deployers can.
+/// stack: a name or a pattern. used: for each quota in `allowed`, its kind and the amount in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AllowanceView {
     #[prost(string, tag = "1")]
@@ -609,6 +610,11 @@ pub struct AllowanceView {
     pub allowed: ::prost::alloc::vec::Vec<Allowed>,
     #[prost(string, repeated, tag = "3")]
     pub locked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(btree_map = "string, string", tag = "8000")]
+    pub used: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// kind: the flag of `rswarm stack allow` without dashes, such as `domain`. value: the flag's value; empty if it takes none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -711,6 +717,35 @@ pub struct StackLock {
     pub missing: ::prost::alloc::vec::Vec<Allowed>,
     #[prost(string, tag = "3")]
     pub warning: ::prost::alloc::string::String,
+}
+/// Creates the first key for SOPS if the stack has none, unless `lists` or `remove` is set. rotates: adds a new key.
+/// remove: recipients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackKeysRequest {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub lists: bool,
+    #[prost(bool, tag = "3")]
+    pub rotates: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The keys that decrypt the stack's files. New files should use the first one.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackKeyList {
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<StackKeyView>,
+}
+/// stack: the stack or pattern that has the key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackKeyView {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub recipient: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub created_at: u64,
 }
 /// Needs no token. The client makes the session's token. hash: its SHA-256.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1014,10 +1049,21 @@ pub struct Allowance {
     pub stack: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub allowed: ::prost::alloc::vec::Vec<Allowed>,
+    #[prost(message, repeated, tag = "8000")]
+    pub keys: ::prost::alloc::vec::Vec<StackKey>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackKey {
+    #[prost(string, tag = "1")]
+    pub recipient: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub identity: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub created_at: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AccessChange {
-    #[prost(oneof = "access_change::Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "access_change::Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 8000")]
     pub change: ::core::option::Option<access_change::Change>,
 }
 /// Nested message and enum types in `AccessChange`.
@@ -1074,6 +1120,15 @@ pub mod access_change {
         #[prost(message, repeated, tag = "3")]
         pub remove: ::prost::alloc::vec::Vec<super::Allowed>,
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Keys {
+        #[prost(string, tag = "1")]
+        pub stack: ::prost::alloc::string::String,
+        #[prost(message, optional, tag = "2")]
+        pub add: ::core::option::Option<super::StackKey>,
+        #[prost(string, repeated, tag = "3")]
+        pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Change {
         #[prost(message, tag = "1")]
@@ -1094,6 +1149,8 @@ pub mod access_change {
         GrantToken(GrantToken),
         #[prost(message, tag = "9")]
         Allow(Allow),
+        #[prost(message, tag = "8000")]
+        Keys(Keys),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2919,6 +2976,8 @@ pub struct FileRef {
     pub fills: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "6000")]
     pub original: ::core::option::Option<Original>,
+    #[prost(string, optional, tag = "8000")]
+    pub env: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Original {
@@ -15279,6 +15338,18 @@ pub mod control_api_client {
             }
             call(&self.0, request.into_request())
         }
+        pub fn change_stack_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StackKeysRequest>,
+        ) -> Reply<'static, super::StackKeyList> {
+            fn call(
+                caller: &Caller<Channel>,
+                request: tonic::Request<super::StackKeysRequest>,
+            ) -> Reply<'static, super::StackKeyList> {
+                caller.unary("/rswarm.v1.ControlApi/ChangeStackKeys", request)
+            }
+            call(&self.0, request.into_request())
+        }
         pub fn get_sign_in_options(
             &mut self,
             request: impl tonic::IntoRequest<super::Empty>,
@@ -15762,6 +15833,10 @@ pub mod control_api_server {
             &self,
             request: tonic::Request<super::ChangeAccessRequest>,
         ) -> Reply<'_, super::AccessAnswer>;
+        fn change_stack_keys(
+            &self,
+            request: tonic::Request<super::StackKeysRequest>,
+        ) -> Reply<'_, super::StackKeyList>;
         fn get_sign_in_options(
             &self,
             request: tonic::Request<super::Empty>,
@@ -16088,6 +16163,9 @@ pub mod control_api_server {
                 }
                 "/rswarm.v1.ControlApi/ChangeAccess" => {
                     call.unary(|service, request| service.change_access(request))
+                }
+                "/rswarm.v1.ControlApi/ChangeStackKeys" => {
+                    call.unary(|service, request| service.change_stack_keys(request))
                 }
                 "/rswarm.v1.ControlApi/GetSignInOptions" => {
                     call.unary(|service, request| service.get_sign_in_options(request))
@@ -17604,6 +17682,8 @@ crate::grpc::coded!(StackEdit);
 crate::grpc::coded!(StackHistory);
 crate::grpc::coded!(StackHome);
 crate::grpc::coded!(StackImage);
+crate::grpc::coded!(StackKeyList);
+crate::grpc::coded!(StackKeysRequest);
 crate::grpc::coded!(StackPlan);
 crate::grpc::coded!(StackRollback);
 crate::grpc::coded!(StackSourceRequest);
@@ -17681,6 +17761,7 @@ crate::encoded::encoded!(StackChange);
 crate::encoded::encoded!(StackDataRequest);
 crate::encoded::encoded!(StackEdit);
 crate::encoded::encoded!(StackImage);
+crate::encoded::encoded!(StackKeysRequest);
 crate::encoded::encoded!(StackRollback);
 crate::encoded::encoded!(StackSourceRequest);
 crate::encoded::encoded!(TagRecord);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use rswarm_types::access::audit::AuthorKind;
 use rswarm_types::access::{Grant, SubjectKind};
-use rswarm_types::spec::{HostAddress, OnUpdate};
+use rswarm_types::spec::{AsEnv, HostAddress, OnUpdate};
 use rswarm_types::table::Row;
 use rswarm_types::{Bytes as Size, MemberId, NanoCpus, Ratio, Table, TimestampMs, TunnelKey};
 
@@ -183,6 +183,7 @@ text!(
     IpNet = "subnet",
     HostAddress = "host address",
     OnUpdate = "update action",
+    AsEnv = "variable",
     Grant = "role",
     SubjectKind = "kind of user",
     AuthorKind = "kind of caller"

@@ -30,18 +30,31 @@ pub struct Fault {
 /// Adds the variables in `text` to `variables`, which contains those of earlier files. If a value refers to another
 /// variable, `outer` takes precedence over `variables`.
 pub fn parse(text: &str, outer: &BTreeMap<String, String>, variables: &mut BTreeMap<String, String>) -> Vec<Fault> {
-    let mut reading = Reading { text, outer, variables, faults: Vec::new(), budget: Budget::new(COPIED_BYTES_MAX) };
-    let mut at = 0;
-    while at < text.len() {
-        at = reading.statement(at);
+    Reading::new(text, outer, variables).all()
+}
+
+/// Returns the variables in a secret that is a file of variables. A `$` in a value stays as it is.
+///
+/// # Errors
+/// Names the first invalid line, without quoting it.
+pub fn secret_variables(text: &str, is_raw: bool) -> Result<BTreeMap<String, String>, String> {
+    let (text, mut variables) = (text.trim_start_matches('\u{feff}'), BTreeMap::new());
+    let invalid = |line: usize| format!("line {line} is not KEY=VALUE");
+    if is_raw {
+        let lines = rswarm_types::parse::parse_env_file(text, &|_| None).map_err(|error| invalid(error.line))?;
+        variables.extend(
+            lines.iter().filter_map(|line| line.split_once('=')).map(|(key, value)| (key.into(), value.into())),
+        );
+        return Ok(variables);
     }
-    reading.faults
+    let faults = Reading { is_literal: true, ..Reading::new(text, &BTreeMap::new(), &mut variables) }.all();
+    faults.first().map_or(Ok(variables), |fault| Err(invalid(fault.line)))
 }
 
 /// Returns the name of each variable that the text sets, with the bytes of its statement.
 pub fn statements(text: &str) -> Vec<(String, std::ops::Range<usize>)> {
     let (outer, variables) = (&BTreeMap::new(), &mut BTreeMap::new());
-    let mut reading = Reading { text, outer, variables, faults: Vec::new(), budget: Budget::new(COPIED_BYTES_MAX) };
+    let mut reading = Reading::new(text, outer, variables);
     let (mut all, mut at) = (Vec::new(), 0);
     while at < text.len() {
         let range = at..reading.statement(at) - 1;
@@ -59,9 +72,23 @@ struct Reading<'a> {
     variables: &'a mut BTreeMap<String, String>,
     faults: Vec<Fault>,
     budget: Budget,
+    /// Values contain no variables.
+    is_literal: bool,
 }
 
-impl Reading<'_> {
+impl<'a> Reading<'a> {
+    fn new(text: &'a str, outer: &'a BTreeMap<String, String>, variables: &'a mut BTreeMap<String, String>) -> Self {
+        Self { text, outer, variables, faults: Vec::new(), budget: Budget::new(COPIED_BYTES_MAX), is_literal: false }
+    }
+
+    fn all(mut self) -> Vec<Fault> {
+        let mut at = 0;
+        while at < self.text.len() {
+            at = self.statement(at);
+        }
+        self.faults
+    }
+
     fn fault(&mut self, at: usize, problem: impl Into<String>) {
         self.note(at, problem.into(), false);
     }
@@ -120,7 +147,7 @@ impl Reading<'_> {
             self.set(name, start, written[..comment.unwrap_or(written.len())].trim().to_owned());
             return end + 1;
         };
-        let Some((value, length)) = quoted(&self.text[start + 1..], quote) else {
+        let Some((value, length)) = quoted(&self.text[start + 1..], quote, self.is_literal) else {
             self.fault(start, format!("the value of {name} has no closing quote"));
             return end + 1;
         };
@@ -138,6 +165,9 @@ impl Reading<'_> {
     }
 
     fn set(&mut self, name: String, at: usize, value: String) {
+        if self.is_literal {
+            return drop(self.variables.insert(name, value));
+        }
         let lookup = |name: &str| self.budget.copy(self.outer.get(name).or_else(|| self.variables.get(name)));
         let mut unset = Vec::new();
         let expanded = expand(&value, Dollars::EnvFile, &lookup, &mut unset);
@@ -159,7 +189,7 @@ impl Reading<'_> {
 
 /// Returns the value up to the closing quote, and its length in the file including that quote. In double quotes, a
 /// backslash starts an escape sequence.
-fn quoted(text: &str, quote: char) -> Option<(String, usize)> {
+fn quoted(text: &str, quote: char, is_literal: bool) -> Option<(String, usize)> {
     let mut value = String::new();
     let mut characters = text.char_indices();
     while let Some((at, c)) = characters.next() {
@@ -178,7 +208,7 @@ fn quoted(text: &str, quote: char) -> Option<(String, usize)> {
             't' if quote == '"' => value.push('\t'),
             '\\' if quote == '"' => value.push('\\'),
             // `\$` is a literal dollar sign and does not start a variable.
-            '$' if quote == '"' => value.push_str("$$"),
+            '$' if quote == '"' => value.push_str(if is_literal { "$" } else { "$$" }),
             _ => value.extend(['\\', next]),
         }
     }

@@ -40,6 +40,7 @@ pub use compose::{
     COMPATIBILITY, Compose, DataPath, Found, Home, Pull, is_on, names_project, project_name, variable, variables,
 };
 pub use convert::build::{Build, SERVICE_CONTEXT};
+pub use dotenv::secret_variables;
 pub use interpolate::UsedVariable;
 pub use outline::{Outline, OutlinedService, OutlinedVolume, outline};
 pub use rswarm_types::spec::IMAGE_LABEL;

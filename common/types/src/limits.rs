@@ -110,6 +110,8 @@ pub const SIGN_IN_GROUPS_MAX: usize = 200;
 pub const GRANTS_MAX: usize = 100;
 /// Maximum number of allowances of one stack. Each deploy looks through them.
 pub const ALLOWED_MAX: usize = 200;
+/// Maximum number of keys for SOPS of one stack or pattern. A rotation needs two.
+pub const STACK_KEYS_MAX: usize = 16;
 /// Maximum size of the name of an OIDC user or group, in bytes (OpenID Connect Core 1.0, section 2).
 pub const OIDC_NAME_BYTES_MAX: usize = 255;
 
@@ -221,6 +223,8 @@ pub const VOLUME_NAME_LENGTH_MAX: usize = 240;
 pub const PAYLOAD_NAME_LENGTH_MAX: usize = 64;
 /// Maximum size of a secret, in bytes (Docker's limit: less than 500 KiB).
 pub const SECRET_BYTES_MAX: usize = 500 * 1_024 - 1;
+/// Maximum size of a variable from a secret, in bytes. Linux allows 128 KiB, including the name.
+pub const SECRET_VARIABLE_BYTES_MAX: usize = 127 * 1_024;
 /// Maximum size of a config, in bytes (Docker's limit: less than 1000 KiB).
 pub const CONFIG_BYTES_MAX: usize = 1_000 * 1_024 - 1;
 const _: () = assert!(CONFIG_BYTES_MAX < BATCH_BYTES_MAX);

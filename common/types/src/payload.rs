@@ -9,6 +9,15 @@ use crate::id::PayloadId;
 use crate::limits::{CONFIG_BYTES_MAX, SECRET_BYTES_MAX};
 use crate::units::TimestampMs;
 
+/// The start of each value that SOPS has encrypted.
+pub const SOPS_VALUE: &str = "ENC[AES256_GCM,data:";
+
+/// Returns whether SOPS has encrypted a file. It adds the key `lastmodified` in every format.
+#[must_use]
+pub fn is_sops(content: &[u8]) -> bool {
+    str::from_utf8(content).is_ok_and(|text| text.contains(SOPS_VALUE) && text.contains("lastmodified"))
+}
+
 /// Type of a [`Payload`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PayloadKind {

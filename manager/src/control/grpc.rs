@@ -129,6 +129,7 @@ forward! {
     get_caller(pb::Empty) -> pb::CallerView = caller;
     list_access(pb::Empty) -> pb::AccessList = access_list;
     change_access(pb::ChangeAccessRequest) -> pb::AccessAnswer = alter_access;
+    change_stack_keys(pb::StackKeysRequest) -> pb::StackKeyList = stack_keys;
     get_sign_in_options(pb::Empty) -> pb::SignInOptions = sign_in_options;
     sign_in(pb::SignInRequest) -> pb::CallerView = sign_in;
     sign_out(pb::Empty) -> pb::Empty = sign_out;

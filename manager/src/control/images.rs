@@ -19,7 +19,9 @@ impl ControlService {
         let wanted = ImageName::of(&request.get_ref().name);
         let state = self.read().await?.state;
         // Nodes also hold the private images of other stacks.
-        let is_allowed = |stack: &str| permit.sees(Some(stack)) && rules::allows_copies(&state, stack, &wanted.name);
+        let is_allowed = |stack: &str| {
+            permit.rights.role_within(stack).is_some() && rules::allows_copies(&state, stack, &wanted.name)
+        };
         if !permit.rights.is_admin() && !state.allowances().any(|allowance| is_allowed(&allowance.stack)) {
             return Err(refuse(Refusal::not_found("image", &wanted.name)));
         }

@@ -44,12 +44,15 @@ fn own(permit: &Permit, state: &State, wanted: &pb::PayloadRef, verb: &str) -> R
 impl ControlService {
     pub(super) async fn make_payload(&self, request: Request<pb::NewPayload>) -> Result<pb::Payload, Status> {
         let ask = self.ask("CreatePayload", &request)?;
-        let new: NewPayload = Wire::from_pb(request.into_inner()).map_err(status::from_wire)?;
+        let mut new: NewPayload = Wire::from_pb(request.into_inner()).map_err(status::from_wire)?;
         let violations = validate::payload(&new.spec, &new.content);
         if !violations.is_empty() {
             return Err(refuse(Refusal::Invalid(violations)));
         }
         ask.permit.check_new(&new.spec.kind.to_string(), &new.spec.name, &new.spec.labels)?;
+        if let Some(stack) = new.spec.labels.get(STACK_LABEL).cloned() {
+            self.decrypt_all(&stack, std::slice::from_mut(&mut new)).await?;
+        }
         let id = PayloadId(self.core.consensus.environment().random());
         let body = Body::CreatePayload(Box::new(NewPayload { id, ..new }));
         let permit = ask.permit.clone();
@@ -73,6 +76,12 @@ impl ControlService {
         let permit = ask.permit.clone();
         let answer = self.change(ask, |state| {
             let id = own(&permit, state, &wanted, "update")?;
+            let mut content = content;
+            if let Some((old, content)) = state.payload(id).zip(content.as_mut())
+                && let Some(stack) = old.spec.labels.get(STACK_LABEL)
+            {
+                super::stack::sops::decrypt(state, stack, &old.spec, content).map_err(refuse)?;
+            }
             // Docker's client deploys a stack's secrets and configs one by one.
             if let Some(((old, stack), new)) = state.payload(id).zip(labels.get(STACK_LABEL)).zip(content.as_ref())
                 && is_deploy

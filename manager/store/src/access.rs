@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rswarm_types::access::allowance::Allowance;
-use rswarm_types::access::{AccessRole, Grant, Holder, Rights, Subject, SubjectKind, Token};
+use rswarm_types::access::allowance::{Allowance, Allowed, StackKey};
+use rswarm_types::access::{AccessRole, Grant, Holder, Rights, Subject, SubjectKind, Token, scope};
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::{TimestampMs, TokenId};
@@ -15,7 +15,7 @@ impl State {
     /// Returns whether a user, a group or a token has the role of a deployer for this stack.
     pub fn has_deployers(&self, stack: &str) -> bool {
         let deploys = |grants: &[Grant]| {
-            let applies = |grant: &Grant| grant.stack.as_deref().is_none_or(|own| own == stack);
+            let applies = |grant: &Grant| grant.stack.as_deref().is_none_or(|own| scope::covers(own, stack));
             grants.iter().any(|grant| grant.role == AccessRole::Deployer && applies(grant))
         };
         self.subjects().any(|subject| deploys(&subject.grants))
@@ -53,8 +53,30 @@ impl State {
         subject.kind == SubjectKind::User || subject.issuer == self.oidc_issuer()
     }
 
-    pub fn allowance(&self, stack: &str) -> Option<&Arc<Allowance>> {
-        self.allowances.get(stack).map(|row| &row.record)
+    /// Returns the record of exactly this stack or pattern.
+    pub fn allowance(&self, scope: &str) -> Option<&Arc<Allowance>> {
+        self.allowances.get(scope).map(|row| &row.record)
+    }
+
+    /// Returns the records that apply to a stack: its own one, and then that of its pattern.
+    pub fn allowances_of(&self, stack: &str) -> impl Iterator<Item = &Allowance> + use<'_> {
+        let of_pattern = scope::patterns_over(stack).find_map(|pattern| self.allowance(&pattern));
+        self.allowance(stack).into_iter().chain(of_pattern).map(Arc::as_ref)
+    }
+
+    /// Returns all allowances and limits of a stack, its own ones first.
+    pub fn allowed_for(&self, stack: &str) -> impl Iterator<Item = &Allowed> + use<'_> {
+        self.allowances_of(stack).flat_map(|own| &own.allowed)
+    }
+
+    /// Returns whether an admin has let the deployers of a stack use more than the defaults.
+    pub fn has_allowances(&self, stack: &str) -> bool {
+        self.allowed_for(stack).any(|allowed| !allowed.is_limit())
+    }
+
+    /// Returns the keys that decrypt the SOPS files of a stack.
+    pub fn keys_of(&self, stack: &str) -> impl Iterator<Item = &StackKey> + use<'_> {
+        self.allowances_of(stack).flat_map(|own| &own.keys)
     }
 
     /// Returns the allowances of all stacks that have any, ordered by stack.
@@ -83,7 +105,7 @@ impl State {
         Some(Rights::new(grants))
     }
 
-    /// Returns the names of all stacks that have objects, settings of volumes, grants or allowances.
+    /// Returns the names of all stacks that have objects, settings of volumes, grants or allowances. Patterns count too.
     pub fn stack_names(&self) -> BTreeSet<&str> {
         let mut names: BTreeSet<&str> = self.allowances.keys().map(String::as_str).collect_tree();
         let labels = (self.services().map(|service| &service.spec.labels))

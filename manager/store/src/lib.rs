@@ -38,6 +38,7 @@ mod volumes;
 
 mod access;
 mod audit_log;
+mod quota;
 
 mod apply;
 pub use apply::{Applied, kept_spec, makes_same_tasks};

@@ -71,8 +71,7 @@ impl State {
             return None;
         }
         // Deployers must not learn the names in other stacks.
-        let is_hidden =
-            own.stack() != other.stack() && own.stack().is_some_and(|stack| self.allowance(stack).is_some());
+        let is_hidden = own.stack() != other.stack() && own.stack().is_some_and(|stack| self.has_allowances(stack));
         let (problem, remedy) = words(own, other, &mount.data_name(), is_hidden);
         let is_database =
             shared.iter().any(|(mount, theirs)| own.may_have_database_in(mount) || other.may_have_database_in(theirs));

@@ -50,7 +50,7 @@ fn serve(dir: &StateDir, line: &mut Line) -> Result<(), Failure> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
     rustix::stdio::dup2_stdin(&null).map_err(io::Error::from)?;
     let wanted = line.order().map_err(|e| Failure::of("cannot read the order", &e))?;
-    let order = dir.order().map_err(|e| Failure::of("cannot read the container's plan", &e))?;
+    let order = super::order_with_secrets(dir)?;
     match wanted {
         EnterOrder::Run(wanted) => run(dir, &order, &wanted, line),
         EnterOrder::Attach(wanted) => attach::attach(dir, &order, &wanted, line),

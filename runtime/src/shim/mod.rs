@@ -130,16 +130,24 @@ fn report(report: &Report) {
     let _ = stdout.write_all(&line).and_then(|()| stdout.flush());
 }
 
+/// Reads a container's order, and adds the variables that the disk must not have.
+fn order_with_secrets(dir: &StateDir) -> Result<crate::state::Order, Failure> {
+    let mut order = dir.order().map_err(|e| Failure::of("cannot read the container's plan", &e))?;
+    let Some(path) = &order.plan.host.secret_env else { return Ok(order) };
+    let secrets = std::fs::read(path).and_then(|text| Ok(serde_json::from_slice::<Vec<String>>(&text)?));
+    let secrets = secrets.map_err(|e| Failure::of("cannot read the secret variables", &e))?;
+    let names = std::collections::HashSet::<_>::from_iter(secrets.iter().map(|own| own.split('=').next()));
+    order.plan.env.retain(|own| !names.contains(&own.split('=').next()));
+    order.plan.env.extend(secrets);
+    Ok(order)
+}
+
 fn run(dir: &StateDir) -> Result<std::convert::Infallible, Failure> {
     // This would fail if the process were a group leader, but a child of the daemon never is.
     rustix::process::setsid().map_err(io::Error::from)?;
     rustix::process::umask(UMASK);
     let lock = dir.lock().map_err(|e| Failure::other(format!("another shim has this container's lock: {e}")))?;
-    let mut order = dir.order().map_err(|e| Failure::of("cannot read the container's plan", &e))?;
-    if let Some(path) = &order.plan.host.secret_env {
-        let secrets = std::fs::read(path).and_then(|text| Ok(serde_json::from_slice::<Vec<String>>(&text)?));
-        order.plan.env.extend(secrets.map_err(|e| Failure::of("cannot read the secret variables", &e))?);
-    }
+    let order = order_with_secrets(dir)?;
     ProcessId::of(std::process::id()).and_then(|me| me.save(&dir.join("shim")))?;
     // This process adopts the container's orphans, and the first process that an OCI runtime leaves behind.
     rustix::process::set_child_subreaper(rustix::process::Pid::from_raw(1)).map_err(io::Error::from)?;

@@ -269,7 +269,7 @@ fn mounts(id: &str, spec: &ContainerSpec, image: &ImageConfig, node: NodePaths<'
         source: source(mount, node.volumes),
     };
     let mut planned: Vec<PlannedMount> = all_mounts(id, image, spec).iter().map(planned).collect();
-    for (place, file) in spec.files.iter().enumerate().filter(|(_, file)| file.fills.is_empty()) {
+    for (place, file) in spec.files.iter().enumerate().filter(|(_, file)| file.is_mounted()) {
         let source = MountSource::of_host(node.payloads.join(place.to_string()));
         let target = container_path(&file.path()).unwrap_or_default();
         planned.push(PlannedMount { target, read_only: true, source });

@@ -155,7 +155,7 @@ fn version_of(mut spec: TaskSpec) -> TaskSpec {
     spec.networks.retain(|network| !(is_sidecar && network.target.starts_with(CONTAINER_PREFIX)));
     for file in &mut spec.container.files {
         // Docker keeps a container whose mounted file was edited.
-        if !file.is_archive || file.travels() {
+        if !file.is_archive && file.env.is_none() || file.travels() {
             file.version = 0;
         }
     }

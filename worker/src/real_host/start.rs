@@ -92,6 +92,7 @@ impl RealHost {
         }
         let with_files = self.with_own_files(task, assignments).await.map_err(failed)?;
         self.payloads.write(&subject(task, &self.facts), &with_files, plan.host.users.as_ref()).map_err(failed)?;
+        plan.host.secret_env = self.payloads.variables_of(task.id, &task.spec.task.container.files);
         if task.spec.one_off.as_ref().is_some_and(|own| own.is_attached) && !is_again {
             self.runtime.await_reader(&task.id.to_string());
         }

@@ -20,6 +20,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("rswarm-copier", 1),
     ("rswarm-dockerfile", 1),
     ("rswarm-options", 1),
+    ("rswarm-sops", 1),
     ("rswarm-api-generator", 1),
     ("rswarm-api", 2),
     ("rswarm-gossip", 2),

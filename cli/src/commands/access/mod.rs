@@ -1,14 +1,14 @@
-//! The commands `user`, `token`, `role`, `stack allow` and `whoami`.
+//! The commands `user`, `token`, `role`, `stack allow`, `stack key` and `whoami`.
 
 pub(super) mod audit;
 pub(super) mod sign_in;
 
 use rswarm_api::pb::change_access_request::{self as request, Change};
 use rswarm_api::{Wire as _, pb};
-use rswarm_types::access::Rights;
 use rswarm_types::access::allowance::Allowed;
+use rswarm_types::access::{Rights, scope};
 
-use crate::args::access::{Allow, CreateToken, Grants, Holder, Role, Token, User};
+use crate::args::access::{Allow, CreateToken, Grants, Holder, Key, Role, Token, User};
 use crate::args::ui::Whoami;
 use crate::client::Client;
 use crate::confirm::is_confirmed;
@@ -253,13 +253,23 @@ pub async fn allow(client: &Client, args: &Allow) -> Result<()> {
 
 async fn list_allowances(client: &Client, stack: Option<&str>, format: &ListArgs) -> Result<()> {
     let mut stacks = list(client).await?.allowances;
-    stacks.retain(|view| stack.is_none_or(|stack| view.stack == stack));
+    stacks.retain(|view| stack.is_none_or(|stack| scope::covers(&view.stack, stack)));
     out(&render::access::allowances(&stacks).show(format)?)?;
     for view in stacks.iter().filter(|view| !view.locked.is_empty()) {
         let reasons = view.locked.join("\n").replace('\n', "\n         ");
         note(&format!("warning: only admins can change or enter stack \"{}\":\n         {reasons}\n", view.stack));
     }
     Ok(())
+}
+
+pub async fn key(client: &Client, Key { all, rm, rotate, stack }: Key) -> Result<()> {
+    let request = pb::StackKeysRequest { stack, lists: all, rotates: rotate, remove: rm.clone() };
+    let keys = client.change(request, async |mut c, r| c.change_stack_keys(r).await).await?.keys;
+    match keys.first() {
+        _ if all => out(&render::access::keys(&keys, now())),
+        Some(key) if rm.is_empty() => line(&key.recipient),
+        _ => rm.iter().try_for_each(|recipient| line(recipient)),
+    }
 }
 
 pub async fn whoami(client: &Client, args: &Whoami) -> Result<()> {

@@ -64,6 +64,7 @@ pub async fn run(client: &Client, command: Stack) -> Result<()> {
         Stack::Stop(args) => compose::stop(client, &compose::Project::named(&args.stack), &args.stop).await,
         Stack::Start(args) => compose::start(client, &compose::Project::named(&args.stack), &args.start).await,
         Stack::Allow(args) => access::allow(client, &args).await,
+        Stack::Key(args) => access::key(client, args).await,
         Stack::Ls(args) => list::ls(client, args).await,
         Stack::Ps(args) => list::ps(client, args).await,
         Stack::Services(args) => list::stack_services(client, args).await,

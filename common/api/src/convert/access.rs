@@ -1,6 +1,6 @@
 //! Conversions for users, tokens, allowances and the audit log.
 
-use rswarm_types::access::allowance::{Allowance, Allowed};
+use rswarm_types::access::allowance::{Allowance, Allowed, StackKey};
 use rswarm_types::access::audit::{AuditEntry, Author, FieldChange, Note, Work, WorkKind};
 use rswarm_types::access::{AccessChange, Holder, Subject, Token};
 
@@ -9,7 +9,8 @@ use crate::wire::{Wire, WireError, required, wire_enum, wire_struct};
 
 wire_struct!(Subject => pb::Subject { kind, name, issuer, password_hash, grants, created_at });
 wire_struct!(Token => pb::Token { id, name, hash, created_by, created_at, expires_at; holder });
-wire_struct!(Allowance => pb::Allowance { stack, allowed });
+wire_struct!(Allowance => pb::Allowance { stack, allowed, keys });
+wire_struct!(StackKey => pb::StackKey { recipient, identity, created_at });
 wire_struct!(Author => pb::Author { kind, name, address, client, token });
 wire_struct!(Note => pb::Note { action, object, stack, refusal });
 wire_struct!(FieldChange => pb::AuditChange { object, field, before, after });
@@ -74,6 +75,7 @@ impl Wire for AccessChange {
             Self::GrantToken { id, add, remove } => {
                 Pb::GrantToken(m::GrantToken { id: id.to_pb(), add: add.to_pb(), remove: remove.to_pb() })
             }
+            Self::Keys { stack, add, remove } => Pb::Keys(m::Keys { stack, add: add.to_pb(), remove }),
             Self::Allow { stack, add, remove } => {
                 Pb::Allow(m::Allow { stack, add: add.to_pb(), remove: remove.to_pb() })
             }
@@ -105,6 +107,7 @@ impl Wire for AccessChange {
                 add: Wire::from_pb(m.add)?,
                 remove: Wire::from_pb(m.remove)?,
             },
+            Pb::Keys(m) => Self::Keys { stack: m.stack, add: Wire::from_pb(m.add)?, remove: m.remove },
             Pb::Allow(m) => {
                 Self::Allow { stack: m.stack, add: Wire::from_pb(m.add)?, remove: Wire::from_pb(m.remove)? }
             }

@@ -11,7 +11,7 @@ use crate::wire::{Wire, WireError, wire_enum, wire_struct};
 
 wire_enum!(PayloadKind { Secret = 0, Config = 1 });
 wire_enum!(Fate { Created = 0, Updated = 1, Removed = 2 });
-wire_struct!(FileRef => pb::FileRef { kind, source, id, version, target, uid, gid, mode, on_update, is_archive, fills, original });
+wire_struct!(FileRef => pb::FileRef { kind, source, id, version, target, uid, gid, mode, on_update, is_archive, fills, original, env });
 wire_struct!(rswarm_types::spec::Original => pb::Original { node, path, is_writable });
 wire_struct!(PayloadSpec => pb::PayloadSpec { kind, name, labels });
 wire_struct!(Version => pb::PayloadVersion { number, made_at; content });

@@ -4,7 +4,7 @@
 
 use prost::Message;
 use rswarm_api::{Wire, pb};
-use rswarm_types::access::allowance::{Allowance, Allowed};
+use rswarm_types::access::allowance::{Allowance, Allowed, StackKey};
 use rswarm_types::access::audit::{AuditEntry, Author, AuthorKind, FieldChange, Note, Work, WorkKind};
 use rswarm_types::access::{AccessChange, Grant, Holder, Subject, SubjectKind, Token};
 use rswarm_types::command::{Body, NetworkSpecWithId, Record};
@@ -61,7 +61,8 @@ fn every_change_and_record_survives() {
         check(&Body::Access(Box::new(change)));
     }
     check(&Record::Token(Box::new(token(oidc))));
-    check(&Record::Allowance(Box::new(Allowance { stack: "shop".into(), allowed: allowed("bind", "/srv:ro") })));
+    let keys = vec![StackKey { recipient: "age1a".into(), identity: "AGE-1".into(), created_at: TimestampMs(5) }];
+    check(&Record::Allowance(Box::new(Allowance { stack: "shop".into(), allowed: allowed("bind", "/srv:ro"), keys })));
     for kind in [SubjectKind::User, SubjectKind::Oidc, SubjectKind::Group] {
         let (issuer, grants, created_at) = ("https://id".into(), grants("viewer:shop"), TimestampMs(5));
         check(&Record::Subject(Box::new(Subject {

@@ -15,8 +15,6 @@ use crate::source::Opened;
 
 /// The start of a Git LFS pointer. Git stores such a pointer instead of a large file.
 const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/";
-/// The start of each value that SOPS has encrypted, and a key of the metadata that it adds in any format.
-const SOPS_MARKS: [&str; 2] = ["ENC[AES256_GCM,data:", "lastmodified"];
 
 /// Returns a refusal if a file of a repository is only a pointer to its content.
 #[must_use]
@@ -25,10 +23,10 @@ pub fn lfs_refusal(path: &Path, content: &[u8]) -> Option<String> {
     content.starts_with(LFS_POINTER).then(|| format!("{} is a Git LFS pointer: {advice}", path.display()))
 }
 
-/// Returns a refusal if a file of a repository lacks its real content.
+/// Returns a refusal if a mounted file of a repository lacks its real content.
 pub(super) fn refusal(path: &Path, content: &[u8]) -> Option<String> {
-    let is_encrypted = str::from_utf8(content).is_ok_and(|text| SOPS_MARKS.iter().all(|mark| text.contains(mark)));
-    let advice = "rswarm does not decrypt SOPS; use an external secret, or --set for variables";
+    let is_encrypted = rswarm_types::payload::is_sops(content);
+    let advice = "mounted files are not decrypted; make it a secret or an env_file";
     lfs_refusal(path, content)
         .or_else(|| is_encrypted.then(|| format!("{} is encrypted with SOPS: {advice}", path.display())))
 }

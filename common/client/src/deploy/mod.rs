@@ -445,7 +445,7 @@ impl<C: Caller> Preparation<'_, C> {
         // The parser goes on without some unreadable files, so these refusals must not depend on it.
         let refusals = RefCell::new(Vec::new());
         let check = |path: &Path, content: &[u8]| {
-            refusals.borrow_mut().extend(folder.is_checkout.then(|| checkout::refusal(path, content)).flatten());
+            refusals.borrow_mut().extend(folder.is_checkout.then(|| lfs_refusal(path, content)).flatten());
         };
         folder.files.iter().for_each(|file| check(&file.path, &file.bytes));
         let read = |path: &Path| self.caller.read(path).inspect(|content| check(path, content));

@@ -101,7 +101,7 @@ pub fn escape(node: &mut Node) {
 
 fn service(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) {
     let path = format!("services.{}", service.key);
-    let variables = environment::environment(context, service, &mut Default::default(), report);
+    let (variables, encrypted) = environment::environment(context, service, &mut Default::default(), report);
     let variables = variables.into_iter().map(|variable| match variable.split_once('=') {
         Some((key, value)) => (key.to_owned(), text_value(value)),
         None => (variable, Value::Null),
@@ -112,6 +112,17 @@ fn service(context: &Context<'_>, service: &mut Entry, report: &mut Report<'_>) 
     let labels: std::collections::BTreeMap<String, String> = labels.into_iter().chain(own).collect_tree();
     let labels = labels.into_iter().map(|(key, value)| (key, Value::Text(value)));
     replace(&mut service.value, "environment", "env_file", map(variables));
+    if let (Value::Map(entries), false) = (&mut service.value.value, encrypted.is_empty()) {
+        let value = list(encrypted, |own| {
+            let format = (own.is_raw && context.compose.is_some()).then(|| ("format", text_value("raw")));
+            map([("path", text_value(context.absolute(&own.path).display()))].into_iter().chain(format))
+        });
+        entries.push(Entry {
+            key: "env_file".into(),
+            place: service.place,
+            value: Node { place: service.place, value },
+        });
+    }
     replace(&mut service.value, "labels", "label_file", map(labels));
     for entry in service.value.entries_mut() {
         let place = entry.value.place;

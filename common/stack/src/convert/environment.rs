@@ -2,15 +2,40 @@
 
 use std::collections::BTreeMap;
 
+use rswarm_types::PayloadId;
+use rswarm_types::command::NewPayload;
 use rswarm_types::parse::parse_env_file;
+use rswarm_types::payload::{Content, PayloadKind, PayloadSpec, is_sops};
 use rswarm_types::sort::SortExt;
+use rswarm_types::spec::{AsEnv, FileRef};
 
 use super::Context;
 use super::service::Origins;
 use crate::report::{Opened, Report};
 use crate::tree::{Entry, Node, Position, Value};
 
-/// Returns the variables as `KEY=VALUE`, sorted.
+/// A file of variables that SOPS has encrypted. It becomes a secret, which only the managers can decrypt.
+pub struct Encrypted {
+    /// The path as the compose file has it.
+    pub path: String,
+    pub is_raw: bool,
+    text: String,
+}
+
+impl Encrypted {
+    /// Returns the secret with the file, and a service's reference to it.
+    pub fn secret(self, context: &Context<'_>) -> (NewPayload, FileRef) {
+        let (full, root) = (context.file(&self.path).full, context.file(".").full);
+        let name = context.secret_for("env", full.strip_prefix(root).unwrap_or(self.path.as_ref()));
+        let file =
+            FileRef { env: Some(AsEnv::File { is_raw: self.is_raw }), ..FileRef::new(PayloadKind::Secret, &name) };
+        let spec = PayloadSpec { kind: PayloadKind::Secret, name, labels: context.labelled(BTreeMap::new()) };
+        let content = Content { bytes: self.text.into_bytes().into(), is_template: false };
+        (NewPayload { id: PayloadId::default(), spec, content }, file)
+    }
+}
+
+/// Returns the variables as `KEY=VALUE`, sorted, and the encrypted files with further ones.
 ///
 /// Variables in `environment` override those from `env_file`. A variable without a value gets the one from the caller's
 /// environment, if it exists there. An empty value counts as a value.
@@ -19,9 +44,10 @@ pub fn environment(
     service: &Entry,
     origins: &mut Origins,
     report: &mut Report<'_>,
-) -> Vec<String> {
+) -> (Vec<String>, Vec<Encrypted>) {
     let mut variables: BTreeMap<String, Option<String>> = BTreeMap::new();
-    for variable in files(context, service, "env_file", report) {
+    let (of_files, encrypted) = files(context, service, "env_file", report);
+    for variable in of_files {
         if let Some((key, value)) = variable.split_once('=') {
             variables.insert(key.into(), Some(value.into()));
         }
@@ -43,12 +69,12 @@ pub fn environment(
     });
     let mut joined: Vec<String> = joined.collect();
     joined.order();
-    joined
+    (joined, encrypted)
 }
 
 /// Returns the labels from the files that `label_file` names.
 pub fn label_files(service: &Entry, context: &Context<'_>, report: &mut Report<'_>) -> BTreeMap<String, String> {
-    let lines = files(context, service, "label_file", report);
+    let (lines, _) = files(context, service, "label_file", report);
     lines.iter().filter_map(|line| line.split_once('=')).map(|(key, value)| (key.into(), value.into())).collect()
 }
 
@@ -87,12 +113,12 @@ fn named(path: &str, node: &Node, report: &mut Report<'_>) -> Vec<Named> {
     named
 }
 
-/// Returns the `KEY=VALUE` lines of all files that `key` names, in order.
-fn files(context: &Context<'_>, service: &Entry, key: &str, report: &mut Report<'_>) -> Vec<String> {
-    let Some(node) = service.value.get(key) else { return Vec::new() };
+/// Returns the `KEY=VALUE` lines of all files that `key` names, in order, and the encrypted files.
+fn files(context: &Context<'_>, service: &Entry, key: &str, report: &mut Report<'_>) -> (Vec<String>, Vec<Encrypted>) {
+    let Some(node) = service.value.get(key) else { return Default::default() };
     let path = format!("services.{}.{key}", service.key);
     let lookup = |key: &str| context.env.get(key).cloned();
-    let mut variables: Vec<String> = Vec::new();
+    let (mut variables, mut encrypted) = (Vec::<String>::new(), Vec::<Encrypted>::new());
     for Named { place, path: name, is_required, is_raw } in named(&path, node, report) {
         let file = context.file(&name);
         let opened = match report.read_file(&file.shown, &file.full) {
@@ -104,7 +130,16 @@ fn files(context: &Context<'_>, service: &Entry, key: &str, report: &mut Report<
                 continue;
             }
         };
-        if context.compose.is_some() && !is_raw {
+        let is_raw = is_raw || context.compose.is_none();
+        if key == "env_file" && is_sops(opened.text.as_bytes()) {
+            // The names are not encrypted, so this file can override the earlier ones here.
+            let names = Vec::from_iter(crate::dotenv::statements(&opened.text).into_iter().map(|(name, _)| name));
+            variables.retain(|line| !names.iter().any(|name| line.split('=').next() == Some(name)));
+            encrypted.retain(|earlier| context.file(&earlier.path).full != file.full);
+            encrypted.push(Encrypted { path: name, is_raw, text: opened.text });
+            continue;
+        }
+        if !is_raw {
             let earlier = variables.iter().filter_map(|line| line.split_once('='));
             let mut all = earlier.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
             crate::project::add_variables(Some(opened), context.env, &mut all, report);
@@ -124,7 +159,7 @@ fn files(context: &Context<'_>, service: &Entry, key: &str, report: &mut Report<
             note_differences(&opened, report);
         }
     }
-    variables
+    (variables, encrypted)
 }
 
 /// Warns about values that `docker compose` would read differently. rswarm reads these files like `docker stack

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use rswarm_types::limits::PAYLOAD_NAME_LENGTH_MAX;
 use rswarm_types::spec::STACK_LABEL;
+use rswarm_types::spec::{path_name, short_hash};
 
 use crate::Stack;
 use crate::folder::{FileName, Folder};
@@ -102,6 +104,12 @@ impl Context<'_> {
         }
     }
 
+    /// Returns the name of the secret that carries a path of the project.
+    pub fn secret_for(&self, kind: &str, path: &std::path::Path) -> String {
+        let (stack, name) = (self.name, format!("{kind}.{}", path_name(path)));
+        format!("{stack}_{}", if stack.len() + name.len() < PAYLOAD_NAME_LENGTH_MAX { name } else { short_hash(&name) })
+    }
+
     /// Makes a path absolute. Relative paths are normalised, and absolute ones stay as written.
     pub fn absolute(&self, path: &str) -> PathBuf {
         if path.starts_with('/') { path.into() } else { self.file(path).full }
@@ -125,17 +133,20 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
     let (mut services, mut builds, mut pulls) = (Vec::new(), Vec::new(), BTreeMap::new());
     let (mut data_paths, mut optional_builds) = (Vec::new(), Vec::new());
     if let Some(node) = tree.get("services") {
+        let mut env_files = Vec::new();
         let surroundings = build::Surroundings { services: node, payloads: &payloads, names: &names };
         for entry in report.any_map("services", node) {
             if !is_extension(&entry.key) {
                 // Without this error, the service would count as an orphan.
                 let has_no_settings = !matches!(entry.value.value, Value::Map(_));
                 report.only_if(context.needs(entry) || has_no_settings, |report| {
-                    services.extend(service::service(context, entry, &mut networks, &volumes, &names, report));
+                    let secrets = (&names, &mut env_files);
+                    services.extend(service::service(context, entry, &mut networks, &volumes, secrets, report));
                     builds.extend(build::build(context, entry, &surroundings, report));
                 });
             }
         }
+        payloads.extend(env_files);
         depend::connect(context, node, &mut services, report);
         if let Some(compose) = context.compose {
             pulls = compose::pulls(context, node, (&mut builds, &mut optional_builds), report);

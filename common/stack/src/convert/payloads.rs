@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rswarm_types::PayloadId;
 use rswarm_types::command::NewPayload;
-use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
+use rswarm_types::payload::{Content, PayloadKind, PayloadSpec, is_sops};
 use rswarm_types::sort::SortExt;
 use rswarm_types::spec::{FileRef, OnUpdate};
 use rswarm_types::stack::SourceFile;
@@ -108,7 +108,11 @@ fn own(context: &Context<'_>, path: &str, kind: PayloadKind, entry: &Entry, repo
                 let Some(name) = report.text(&path, value) else { continue };
                 let file = context.file(&name);
                 match report.read_bytes(&file.full) {
-                    Ok(bytes) => content.bytes = bytes.into(),
+                    // A shell may have saved the output of `sops` in another encoding.
+                    Ok(bytes) => {
+                        let encrypted = crate::decode(&bytes).ok().filter(|text| is_sops(text.as_bytes()));
+                        content.bytes = encrypted.map_or(bytes, String::into_bytes).into();
+                    }
                     Err(error) => {
                         report.error(value.place, format!("{path}: cannot read {}: {error}", file.shown.display()));
                     }
@@ -197,8 +201,12 @@ fn file(path: &str, kind: PayloadKind, item: &Node, names: &Names, report: &mut 
             "gid" => file.gid = number(report).unwrap_or_default(),
             "mode" => file.mode = report.mode(&path, value).unwrap_or(file.mode),
             super::EXTENSION => {
-                for Entry { key, value, .. } in report.map(&path, value, &["on_update"]) {
-                    on_update = report.choice(&format!("{path}.{key}"), value).unwrap_or_default();
+                for Entry { key, value, .. } in report.map(&path, value, &["env", "on_update"]) {
+                    let path = format!("{path}.{key}");
+                    match key.as_str() {
+                        "env" => file.env = report.choice(&path, value),
+                        _ => on_update = report.choice(&path, value).unwrap_or_default(),
+                    }
                 }
             }
             _ => {}

@@ -47,13 +47,13 @@ impl Origins {
     }
 }
 
-/// Converts a service. Returns `None` if it is not a mapping.
+/// Converts a service. Returns `None` if it is not a mapping. `env_files` gets the secrets with its encrypted variables.
 pub fn service(
     context: &Context<'_>,
     entry: &Entry,
     networks: &mut Networks,
     volumes: &Volumes,
-    payloads: &Names,
+    (payloads, env_files): (&Names, &mut Vec<rswarm_types::command::NewPayload>),
     report: &mut Report<'_>,
 ) -> Option<ServiceSpec> {
     let path = format!("services.{}", entry.key);
@@ -89,9 +89,14 @@ pub fn service(
         target.labels.entry(name).or_insert(value);
     }
     target.labels = context.labelled(std::mem::take(&mut target.labels));
-    target.env = environment::environment(context, entry, &mut origins, report);
+    let encrypted;
+    (target.env, encrypted) = environment::environment(context, entry, &mut origins, report);
     target.mounts = mounts(context, entry, volumes, &mut origins, report);
     target.files = payloads::files(entry, payloads, report);
+    for (secret, file) in encrypted.into_iter().map(|own| own.secret(context)) {
+        env_files.extend(Some(secret).filter(|new| !env_files.contains(new)));
+        target.files.push(file);
+    }
     if compose::keys::network_mode(entry).is_none_or(|mode| !is_compose && mode.scalar() != Some("none")) {
         spec.task.networks = networks.of_service(entry, report);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rswarm_types::payload::PayloadKind;
+use rswarm_types::payload::{PayloadKind, is_sops};
 use rswarm_types::source::{HIDDEN, RARE_BYTES_MIN, StackSource, hidden};
 
 use super::edit::{document, names_below, names_in, replace_scalar, replace_statement};
@@ -69,6 +69,8 @@ pub fn secrets(source: &mut StackSource, project: &Project, input: &Input<'_>, s
     for (path, bytes) in &mut source.files {
         match (files.get(path), decode(bytes)) {
             (Some(keys), _) if !keys.is_empty() => *bytes = hidden(keys).into_bytes(),
+            // Each line counts for the file's MAC, and none is readable.
+            (None, Ok(content)) if is_sops(content.as_bytes()) => *bytes = content.into_bytes(),
             (None, Ok(content)) => match document(&content) {
                 Some(tree) => {
                     names_below(&tree, &mut used);
@@ -156,6 +158,7 @@ fn hide_repeats(source: &mut StackSource, stack: &Stack) {
     let secrets = stored.chain(stack.builds.iter().flat_map(|build| build.secrets.values()));
     for secret in secrets
         .filter_map(|content| str::from_utf8(&content.bytes).ok().filter(|text| !text.starts_with(HIDDEN)))
+        .filter(|text| !is_sops(text.as_bytes()))
         .map(str::trim)
         .filter(|text| text.len() >= RARE_BYTES_MIN)
     {

@@ -205,7 +205,13 @@ impl File<'_> {
                 ("uid", word(&own.uid)),
                 ("gid", word(&own.gid)),
                 ("mode", number(format!("0{:o}", own.mode))),
-                ("x-rswarm", keys([("on_update", word(&own.on_update))])),
+                (
+                    "x-rswarm",
+                    keys([
+                        ("on_update", word(&own.on_update)),
+                        ("env", some(own.env.as_ref(), |env| Value::Text(env.to_string()))),
+                    ]),
+                ),
             ])
         };
         (section, list(all.iter().filter(|own| own.kind == kind), file))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::quota::Resource;
 use crate::device::Device;
 use crate::edge::{domain, rule};
 use crate::limits::{NAME_LENGTH_MAX, PAYLOAD_NAME_LENGTH_MAX};
@@ -12,18 +13,23 @@ use crate::parse::csv::split_csv;
 use crate::parse::mount::driver_name;
 use crate::parse::ulimit::ULIMIT_NAMES;
 use crate::spec::{Clients, PortRange};
+use crate::units::TimestampMs;
 use crate::validate::{self, CAPABILITIES};
 
 /// The flags of `rswarm stack allow`, without dashes.
-pub const KINDS: [&str; 17] = [
+pub const KINDS: [&str; 21] = [
     "bind",
     "cap",
     "config",
+    "default-cpus",
+    "default-memory",
     "device",
     "domain",
     "image",
     "log-driver",
     "managers",
+    "max-cpus",
+    "max-memory",
     "network",
     "port",
     "port-allow",
@@ -86,11 +92,30 @@ fn is_host_option(text: &str) -> bool {
     HOST_OPTIONS.iter().any(|known| *known == text || known.ends_with('=') && text.starts_with(known))
 }
 
-/// Everything that an admin has allowed for one stack.
+/// Everything that an admin has allowed for one stack or [pattern](super::scope). It outlives the stacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Allowance {
     pub stack: String,
     pub allowed: Vec<Allowed>,
+    /// Oldest first. Since level 8.
+    pub keys: Vec<StackKey>,
+}
+
+/// An age key with which the managers decrypt a stack's SOPS files.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub struct StackKey {
+    /// The public key, `age1…`.
+    pub recipient: String,
+    /// The private key. The API never returns it.
+    pub identity: String,
+    /// Wall time.
+    pub created_at: TimestampMs,
+}
+
+impl fmt::Debug for StackKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.recipient)
+    }
 }
 
 /// One thing that `rswarm stack allow` adds. [`Allowed::parse`] normalises the values, so equal things compare equal.
@@ -130,6 +155,10 @@ pub enum Allowed {
     /// Lists of published ports may admit these clients, although the cluster's default does not.
     PortClients(Clients),
     HighPriority,
+    /// The quota for all stacks of the scope together. Since level 8, like the kinds below.
+    Max(Resource, u64),
+    /// The limit for tasks that have none.
+    DefaultLimit(Resource, u64),
 }
 
 impl Allowed {
@@ -144,7 +173,13 @@ impl Allowed {
             ));
         }
         let named = |max: usize| is_name(value, max).then(|| value.to_owned());
+        let amount =
+            |of: Resource, new: fn(Resource, u64) -> Self| (of.parse(value).map(|it| new(of, it)), of.format());
         let (parsed, allowed) = match kind {
+            "max-memory" => amount(Resource::Memory, Self::Max),
+            "max-cpus" => amount(Resource::Cpus, Self::Max),
+            "default-memory" => amount(Resource::Memory, Self::DefaultLimit),
+            "default-cpus" => amount(Resource::Cpus, Self::DefaultLimit),
             "domain" => {
                 (domain::check_name(value).ok().map(Self::Domain), "a name, or a wildcard such as *.example.org")
             }
@@ -201,7 +236,21 @@ impl Allowed {
             Self::Image(_) => "image",
             Self::Managers => "managers",
             Self::HighPriority => "priority",
+            Self::Max(Resource::Memory, _) => "max-memory",
+            Self::Max(Resource::Cpus, _) => "max-cpus",
+            Self::DefaultLimit(Resource::Memory, _) => "default-memory",
+            Self::DefaultLimit(Resource::Cpus, _) => "default-cpus",
         }
+    }
+
+    /// Returns whether this limits the stack for everybody, and allows its deployers nothing.
+    pub fn is_limit(&self) -> bool {
+        matches!(self, Self::Max(..) | Self::DefaultLimit(..))
+    }
+
+    /// Returns whether this takes the place of another allowance, because its kind has only one value.
+    pub fn replaces(&self, other: &Self) -> bool {
+        matches!(self, Self::Max(..) | Self::DefaultLimit(..)) && self.kind() == other.kind()
     }
 
     /// Returns the flag's value. The options of a volume may contain a password; see [`Self::hidden`].
@@ -229,6 +278,7 @@ impl Allowed {
             Self::PortClients(clients) => clients.to_string(),
             Self::Managers => String::new(),
             Self::HighPriority => "high".into(),
+            Self::Max(resource, amount) | Self::DefaultLimit(resource, amount) => resource.exact(*amount),
         }
     }
 
@@ -275,6 +325,8 @@ impl Allowed {
             | Self::Config(_)
             | Self::PortClients(_)
             | Self::HighPriority
+            | Self::Max(..)
+            | Self::DefaultLimit(..)
             | Self::Image(_) => None,
         };
         danger.map(|danger| format!("{self} {danger}"))
@@ -447,11 +499,15 @@ mod tests {
             ("bind /srv//exports/:ro", "/srv/exports:ro"),
             ("cap cap_net_admin", "NET_ADMIN"),
             ("config site.conf", "site.conf"),
+            ("default-cpus 0.50", "0.5"),
+            ("default-memory 1.5GiB", "1536m"),
             ("device nvidia.com/gpu=0", "nvidia.com/gpu=0"),
             ("domain *.Shop.example.org.", "*.shop.example.org"),
             ("image docker.io/shop/", "shop/"),
             ("log-driver journald", "journald"),
             ("managers", ""),
+            ("max-cpus 2", "2"),
+            ("max-memory 8192m", "8g"),
             ("network proxy", "proxy"),
             ("port 80-80", "80"),
             ("port-allow 10.1.2.3/8", "10.0.0.0/8"),
@@ -484,6 +540,9 @@ mod tests {
             "image docker.io/docker.io/web",
             "log-driver splunk",
             "managers yes",
+            "max-cpus 0",
+            "max-memory 4",
+            "max-memory lots",
             "network host",
             "port 0",
             "port 90-80",

@@ -260,7 +260,8 @@ impl Fields {
         self.show("Host options", &joined(container.host.words()));
         self.show("Devices", &joined(&container.devices));
         for file in &container.files {
-            let source = format!("{} {}, version {}", file.kind, file.source, file.version);
+            let env = file.env.as_ref().map(|env| format!(", env: {env}")).unwrap_or_default();
+            let source = format!("{} {}, version {}{env}", file.kind, file.source, file.version);
             self.show(
                 &format!("File {}", file.updated_path().map_or_else(|| file.path().to_string(), str::to_owned)),
                 &source,

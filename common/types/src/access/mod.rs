@@ -6,8 +6,10 @@ pub mod changes;
 pub mod confine;
 pub mod fields;
 pub mod hide;
+pub mod quota;
 mod records;
 mod rights;
+pub mod scope;
 pub mod ui;
 
 pub use records::{AccessChange, Holder, Subject, SubjectKind, TOKEN_PREFIX, Token};

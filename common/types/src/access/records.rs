@@ -3,13 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::allowance::Allowed;
+use super::allowance::{Allowed, StackKey};
 use super::audit::{Author, AuthorKind};
 use super::rights::{AccessRole, Grant};
+use super::scope;
 use crate::id::TokenId;
 use crate::limits::{ALLOWED_MAX, GRANTS_MAX, NAME_LENGTH_MAX, OIDC_NAME_BYTES_MAX};
 use crate::units::TimestampMs;
-use crate::validate::{Violation, stack_name};
+use crate::validate::Violation;
 
 /// Start of every token. It lets scanners find tokens that were published by mistake.
 pub const TOKEN_PREFIX: &str = "rswarm_";
@@ -64,7 +65,7 @@ pub enum Holder {
     Oidc { issuer: String, subject: String, groups: Vec<String> },
 }
 
-/// A change to users, tokens, grants or allowances.
+/// A change to users, tokens, grants, allowances or keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessChange {
     CreateUser {
@@ -104,6 +105,12 @@ pub enum AccessChange {
         stack: String,
         add: Vec<Allowed>,
         remove: Vec<Allowed>,
+    },
+    /// Adds a key for SOPS, and removes those with these recipients. Since level 8.
+    Keys {
+        stack: String,
+        add: Option<StackKey>,
+        remove: Vec<String>,
     },
 }
 
@@ -189,8 +196,9 @@ impl AccessChange {
             Self::Allow { stack, add, remove } => {
                 let is_long = add.len().max(remove.len()) > ALLOWED_MAX;
                 let long = is_long.then(|| violation("allowance", &format!("a stack can have at most {ALLOWED_MAX}")));
-                (stack_name(stack), long.into_iter().collect())
+                (scope::violation(stack), long.into_iter().collect())
             }
+            Self::Keys { stack, .. } => (scope::violation(stack), Vec::new()),
             Self::SetPassword { .. } | Self::RemoveUser { .. } | Self::RemoveToken { .. } => (None, Vec::new()),
         };
         name.into_iter().chain(grants).collect()
@@ -226,7 +234,7 @@ fn grant_violations(add: &[Grant], remove: &[Grant]) -> Vec<Violation> {
     }
     let check = |grant: &Grant| match grant.stack.as_deref()? {
         _ if grant.role == AccessRole::Admin => Some(violation("role", "admin exists only for the cluster")),
-        stack => stack_name(stack),
+        stack => scope::violation(stack),
     };
     add.iter().filter_map(check).collect()
 }

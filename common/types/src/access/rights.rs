@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::scope;
+
 /// A role includes the roles before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AccessRole {
@@ -11,11 +13,11 @@ pub enum AccessRole {
     Admin,
 }
 
-/// A role for the cluster or for one stack, written as `viewer` or `deployer:shop`.
+/// A role for the cluster or for some stacks, written as `viewer`, `deployer:shop` or `deployer:pr-*`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Grant {
     pub role: AccessRole,
-    /// `None` = the whole cluster. Admins never have a stack.
+    /// A stack or a [pattern](scope); `None` = the whole cluster. Admins never have a stack.
     pub stack: Option<String>,
 }
 
@@ -44,8 +46,22 @@ impl Rights {
     /// Returns the highest role for the objects of a stack. `None` stands for objects outside stacks, for which only
     /// grants for the whole cluster count.
     pub fn role(&self, stack: Option<&str>) -> Option<AccessRole> {
-        let applies = |grant: &&Grant| grant.stack.is_none() || grant.stack.as_deref() == stack;
-        self.grants.iter().filter(applies).map(|grant| grant.role).max()
+        self.highest(|own| stack.is_some_and(|stack| scope::covers(own, stack)))
+    }
+
+    /// Returns the highest role for any stack of a scope.
+    pub fn role_within(&self, scope: &str) -> Option<AccessRole> {
+        self.highest(|own| scope::meet(own, scope))
+    }
+
+    /// Returns the stacks that roles name without a pattern, with at least this role.
+    pub fn named_stacks(&self, role: AccessRole) -> impl Iterator<Item = &str> {
+        let named = self.grants.iter().filter(move |grant| grant.role >= role).filter_map(|own| own.stack.as_deref());
+        named.filter(|stack| !scope::is_pattern(stack))
+    }
+
+    fn highest(&self, applies: impl Fn(&str) -> bool) -> Option<AccessRole> {
+        self.grants.iter().filter(|grant| grant.stack.as_deref().is_none_or(&applies)).map(|grant| grant.role).max()
     }
 
     pub fn has(&self, role: AccessRole, stack: Option<&str>) -> bool {

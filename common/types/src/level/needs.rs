@@ -2,6 +2,8 @@
 //! somebody has chosen its level.
 
 use super::SAFE_DEFAULTS_LEVEL;
+use crate::access::allowance::Allowed;
+use crate::access::{AccessChange, Grant, Holder, Token, scope};
 use crate::command::{Body, StackChange};
 use crate::network::is_known_to_node;
 use crate::spec::{
@@ -28,7 +30,31 @@ impl Body {
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::DeployStack(stack) => stack.needs_level(),
             Self::Address(_) => SAFE_DEFAULTS_LEVEL,
+            Self::Access(change) => level_if(change.is_new()),
             _ => ANY_LEVEL,
+        }
+    }
+}
+
+impl AccessChange {
+    fn is_new(&self) -> bool {
+        let has_pattern = |all: &[Grant]| all.iter().any(|own| own.stack.as_deref().is_some_and(scope::is_pattern));
+        match self {
+            Self::CreateUser { grants, .. } | Self::CreateToken(Token { holder: Holder::Itself(grants), .. }) => {
+                has_pattern(grants)
+            }
+            Self::GrantSubject { add, remove, .. } | Self::GrantToken { add, remove, .. } => {
+                has_pattern(add) || has_pattern(remove)
+            }
+            Self::Allow { stack, add, remove } => {
+                scope::is_pattern(stack) || add.iter().chain(remove).any(Allowed::is_limit)
+            }
+            Self::Keys { .. } => true,
+            Self::CreateToken(_)
+            | Self::SetPassword { .. }
+            | Self::RemoveUser { .. }
+            | Self::SignIn { .. }
+            | Self::RemoveToken { .. } => false,
         }
     }
 }
@@ -115,7 +141,7 @@ impl ServiceSpec {
                 || self.joined_container().is_some()
                 || networks.iter().any(|network| network.driver_opts.contains_key(INTERFACE_OPTION))
                 || ports.iter().any(has_one_family)
-                || files.iter().any(|file| file.updated_path().is_some()),
+                || files.iter().any(|file| file.updated_path().is_some() || file.env.is_some()),
         )
     }
 }

@@ -5,8 +5,7 @@ use super::csv::split_csv;
 use crate::payload::PayloadKind;
 use crate::spec::FileRef;
 
-const ALLOWED: &str =
-    "NAME, or source=NAME[,target=PATH][,uid=N][,gid=N][,mode=OCTAL][,on-update=restart|exchange|SIGNAL|keep]";
+const ALLOWED: &str = "NAME, or source=NAME[,target=PATH][,uid=N][,gid=N][,mode=OCTAL][,env=NAME][,on-update=restart|exchange|SIGNAL|keep]";
 
 /// Parses `NAME` or `source=NAME,target=PATH,uid=0,gid=0,mode=0444`.
 ///
@@ -35,6 +34,10 @@ pub fn parse_file(kind: PayloadKind, text: &str) -> Result<FileRef, ParseError> 
                 let mode = u32::from_str_radix(value.strip_prefix("0o").unwrap_or(value), 8).ok();
                 let mode = mode.filter(|mode| *mode <= 0o7777);
                 file.mode = mode.ok_or_else(|| error(format!("mode is \"{value}\", not an octal mode")))?;
+            }
+            "env" => {
+                let env = value.parse().map_err(|e: ParseError| error(format!("env is \"{value}\": {}", e.problem)))?;
+                file.env = Some(env);
             }
             "on-update" => {
                 file.on_update =

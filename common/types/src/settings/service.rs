@@ -251,13 +251,14 @@ fn file(file: &FileRef) -> String {
 fn file_options(file: &FileRef) -> String {
     #[rustfmt::skip]
     let FileRef {
-        uid, gid, mode, on_update, original,
+        uid, gid, mode, on_update, original, env,
         kind: _, source: _, id: _, version: _, target: _, is_archive: _, fills: _,
     } = file;
     let options = [
         ((*uid, *gid) != (0, 0), format!("owner {uid}:{gid}")),
         (*mode != 0o444, format!("mode {mode:04o}")),
         (*on_update != OnUpdate::Restart, format!("on update: {on_update}")),
+        (env.is_some(), env.as_ref().map(|env| format!("env: {env}")).unwrap_or_default()),
         (original.is_some(), format!("from {}", original.as_ref().map_or("", |own| &own.path))),
         (original.as_ref().is_some_and(|own| own.is_writable), "writable".to_owned()),
     ];

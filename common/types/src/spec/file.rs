@@ -1,9 +1,10 @@
-//! Secrets and configs as files in a service's containers.
+//! Secrets and configs as files and variables in a service's containers.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::id::{NodeId, PayloadId};
+use crate::limits::SECRET_VARIABLE_BYTES_MAX;
 use crate::parse::ParseError;
 use crate::payload::PayloadKind;
 use crate::signal;
@@ -35,6 +36,17 @@ pub struct FileRef {
     pub fills: String,
     /// The file or folder from which the archive was made. Tasks on its node mount it in place of the archive.
     pub original: Option<Original>,
+    /// The variables that get a secret's content when the container starts. Since level 8.
+    pub env: Option<AsEnv>,
+}
+
+/// The way in which a secret becomes variables.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum AsEnv {
+    /// The variable with this name gets the content, without one final newline.
+    Variable(String),
+    /// The content is a file of variables, which is not mounted. Unless it is raw, values may be quoted as in Compose.
+    File { is_raw: bool },
 }
 
 /// A file or folder of a compose project on the stack's home.
@@ -92,7 +104,14 @@ impl FileRef {
             is_archive: false,
             fills: String::new(),
             original: None,
+            env: None,
         }
+    }
+
+    /// Returns whether the container has the content at [`Self::path`].
+    #[must_use]
+    pub fn is_mounted(&self) -> bool {
+        self.fills.is_empty() && !matches!(self.env, Some(AsEnv::File { .. }))
     }
 
     /// Returns the path of the file in the container.
@@ -132,6 +151,58 @@ impl FromStr for OnUpdate {
                 let number = signal::number(word).map_err(|_| ParseError::new(text, "unknown value", allowed))?;
                 Ok(Self::Exchange { signal: Some(number) })
             }
+        }
+    }
+}
+
+impl AsEnv {
+    /// Returns a secret's content as text for variables.
+    ///
+    /// # Errors
+    /// Says why no variable can hold the content, without quoting it.
+    pub fn text<'a>(&self, content: &'a [u8]) -> Result<&'a str, String> {
+        let text = str::from_utf8(content).map_err(|_| "it is not UTF-8 text")?;
+        let (text, longest) = match self {
+            Self::Variable(_) => {
+                let value = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text);
+                (value, value.len())
+            }
+            Self::File { .. } => (text, text.lines().map(str::len).max().unwrap_or(0)),
+        };
+        match text.contains('\0') {
+            true => Err("it contains a NUL byte".into()),
+            false if longest > SECRET_VARIABLE_BYTES_MAX => {
+                Err(format!("a value has more than {} KiB", SECRET_VARIABLE_BYTES_MAX >> 10))
+            }
+            false => Ok(text),
+        }
+    }
+}
+
+impl fmt::Display for AsEnv {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Variable(name) => name,
+            Self::File { is_raw: false } => "*",
+            Self::File { is_raw: true } => "*raw",
+        })
+    }
+}
+
+impl FromStr for AsEnv {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+        match text {
+            "*" => Ok(Self::File { is_raw: false }),
+            "*raw" => Ok(Self::File { is_raw: true }),
+            _ if (1..=255).contains(&text.len()) && text.bytes().all(is_plain) => Ok(Self::Variable(text.into())),
+            _ => Err(ParseError::new(
+                text,
+                "not a variable's name",
+                "a name such as DB_PASSWORD, or * for a file of variables",
+            )),
         }
     }
 }

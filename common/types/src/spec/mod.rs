@@ -30,7 +30,7 @@ pub use container::{
 pub use data::{
     FOREVER, format_wait, is_instance_of, is_shared_file_system, is_system_path, parse_wait, system_paths, system_tree,
 };
-pub use file::{FileRef, OnUpdate, Original};
+pub use file::{AsEnv, FileRef, OnUpdate, Original};
 pub use hook::{HOOK_TIMEOUT, HookPoint, LifecycleHook};
 pub use network::{
     ENCRYPTED_OPTION, ICC_OPTION, Ipam, MASQUERADE_OPTION, MODE_OPTION, MTU_OPTION, MacvlanMode, MacvlanParent,

@@ -116,6 +116,7 @@ pub(super) fn container(found: &mut Found, spec: &ContainerSpec, is_host_network
     mounts(found, &spec.mounts);
     let mounted: Vec<String> = spec.mounts.iter().filter_map(|mount| container_path(&mount.target)).collect();
     files(found, &spec.files, &mounted);
+    super::payload::secret_variables(found, spec);
     for host in &spec.hosts {
         found.check_value(is_host_name(&host.name), "host", &host.name, || HOST_NAMES.into());
     }

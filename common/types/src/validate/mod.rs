@@ -52,7 +52,7 @@ impl fmt::Display for Violation {
 
 impl Violation {
     /// Returns a violation that names the value: `invalid FIELD "VALUE": MESSAGE`.
-    fn of_value(field: &str, value: impl fmt::Display, message: impl Into<String>) -> Self {
+    pub(crate) fn of_value(field: &str, value: impl fmt::Display, message: impl Into<String>) -> Self {
         Self { field: format!("{field} \"{value}\""), message: message.into() }
     }
 

@@ -3,8 +3,7 @@
 use super::{Found, Violation, container_path, duplicates};
 use crate::limits::PAYLOAD_NAME_LENGTH_MAX;
 use crate::payload::{Content, PayloadKind, PayloadSpec};
-use crate::spec::FileRef;
-use crate::spec::OnUpdate;
+use crate::spec::{AsEnv, ContainerSpec, FileRef, OnUpdate};
 use crate::template;
 
 /// Returns all violations in a secret or config.
@@ -55,6 +54,26 @@ pub(super) fn payload_name(name: &str) -> Option<Violation> {
         let rule = "letters, digits, \"-\", \"_\" and \".\", starting and ending with a letter or digit";
         Violation::of_value("name", shown, format!("must be 1-{PAYLOAD_NAME_LENGTH_MAX} {rule}"))
     })
+}
+
+/// Checks the secrets that a container gets as variables.
+pub(super) fn secret_variables(found: &mut Found, container: &ContainerSpec) {
+    let mut taken = Vec::from_iter(container.env.iter().filter_map(|own| Some(own.split_once('=')?.0)));
+    for (file, env) in container.files.iter().filter_map(|file| Some((file, file.env.as_ref()?))) {
+        let field = format!("{} {}", file.kind, file.source);
+        found.check(file.kind == PayloadKind::Secret && !file.is_archive, &field, || {
+            "only secrets can be variables; remove env".into()
+        });
+        found.check(!matches!(file.on_update, OnUpdate::Exchange { .. }), &field, || {
+            format!("on_update is {}, but a variable changes only with a restart; use restart or keep", file.on_update)
+        });
+        if let AsEnv::Variable(name) = env {
+            found.check(!taken.contains(&name.as_str()), &field, || {
+                format!("the variable {name} already has a value; remove one of the two")
+            });
+            taken.push(name);
+        }
+    }
 }
 
 /// Checks the secrets and configs of a container. `mounted` contains the targets of its mounts.

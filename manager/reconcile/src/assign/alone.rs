@@ -34,7 +34,7 @@ pub(crate) fn starts_alone(state: &State, task: &Task) -> bool {
 pub(super) fn source_files(state: &State, task: &Task) -> Vec<SourceFile> {
     let files = &task.spec.task.container.files;
     // Later edits of a file on the host must not reach a deployer's container.
-    let stack = state.stack_of(&task.spec).filter(|stack| !files.is_empty() && state.allowance(&stack.name).is_none());
+    let stack = state.stack_of(&task.spec).filter(|stack| !files.is_empty() && !state.has_allowances(&stack.name));
     let is_used = |own: &&SourceFile| Some(own.node) == task.node && files.iter().any(|file| file.id == own.id);
     stack.into_iter().flat_map(|stack| &stack.source_files).filter(is_used).cloned().collect()
 }

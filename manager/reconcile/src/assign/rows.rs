@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rswarm_store::State;
 use rswarm_types::access::allowance::Allowed;
+use rswarm_types::access::scope;
 use rswarm_types::assignment::*;
 use rswarm_types::constraint::Constraint;
 use rswarm_types::edge::network::{EDGE_NETWORK, edge_of};
@@ -65,7 +66,8 @@ pub fn deployer_folders(state: &State) -> Vec<String> {
         let volume = if let Allowed::Volume { name, .. } = allowed { Some(name.as_str()) } else { None };
         allowed.writable_folder().into_iter().chain(volume)
     });
-    own.map(str::to_owned).chain(state.allowances().map(|allowance| format!("{}_", allowance.stack))).collect()
+    let start = |stack: &str| scope::start(stack).map_or_else(|| format!("{stack}_"), str::to_owned);
+    own.map(str::to_owned).chain(state.allowances().map(|allowance| start(&allowance.stack))).collect()
 }
 
 /// Returns a task if `node` should know it. Finished tasks are included until their records are removed, so that the

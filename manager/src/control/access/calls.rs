@@ -154,6 +154,7 @@ pub(in crate::control) const CALLS: &[Need] = &[
     read("GetCaller", "user.whoami", Who::Known),
     read("ListAccess", "role.list", Who::LogReader),
     write("ChangeAccess", "access.change", Who::Admin),
+    write("ChangeStackKeys", "stack.key", Who::Deployer),
     read("GetSignInOptions", "user.sign-in-options", Who::Anybody),
     write("SignIn", "user.sign-in", Who::Anybody),
     write("SignOut", "user.sign-out", Who::Known),

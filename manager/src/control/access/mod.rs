@@ -16,7 +16,9 @@ use rswarm_api::pb::change_access_request::{Allow, Change, CreateToken, CreateUs
 use rswarm_api::{Wire, pb};
 use rswarm_store::{State, rules};
 use rswarm_types::access::allowance::Allowed;
+use rswarm_types::access::fields::joined;
 use rswarm_types::access::hide::HIDDEN;
+use rswarm_types::access::scope;
 use rswarm_types::access::{AccessChange, AccessRole, Grant, Holder, Rights, Subject, SubjectKind, Token};
 use rswarm_types::command::Body;
 use rswarm_types::shell;
@@ -136,21 +138,47 @@ fn warnings(state: &State, wanted: &Change) -> Vec<String> {
     match wanted {
         Change::Allow(Allow { stack, add, .. }) => {
             let added = parsed_allowances(add).unwrap_or_default();
-            added.iter().filter_map(Allowed::warning).chain(lock_warning(state, stack)).collect()
+            let covered = covered_stacks(state, stack).filter(|_| !added.is_empty());
+            let exceeded = added.iter().filter_map(|allowed| exceeded_quota(state, stack, allowed));
+            let locked =
+                lock_warning(state, stack).filter(|_| state.has_deployers(stack) || state.has_allowances(stack));
+            added.iter().filter_map(Allowed::warning).chain(covered).chain(exceeded).chain(locked).collect()
         }
-        _ => granted_stacks(state, wanted).into_iter().filter_map(|stack| grant_warning(state, stack)).collect(),
+        _ => {
+            let grants = new_grants(wanted);
+            let covered = grants.iter().filter_map(|grant| covered_stacks(state, grant.stack.as_deref()?));
+            let stacks = granted_stacks(state, wanted).into_iter();
+            covered.chain(stacks.filter_map(|stack| grant_warning(state, stack))).collect()
+        }
+    }
+}
+
+/// Names the existing stacks that a pattern covers, because one of them may be production.
+fn covered_stacks(state: &State, pattern: &str) -> Option<String> {
+    let mut names = state.stack_names();
+    names.extend(state.stacks().map(|stack| stack.name.as_str()));
+    names.retain(|name| scope::is_pattern(pattern) && !scope::is_pattern(name) && scope::covers(pattern, name));
+    (!names.is_empty()).then(|| format!("{pattern} also covers these existing stacks: {}", joined(names)))
+}
+
+fn exceeded_quota(state: &State, scope: &str, allowed: &Allowed) -> Option<String> {
+    let Allowed::Max(resource, max) = *allowed else { return None };
+    let used = Some(state.quota_use(scope, resource)).filter(|used| *used > max)?;
+    Some(format!("{scope} already uses {}, which exceeds {allowed}; its tasks keep running", resource.exact(used)))
+}
+
+fn new_grants(wanted: &Change) -> Vec<Grant> {
+    match wanted {
+        Change::CreateUser(CreateUser { grants, .. })
+        | Change::CreateToken(CreateToken { grants, .. })
+        | Change::Grants(Grants { add: grants, .. }) => parsed_grants(grants).unwrap_or_default(),
+        _ => Vec::new(),
     }
 }
 
 /// Returns the stacks that get a deployer through a change.
 fn granted_stacks<'a>(state: &'a State, wanted: &Change) -> Vec<&'a str> {
-    let (Change::CreateUser(CreateUser { grants, .. })
-    | Change::CreateToken(CreateToken { grants, .. })
-    | Change::Grants(Grants { add: grants, .. })) = wanted
-    else {
-        return Vec::new();
-    };
-    let rights = Rights::new(parsed_grants(grants).unwrap_or_default());
+    let rights = Rights::new(new_grants(wanted));
     state.stack_names().into_iter().filter(|stack| rights.role(Some(stack)) == Some(AccessRole::Deployer)).collect()
 }
 
@@ -250,7 +278,7 @@ fn lock_warning(state: &State, stack: &str) -> Option<String> {
 
 fn list(state: &State, rights: &Rights, wall: TimestampMs) -> pb::AccessList {
     let stacks = state.stack_names().into_iter();
-    let allowances = stacks.filter_map(|stack| allowance_view(state, stack, rights.role(Some(stack))?)).collect();
+    let allowances = stacks.filter_map(|stack| allowance_view(state, stack, rights.role_within(stack)?)).collect();
     if !rights.is_admin() {
         return pb::AccessList { allowances, ..pb::AccessList::default() };
     }
@@ -293,12 +321,22 @@ fn token_view(token: &Token, rights: &Rights) -> pb::TokenView {
 
 /// Returns `None` for a stack that has no allowances and needs none.
 fn allowance_view(state: &State, stack: &str, role: AccessRole) -> Option<pb::AllowanceView> {
-    let all = state.allowance(stack).into_iter().flat_map(|allowance| &allowance.allowed);
+    let all = || state.allowance(stack).into_iter().flat_map(|allowance| &allowance.allowed);
     // Deployers must repeat the options of a volume exactly, and can read them in the stack's services.
     let shown =
         |allowed: &Allowed| if role >= AccessRole::Deployer { allowed.to_pb() } else { allowed.hidden().to_pb() };
-    let (allowed, locked): (Vec<pb::Allowed>, _) = (all.map(shown).collect(), rules::locked(state, stack));
-    (!allowed.is_empty() || !locked.is_empty()).then(|| pb::AllowanceView { stack: stack.into(), allowed, locked })
+    let (allowed, locked): (Vec<pb::Allowed>, _) = (all().map(shown).collect(), rules::locked(state, stack));
+    let use_of = |allowed: &Allowed| {
+        let Allowed::Max(resource, _) = *allowed else { return None };
+        Some((allowed.kind().to_owned(), resource.exact(state.quota_use(stack, resource))))
+    };
+    let used = all().filter_map(use_of).collect();
+    (!allowed.is_empty() || !locked.is_empty()).then(|| pb::AllowanceView {
+        stack: stack.into(),
+        allowed,
+        locked,
+        used,
+    })
 }
 
 #[cfg(test)]

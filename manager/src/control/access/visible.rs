@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rswarm_store::{State, rules};
 use rswarm_types::Refusal;
 use rswarm_types::access::audit::AuthorKind;
+use rswarm_types::access::scope;
 use rswarm_types::access::{AccessRole, hide};
 use rswarm_types::message::before_rollback_refusal;
 use rswarm_types::message::payload_users;
@@ -81,7 +82,7 @@ impl Permit {
 
     /// Returns whether `stack allow` has added this object to one of the caller's stacks.
     fn has_allowance(&self, state: &State, kind: &str, name: &str) -> bool {
-        let own = state.allowances().filter(|allowance| self.sees(Some(&allowance.stack)));
+        let own = state.allowances().filter(|allowance| self.rights.role_within(&allowance.stack).is_some());
         own.flat_map(|allowance| &allowance.allowed).any(|allowed| allowed.kind() == kind && allowed.value() == name)
     }
 
@@ -207,7 +208,7 @@ impl Permit {
             }
             let mut line = line.to_owned();
             if let Some((start, names)) = payload_users(&line) {
-                let is_other = |name: &&str| !stacks().any(|stack| has_prefix(name, stack));
+                let is_other = |name: &&str| !stacks().any(|stack| scope::may_own(stack, name));
                 let others: Vec<String> = names.into_iter().filter(is_other).map(str::to_owned).collect();
                 if !others.is_empty() {
                     hidden.extend(others);
@@ -220,7 +221,7 @@ impl Permit {
                 while let Some((before, quoted)) = rest.split_once(&start)
                     && let Some((name, after)) = quoted.split_once('"')
                 {
-                    if stacks().any(|stack| has_prefix(name, stack)) {
+                    if stacks().any(|stack| scope::may_own(stack, name)) {
                         shown = format!("{shown}{before}{start}{name}\"");
                         rest = after;
                     } else {

@@ -51,6 +51,7 @@ pub(super) fn prepare(
         spec.compose.take_if(|own| *own == Default::default());
     }
     let mut violations = validate::service_spec(&spec);
+    violations.extend(super::stack::sops::violation(&spec));
     violations.extend(domain_violations(state, &spec, made));
     violations.extend(ports::violation(&spec, state.unfiltered_network(&spec)));
     let is_made = |file: &FileRef| made.iter().any(|new| (new.spec.kind, &new.spec.name) == (file.kind, &file.source));

@@ -46,6 +46,7 @@ impl ControlService {
         }
         let mut unsent = Vec::new();
         if !edit.files.is_empty() {
+            self.decrypt_all(&edit.stack, &mut edit.files).await?;
             unsent = edited_files::choose(&self.read().await?.state, &mut edit, &origin);
         }
         let violations =

@@ -7,6 +7,7 @@ pub(super) mod history;
 mod networks;
 mod operations;
 pub(super) mod payloads;
+pub(super) mod sops;
 pub(super) mod source;
 pub(super) mod volumes;
 pub(super) mod webhook;
@@ -59,6 +60,7 @@ impl ControlService {
     async fn receive(&self, permit: &Permit, request: pb::StackChange) -> Result<StackChange, Status> {
         let mut change = read(request)?;
         self.confine_stack(permit, &mut change).await?;
+        self.decrypt_deploy(&mut change).await?;
         if let Some(project) = &mut change.project {
             project.vanished.retain(|stack| permit.sees_values(Some(stack)));
             // The node reads these files as root.

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rswarm_types::access::allowance::{Allowance, Allowed};
+use rswarm_types::access::allowance::{Allowance, Allowed, StackKey};
 use rswarm_types::access::audit::printable;
-use rswarm_types::access::{AccessChange, Grant, Holder, Subject, SubjectKind, Token};
+use rswarm_types::access::{AccessChange, Grant, Holder, Subject, SubjectKind, Token, scope};
 use rswarm_types::command::Answer;
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::level::stored::TEAMS_LEVEL;
 use rswarm_types::limits::{
     ALLOWED_MAX, GRANTS_MAX, OIDC_NAME_BYTES_MAX, SIGN_IN_GROUPS_MAX, SIGN_INS_MAX, SIGN_INS_PER_USER_MAX,
-    SUBJECTS_MAX, TOKENS_MAX,
+    STACK_KEYS_MAX, SUBJECTS_MAX, TOKENS_MAX,
 };
 use rswarm_types::sort::{CollectExt, SortExt};
 use rswarm_types::{Refusal, TimestampMs, TokenId};
@@ -53,6 +53,7 @@ impl Draft {
             AccessChange::GrantSubject { kind, name, add, remove } => self.grant_subject(*kind, name, add, remove)?,
             AccessChange::GrantToken { id, add, remove } => self.grant_token(*id, add, remove)?,
             AccessChange::Allow { stack, add, remove } => self.allow(stack, add, remove)?,
+            AccessChange::Keys { stack, add, remove } => self.change_keys(stack, add.as_ref(), remove)?,
         }
         Ok(Answer::Done)
     }
@@ -244,27 +245,70 @@ impl Draft {
     }
 
     fn allow(&mut self, stack: &str, add: &[Allowed], remove: &[Allowed]) -> Result<(), Refusal> {
-        let known = self.state.allowance(stack).map(|known| known.allowed.clone()).unwrap_or_default();
+        let Allowance { allowed: known, keys, .. } = self.allowance(stack)?;
         if let Some(missing) = remove.iter().find(|allowed| !known.contains(allowed)) {
             return Err(Refusal::Conflict(format!(
                 "stack \"{stack}\" does not have the allowance {missing}\n       \
                  list its allowances: rswarm stack allow {stack}"
             )));
         }
-        let all: BTreeSet<&Allowed> =
-            known.iter().filter(|allowed| !remove.contains(allowed)).chain(add).collect_tree();
+        let mut all: BTreeSet<&Allowed> = known.iter().filter(|allowed| !remove.contains(allowed)).collect_tree();
+        for new in add {
+            all.retain(|old| !new.replaces(old));
+            all.insert(new);
+        }
         if all.len() > ALLOWED_MAX {
             return Err(Refusal::Exhausted(format!(
                 "stack \"{stack}\" would have {} allowances; the limit is {ALLOWED_MAX}",
                 all.len(),
             )));
         }
-        if all.is_empty() {
-            self.state.remove_allowance(stack);
-        } else {
-            self.state.put_allowance(Allowance { stack: stack.into(), allowed: all.into_iter().cloned().collect() });
-        }
+        self.keep_allowance(Allowance { stack: stack.into(), allowed: all.into_iter().cloned().collect(), keys });
         Ok(())
+    }
+
+    fn change_keys(&mut self, stack: &str, add: Option<&StackKey>, remove: &[String]) -> Result<(), Refusal> {
+        let mut own = self.allowance(stack)?;
+        if let Some(missing) = remove.iter().find(|gone| own.keys.iter().all(|key| key.recipient != **gone)) {
+            return Err(Refusal::Conflict(format!(
+                "stack \"{stack}\" has no key {:?}\n       list its keys: rswarm stack key --all {}",
+                printable(missing),
+                rswarm_types::shell::word(stack),
+            )));
+        }
+        own.keys.retain(|key| !remove.contains(&key.recipient));
+        own.keys.extend(add.cloned());
+        if own.keys.len() > STACK_KEYS_MAX {
+            return Err(Refusal::Exhausted(format!(
+                "stack \"{stack}\" has {STACK_KEYS_MAX} keys, which is the limit\n       \
+                 remove an old one: rswarm stack key --rm RECIPIENT {}",
+                rswarm_types::shell::word(stack),
+            )));
+        }
+        self.keep_allowance(own);
+        Ok(())
+    }
+
+    /// Returns the record of a stack or pattern, or an empty one. A stack has at most one pattern with a record.
+    fn allowance(&self, stack: &str) -> Result<Allowance, Refusal> {
+        let patterns = self.state.allowances().map(|own| &own.stack).filter(|own| scope::is_pattern(own));
+        let mut others = patterns.filter(|other| scope::is_pattern(stack) && *other != stack);
+        if let Some(other) = others.find(|other| scope::meet(other, stack)) {
+            return Err(Refusal::Conflict(format!(
+                "the patterns \"{stack}\" and \"{other}\" overlap, and \"{other}\" already has allowances or keys\n       \
+                 choose a pattern that starts differently, or name single stacks"
+            )));
+        }
+        let empty = || Allowance { stack: stack.into(), ..Allowance::default() };
+        Ok(self.state.allowance(stack).map_or_else(empty, |own| Allowance::clone(own)))
+    }
+
+    fn keep_allowance(&mut self, allowance: Allowance) {
+        if allowance.allowed.is_empty() && allowance.keys.is_empty() {
+            self.state.remove_allowance(&allowance.stack);
+        } else {
+            self.state.put_allowance(allowance);
+        }
     }
 
     fn user(&self, name: &str) -> Result<Subject, Refusal> {

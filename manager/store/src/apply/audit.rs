@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use rswarm_types::access::audit::{AuditEntry, Author, FieldChange, Note};
+use rswarm_types::access::audit::{AuditEntry, Author, FieldChange, Note, printable};
 use rswarm_types::access::fields::{Fields, joined};
 use rswarm_types::access::{AccessChange, Grant, Holder, SubjectKind, Token, changes};
 use rswarm_types::command::{Answer, Body, Change, Command, Fate, StackOutcome};
@@ -424,6 +424,11 @@ impl<'a> Compared<'a> {
                 regranted(&format!("token {}", token_name(*id)), add, &|state| {
                     state.token(*id).map(|token| own_grants(token)).unwrap_or_default()
                 })
+            }
+            AccessChange::Keys { stack, add, remove } => {
+                let removed = remove.iter().map(|recipient| field("Key", &printable(recipient), ""));
+                let added = add.iter().map(|key| field("Key", "", &key.recipient));
+                changed("stack.key", stack, Some(stack.as_str()), removed.chain(added).collect())
             }
             AccessChange::Allow { stack, add, remove } => {
                 let removed = remove.iter().map(|allowed| field("Allowance", &allowed.to_string(), ""));

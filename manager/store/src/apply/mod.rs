@@ -198,6 +198,15 @@ impl State {
         if author.is_some() && (draft.changed.concerns_volume_settings() || !draft.changed.services.is_empty()) {
             result = result.and_then(|answer| draft.state.check_writers(self).map(|()| answer));
         }
+        // Plans have no author. The leader's rollbacks and new versions of secrets must always pass.
+        let asks_for_tasks = match command.body {
+            Body::CreateService { .. } | Body::UpdateService { .. } | Body::DeployStack(_) => true,
+            Body::UpdatePayload { .. } => false,
+            _ => author.is_some(),
+        };
+        if asks_for_tasks {
+            result = result.and_then(|answer| draft.state.check_quotas(self, &draft.changed.services).map(|()| answer));
+        }
         let is_kept = never_refused || result.is_ok();
         let after = if is_kept { &draft.state } else { &*self };
         let entry = author.and_then(|author| audit::entry(self, after, command, author, &result));

@@ -350,13 +350,17 @@ impl Draft {
                     .ok_or_else(|| Refusal::not_found(&file.kind.to_string(), &file.source))?,
             };
             let version = if file.version == 0 { payload.latest() } else { file.version };
-            if payload.version(version).is_none() {
+            let Some(Version { content, .. }) = payload.version(version) else {
                 return Err(Refusal::Conflict(format!(
                     "{} \"{}\" has no version {version} any more; the latest is {}",
                     file.kind,
                     payload.spec.name,
                     payload.latest(),
                 )));
+            };
+            if let Some(Err(why)) = file.env.as_ref().map(|env| env.text(&content.bytes)) {
+                let why = format!("cannot be a variable, because {why}; change its content, or use it only as a file");
+                return Err(Refusal::invalid(format!("secret {}", payload.spec.name), why));
             }
             Ok(FileRef { id: payload.id, source: payload.spec.name.clone(), version, ..file.clone() })
         };

@@ -116,7 +116,7 @@ impl Draft {
         self.inherit_data(spec);
         self.touch_stack(spec.stack().unwrap_or_default());
         let spec = with_uname(self.state.settled(&self.resolved(spec)?), self.state.level() >= 3);
-        let spec = with_number(spec, None);
+        let spec = self.state.with_default_limits(with_number(spec, None), None);
         let ports = self.published_ports(id, &spec, &[])?;
         let vips = self.virtual_ips(&spec, &[])?;
         let has_login = !auth.0.is_empty() && self.state.level() >= TEAMS_LEVEL;
@@ -271,7 +271,7 @@ impl Draft {
         self.set_login(id, auth, spec)?;
         let mut service = self.service(id)?;
         let spec = with_uname(self.state.settled(&self.resolved(spec)?), service.spec.shows_uname);
-        let spec = with_number(spec, Some(&service.spec));
+        let spec = self.state.with_default_limits(with_number(spec, Some(&service.spec)), Some(&service));
         let spec = match rollback {
             Some(_) => {
                 with_single_host(self.with_present_limits(self.with_restored_files(spec), &service.spec), &service.spec)

@@ -50,7 +50,7 @@ records! {
         stop_signal, stop_grace, healthcheck, mounts, hosts, dns, init, sysctls, cap_add, cap_drop, ulimits,
         oom_score_adj, files, devices;;; host, hooks
     }
-    FileRef { kind, source, id, version, target, uid, gid, mode, on_update; original; is_archive; fills }
+    FileRef { kind, source, id, version, target, uid, gid, mode, on_update; original, env; is_archive; fills }
     DiskLimit { measure, disk, value }
     HostAccess {
         privileged, device_rules, shares_pid, shares_ipc, shares_uts, shares_cgroups, shared_memory, domain, cpu_shares,
@@ -103,6 +103,12 @@ impl Canonical for HostAddress {
             Self::Ip(address) => address.write(out),
             Self::Node => out.push(0),
         }
+    }
+}
+
+impl Canonical for rswarm_types::spec::AsEnv {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.to_string().write(out);
     }
 }
 

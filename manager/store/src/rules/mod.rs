@@ -15,7 +15,7 @@ use rswarm_types::access::Holder;
 use rswarm_types::access::allowance::Allowed;
 use rswarm_types::access::confine;
 use rswarm_types::access::fields::joined;
-use rswarm_types::access::{AccessChange, AccessRole, Rights};
+use rswarm_types::access::{AccessChange, AccessRole, Rights, scope};
 use rswarm_types::command::{Body, StackChange};
 use rswarm_types::level::stored::TEAMS_LEVEL;
 use rswarm_types::spec::{Role, STACK_LABEL, ServiceSpec};
@@ -196,6 +196,7 @@ impl Deployer<'_> {
                 }
             }),
             Body::Note(_) => Ok(()),
+            Body::Access(change) if self.creates_first_key(change) => Ok(()),
             Body::Init { .. }
             | Body::Tick
             | Body::UpdateCluster { .. }
@@ -230,6 +231,13 @@ impl Deployer<'_> {
             | Body::Batch(_)
             | Body::Report { .. } => Err(Refusal::Denied("this change needs the role admin".into())),
         }
+    }
+
+    /// Returns whether a deployer asks for the first key of its stack, or of a pattern that an admin has set up.
+    fn creates_first_key(&self, change: &AccessChange) -> bool {
+        let AccessChange::Keys { stack, add: Some(_), remove } = change else { return false };
+        let is_first = self.before.allowance(stack).map_or(!scope::is_pattern(stack), |own| own.keys.is_empty());
+        is_first && remove.is_empty() && self.rights.role_within(stack) >= Some(AccessRole::Deployer)
     }
 
     /// Checks the caller's role and the lock of a stack, and then what `look` finds in the new state.

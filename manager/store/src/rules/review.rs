@@ -118,7 +118,8 @@ impl<'a> Findings<'a> {
 
     /// Reviews an object with `look`, and then everything that the object names.
     pub fn review(&mut self, object: &str, look: impl FnOnce(&mut Review<'_>)) {
-        let mut review = Review::new(self.stack, allowed(self.state, self.stack));
+        let allowed = allowed(self.state, self.stack);
+        let mut review = Review::new(self.stack, &allowed);
         review.port_allow = self.state.port_allow();
         look(&mut review);
         self.complete(object, review);
@@ -142,8 +143,8 @@ impl<'a> Findings<'a> {
     }
 }
 
-pub(super) fn allowed<'a>(state: &'a State, stack: &str) -> &'a [Allowed] {
-    state.allowance(stack).map(|allowance| allowance.allowed.as_slice()).unwrap_or_default()
+pub(super) fn allowed(state: &State, stack: &str) -> Vec<Allowed> {
+    state.allowed_for(stack).cloned().collect()
 }
 
 pub(super) fn payload_allowance(kind: PayloadKind, name: &str) -> Allowed {

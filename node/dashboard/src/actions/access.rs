@@ -5,7 +5,6 @@ use rswarm_api::pb::change_access_request::{self as request, Change};
 use rswarm_client::{human, shell, token};
 use rswarm_types::access::allowance::Allowed;
 use rswarm_types::access::{AccessRole, Grant};
-use rswarm_types::validate;
 use tonic::Status;
 
 use super::{Dialog, Done, Run, unknown};
@@ -318,7 +317,8 @@ impl Form<'_> {
 }
 
 fn check_stack(name: &str) -> Result<(), Status> {
-    validate::stack_name(name).map_or(Ok(()), |violation| Err(Status::invalid_argument(violation.to_string())))
+    rswarm_types::access::scope::violation(name)
+        .map_or(Ok(()), |violation| Err(Status::invalid_argument(violation.to_string())))
 }
 
 fn missing(kind: &str, name: &str) -> Status {

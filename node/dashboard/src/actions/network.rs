@@ -41,9 +41,9 @@ fn create(mirror: &Mirror, dialog: &mut Dialog) -> Result<NetworkSpec, Status> {
     dialog.ask("Create a network", "Create");
     dialog.summary = text("An overlay network connects services on all nodes.");
     let is_admin = mirror.rights.is_admin();
-    let mut own = mirror.rights.grants.iter().filter(|grant| !is_admin && grant.role >= AccessRole::Deployer);
+    let own = mirror.rights.named_stacks(AccessRole::Deployer).find(|_| !is_admin);
     let name = dialog.text("name", "Name", "");
-    let stack = dialog.text("stack", "Stack", own.find_map(|grant| grant.stack.as_deref()).unwrap_or_default());
+    let stack = dialog.text("stack", "Stack", own.unwrap_or_default());
     // Deployers may use only automatic subnets.
     let subnets = if is_admin { dialog.text("subnets", "Subnets", "") } else { String::new() };
     let is_encrypted = dialog.check("encrypted", "Encrypt the traffic between nodes");

@@ -73,7 +73,7 @@ fn create(mirror: &Mirror, dialog: &mut Dialog) -> Result<NewPayload, Status> {
     dialog.ask(format!("New {kind}"), "Create");
     dialog.summary = text("Services get it as a file. For binary data, use the command.");
     let mut stacks = mirror.stacks();
-    stacks.extend(mirror.rights.grants.iter().filter_map(|grant| grant.stack.as_deref()));
+    stacks.extend(mirror.rights.named_stacks(AccessRole::Deployer));
     stacks.retain(|stack| mirror.rights.has(AccessRole::Deployer, Some(*stack)));
     stacks.order();
     stacks.dedup();

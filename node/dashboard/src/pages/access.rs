@@ -3,6 +3,7 @@
 use rswarm_api::pb;
 use rswarm_types::TimestampMs;
 use rswarm_types::access::allowance::Allowed;
+use rswarm_types::access::scope;
 use rswarm_types::access::{AccessRole, Grant};
 use rswarm_types::edge::rule::url_host;
 use rswarm_types::sort::SortExt as _;
@@ -19,7 +20,7 @@ const RECENT_ENTRIES: u64 = 8;
 
 /// The kinds of allowances with their titles, and what deployers may use without one. A kind without such a text has a
 /// row only if the stack has an allowance.
-pub const KINDS: [(&str, &str, &str); 17] = [
+pub const KINDS: [(&str, &str, &str); 21] = [
     ("domain", "Domains", "None"),
     ("port", "Ports", "Automatically chosen ones"),
     ("network", "Networks", "Its own"),
@@ -28,6 +29,10 @@ pub const KINDS: [(&str, &str, &str); 17] = [
     ("config", "Configs", "Its own"),
     ("bind", "Host folders", "None"),
     ("managers", "Nodes", "Workers, if the cluster has any"),
+    ("max-memory", "Memory quota", ""),
+    ("max-cpus", "CPU quota", ""),
+    ("default-memory", "Default memory", ""),
+    ("default-cpus", "Default CPUs", ""),
     ("port-allow", "Clients of ports", ""),
     ("priority", "Priority", ""),
     ("image", "Local images", ""),
@@ -250,9 +255,15 @@ fn allowances(stack: &str, list: &pb::AccessList) -> Allowances {
         for (index, value) in values.into_iter().filter(|value| !value.is_empty()).enumerate() {
             words = words.plain(if index == 0 { "" } else { ", " }).code(value);
         }
+        if let Some(used) = view.used.get(kind) {
+            words = words.plain(", of which ").code(used).plain(" is in use");
+        }
         if words != Text::default() {
             rows.push(Permitted { title, text: words });
         }
+    }
+    if let Some(pattern) = list.allowances.iter().find(|own| own.stack != stack && scope::covers(&own.stack, stack)) {
+        rows.push(Permitted { title: "Pattern", text: text("Also everything of ").code(&pattern.stack) });
     }
     let warnings = view.allowed.iter().filter_map(|it| Allowed::parse(&it.kind, &it.value).ok()?.warning()).collect();
     Allowances { stack: stack.into(), rows, has_any: !view.allowed.is_empty(), warnings, locked: view.locked }
@@ -294,7 +305,7 @@ pub mod tests {
                 subject("group", "shop team", "viewer deployer:shop deployer:wiki"),
             ],
             tokens: vec![token("id1", "ci", false), token("id2", "ops", true)],
-            allowances: vec![pb::AllowanceView { stack: "shop".into(), allowed, locked: Vec::new() }],
+            allowances: vec![pb::AllowanceView { stack: "shop".into(), allowed, ..Default::default() }],
         }
     }
 

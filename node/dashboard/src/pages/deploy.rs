@@ -37,10 +37,9 @@ pub fn view(scene: &Scene<'_>) -> Result<View, Blank> {
     if !mirror.can_deploy() {
         return Err(Blank::denied("You cannot deploy stacks", "Ask an admin for the role deployer."));
     }
-    let grants = mirror.rights.grants.iter().filter(|grant| grant.role >= AccessRole::Deployer);
     let mut stacks = mirror.stacks();
     stacks.retain(|stack| mirror.can_change_stack(stack));
-    stacks.extend(grants.filter_map(|grant| grant.stack.as_deref()));
+    stacks.extend(mirror.rights.named_stacks(AccessRole::Deployer));
     stacks.order();
     stacks.dedup();
     let (stack, request) = (scene.query("stack"), scene.query("open"));

@@ -50,5 +50,6 @@ pub fn references(files: &[FileRef], kind: PayloadKind, defaults: Defaults) -> J
             .with(name, &file.source)
             .with(if defaults == Defaults::Shown { "Version" } else { "_version" }, file.version)
             .with_some("OnUpdate", on_update)
+            .with_some("Env", file.env.as_ref().map(ToString::to_string))
     })
 }

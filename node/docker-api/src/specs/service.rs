@@ -163,9 +163,10 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
                 is_archive,
                 fills,
                 original,
+                env,
             } = old;
             (file.is_archive, file.fills, file.original) = (*is_archive, fills.clone(), original.clone());
-            (file.version, file.on_update) = (*version, on_update.clone());
+            (file.version, file.on_update, file.env) = (*version, on_update.clone(), env.clone());
         }
     }
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use rswarm_types::command::NewPayload;
-use rswarm_types::limits::{PAYLOAD_NAME_LENGTH_MAX, PROJECT_BYTES_MAX, SECRET_BYTES_MAX};
+use rswarm_types::limits::{PROJECT_BYTES_MAX, SECRET_BYTES_MAX};
 use rswarm_types::payload::{Content, PayloadKind, PayloadSpec};
 use rswarm_types::spec::{
-    ARCHIVE_ROOT, FileRef, Mount, MountKind, Original, ServiceSpec, VolumeOptions, folder_volume, path_name, short_hash,
+    ARCHIVE_ROOT, FileRef, Mount, MountKind, Original, ServiceSpec, VolumeOptions, folder_volume, path_name,
 };
 
 use crate::DataPath;
@@ -204,24 +204,20 @@ impl Paths<'_> {
         };
         let is_away = matches!(source, Source::Volume { name, .. } if home.away.contains(name));
         let (found, is_known) = (self.uses[path].found, self.known(path).is_some());
-        let (full, secret) = (self.full(path), self.secret("tracked", path));
+        let (full, secret) = (self.full(path), self.context.secret_for("tracked", path));
         Some(DataPath { path: text(path), full, found, secret, mounts: Vec::new(), is_own, is_away, is_known })
     }
 
     /// Returns the secret with the first content of a path's volume. A path that has travelled keeps its secret, because
     /// the files that the cluster keeps lack that content.
     fn seed(&self, path: &Path) -> String {
-        let (own, travelled, has) = (self.secret("seed", path), self.secret("path", path), &self.compose.home.secrets);
+        let (own, travelled, has) =
+            (self.context.secret_for("seed", path), self.context.secret_for("path", path), &self.compose.home.secrets);
         if !has.contains(&own) && has.contains(&travelled) { travelled } else { own }
     }
 
     fn file_volume(&self, path: &Path) -> String {
         format!("{}_file.{}", self.context.name, path_name(path))
-    }
-
-    fn secret(&self, kind: &str, path: &Path) -> String {
-        let (stack, name) = (self.context.name, format!("{kind}.{}", path_name(path)));
-        format!("{stack}_{}", if stack.len() + name.len() < PAYLOAD_NAME_LENGTH_MAX { name } else { short_hash(&name) })
     }
 
     /// Returns where an earlier deploy has put a path, or a folder around it.
@@ -245,7 +241,7 @@ impl Paths<'_> {
     }
 
     fn decide(&mut self, path: &Path, used: Use, warn: &mut dyn FnMut(String)) -> Result<Source, String> {
-        let (home, full, secret) = (&self.compose.home, self.full(path), self.secret("path", path));
+        let (home, full, secret) = (&self.compose.home, self.full(path), self.context.secret_for("path", path));
         let node = &home.node_name;
         // The outermost mounted folder around this path in which a service keeps data that the path shows.
         let shows_data = self.shows_data(path);

@@ -161,7 +161,7 @@ impl<'a> Review<'a> {
         let TaskSpec {
             container, resources, generic_resources, restart: _, placement: _, networks, log_driver, force_update: _,
         } = task;
-        // Stacks have no quotas.
+        // The store checks quotas, which apply to admins too.
         #[rustfmt::skip]
         let Resources {
             limit_cpu: _, limit_memory: _, limit_swap: _, swappiness: _, limit_pids: _, reserve_cpu: _,
@@ -264,6 +264,7 @@ impl<'a> Review<'a> {
             on_update: _,
             is_archive: _,
             fills: _,
+            env: _,
             original,
         } in files
         {
