@@ -8,6 +8,7 @@ use imbl::OrdSet;
 use rswarm_types::assignment::{AssignedNetwork, AssignedService, AssignedTask, Assignments, Endpoint};
 use rswarm_types::network::Addresses;
 use rswarm_types::sort::CollectExt;
+use rswarm_types::spec::firewall::Destination;
 use rswarm_types::standalone::{link_parts, links_on};
 use rswarm_types::table::Row;
 use rswarm_types::task::{EndpointState, Slot};
@@ -114,7 +115,9 @@ fn sandbox(assignments: &Assignments, task: &AssignedTask, (netns, number): (Pat
         udp_port: None,
         tcp_port: None,
         networks: task.chosen_attachments().map(|a| a.network).collect(),
-        internal_only: is_internal(task, &assignments.networks),
+        // A query could carry data out.
+        internal_only: is_internal(task, &assignments.networks)
+            || !task.egress.is_empty() && task.egress.iter().all(|own| *own == Destination::NONE),
         servers: container.dns.nameservers.clone(),
         names,
         addresses: task.chosen_attachments().flat_map(|a| a.addresses.iter()).collect(),

@@ -23,6 +23,7 @@ use rswarm_types::message::HELD;
 use rswarm_types::node::{GenericResource, PortProblem};
 use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::LifecycleHook;
+use rswarm_types::spec::firewall::Refusals;
 use rswarm_types::spec::{PortConfig, Resources};
 use rswarm_types::units::TimestampMs;
 use rswarm_types::volume::HeldVolume;
@@ -328,6 +329,11 @@ pub trait Host: Send + Sync + 'static {
     /// Returns how the node uses the fast path.
     fn fast_path(&self) -> BoxFuture<'_, FastPathState> {
         Box::pin(async move { FastPathState::default() })
+    }
+
+    /// Returns the incoming and outgoing packets that the lists of each task have refused.
+    fn refusals(&self) -> BoxFuture<'_, Result<Vec<Refusals>, String>> {
+        Box::pin(async move { Ok(Vec::new()) })
     }
 
     /// Reverts changes that another program has made to the networks. Returns whether there were any.

@@ -10,6 +10,7 @@ use rswarm_types::assignment::{AssignedNetwork, AssignedTask, LogId};
 use rswarm_types::examination::FastPathState;
 use rswarm_types::network::Network;
 use rswarm_types::node::Roots;
+use rswarm_types::spec::firewall::Refusals;
 use rswarm_types::spec::{NetworkDriver, NetworkSpec};
 use rswarm_types::{NodeId, Table};
 use tokio::sync::{mpsc, oneshot};
@@ -241,6 +242,14 @@ impl Worker {
     /// Returns how the node uses the fast path.
     pub async fn fast_path(&self) -> FastPathState {
         self.inner.host.fast_path().await
+    }
+
+    /// Returns the incoming and outgoing packets that `allow_from` and `egress` have refused for each task.
+    ///
+    /// # Errors
+    /// If the kernel does not return its rules.
+    pub async fn refusals(&self) -> Result<Vec<Refusals>, String> {
+        self.inner.host.refusals().await
     }
 
     /// Returns whether this node has a running container or an edge.

@@ -135,6 +135,9 @@ pub const DATABASE: &[Package] = &[package("postgresql-client", "/usr/bin/psql")
 pub const EXAMPLE: &[Package] =
     &[package("apt-utils", "apt-ftparchive"), package("mmdebstrap", "mmdebstrap"), package("socat", "socat")];
 
+/// Packages that download and unpack a program from conda-forge.
+pub const CONDA: &[Package] = &[package("curl", "curl"), package("python3", "python3"), package("zstd", "zstd")];
+
 /// Additional packages for the benchmark of volumes.
 pub const VOLUME_BENCH: &[Package] = &[package("btrfs-progs", "mkfs.btrfs"), package("time", "/usr/bin/time")];
 

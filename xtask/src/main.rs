@@ -32,6 +32,7 @@ mod release;
 mod release_check;
 mod rights;
 mod sh;
+mod sops;
 mod stacks;
 mod test;
 mod tidy;

@@ -152,6 +152,9 @@ pub struct Allow {
     /// Domain; *.example.org covers one level
     #[arg(long, value_name = "DOMAIN")]
     pub domain: Vec<String>,
+    /// Limit for what the tasks reach outside their networks: none, public, an address or a CIDR
+    #[arg(long, value_name = "DESTINATION[:PORTS]", value_delimiter = ',')]
+    pub egress: Vec<String>,
     /// Repository whose images may come from the nodes instead of a registry, or a prefix that ends with /, - or _
     #[arg(long, value_name = "REPOSITORY")]
     pub image: Vec<String>,

@@ -89,6 +89,12 @@ pub struct Create {
     /// Placement preference, which spreads tasks over the values of a label, e.g. spread=node.labels.zone
     #[arg(long, value_name = "PREFERENCE")]
     pub placement_pref: Vec<String>,
+    /// Admit only these services on the service's networks, e.g. api:5432, or none
+    #[arg(long, value_name = "SERVICE[:PORTS]")]
+    pub allow_from: Vec<String>,
+    /// Reach only these destinations outside the service's networks: none, public, addresses or CIDRs
+    #[arg(long, value_name = "DESTINATION[:PORTS]")]
+    pub egress: Vec<String>,
     /// Admit only these clients to a published port, or to all: addresses, CIDRs, private, any or none
     #[arg(long, value_name = "[PORT=]CLIENTS")]
     pub port_allow: Vec<String>,

@@ -118,6 +118,12 @@ pub struct Update {
     /// Remove a placement preference
     #[arg(long, value_name = "PREFERENCE")]
     pub placement_pref_rm: Vec<String>,
+    /// Replace the list of services that may call this one on its networks; "" admits all
+    #[arg(long, value_name = "SERVICE[:PORTS]")]
+    pub allow_from: Vec<String>,
+    /// Replace the list of destinations outside the service's networks; "" allows all
+    #[arg(long, value_name = "DESTINATION[:PORTS]")]
+    pub egress: Vec<String>,
     /// Add clients to the list of a published port, or of all: addresses, CIDRs, private, any or none
     #[arg(long, value_name = "[PORT=]CLIENTS")]
     pub port_allow_add: Vec<String>,

@@ -82,6 +82,7 @@ fn of_service() -> Vec<Change> {
             labels: map(), mode: ServiceMode::Global, autoscale: parse_autoscale("min=1,max=3,cpu=50").unwrap(),
             rollback: Some(UpdateConfig { delay: TIME, ..UpdateConfig::default() }),
             canary: parse_canary("tasks=1").unwrap(), is_stateful: true, starts_in_parallel: true,
+            allow_from: vec!["db_api:5432".parse().unwrap()], egress: vec!["public:443".parse().unwrap()],
             priority: Priority::High, one_off: Some(OneOff { service: "shop_app".into(), ..OneOff::default() });
             name, task, update, endpoint, depends_on, schedule, compose, as_given, shows_uname
         }

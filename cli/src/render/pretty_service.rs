@@ -177,6 +177,8 @@ fn endpoint(page: &mut Page, ServiceView { service, reach, .. }: &ServiceView) {
         page.line("  PublishMode", format!("= {}", port.mode));
     }
     page.some("Port Allow:", rswarm_types::access::fields::joined(&service.spec.endpoint.access.allow));
+    page.some("Allow From:", rswarm_types::access::fields::joined(&service.spec.allow_from));
+    page.some("Egress:", rswarm_types::access::fields::joined(&service.spec.egress));
     page.some("Port Sites:", service.spec.endpoint.access.sites.join(", "));
     reach.iter().for_each(|text| page.line("Reach:", text));
 }

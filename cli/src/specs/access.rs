@@ -55,6 +55,7 @@ pub fn allowances(args: &Allow) -> Result<Vec<pb::Allowed>> {
         ("default-memory", args.default_memory.as_slice()),
         ("device", &args.device),
         ("domain", &args.domain),
+        ("egress", &args.egress),
         ("image", &args.image),
         ("log-driver", &args.log_driver),
         ("managers", &managers),
@@ -137,7 +138,7 @@ mod tests {
         let all = allowed(
             "--bind /srv/a:ro --cap net_admin --config c --device /dev/fuse --domain *.a.test --image web --log-driver \
              journald --managers --network n --port 80-90 --port-allow any --priority high --secret s --security-opt userns=host --sysctl a.b --ulimit \
-             core --default-cpus 1 --default-memory 1g --max-cpus 2 --max-memory 2g --volume data,size=1g",
+             core --egress public --default-cpus 1 --default-memory 1g --max-cpus 2 --max-memory 2g --volume data,size=1g",
         )
         .unwrap();
         assert_eq!(all.iter().map(|one| one.kind.as_str()).collect::<Vec<_>>(), KINDS);

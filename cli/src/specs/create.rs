@@ -65,6 +65,7 @@ pub fn service_spec(args: &Create, around: &Surroundings<'_>) -> Result<ServiceS
     spec.endpoint.access.add(
         problems.each("--port-allow", &args.port_allow, rswarm_types::spec::port_access::parse_port_allow).concat(),
     );
+    flags::firewall((&args.allow_from, &args.egress), &mut spec, &mut problems);
     flags::apply(&args.flags, &mut spec, &mut problems);
     spec.starts_in_parallel = args.flags.parallel_start == Some(true);
     if args.flags.stateful == Some(true) {

@@ -342,3 +342,15 @@ fn rollout(config: &mut Option<UpdateConfig>, flags: &Rollout<'_>, problems: &mu
         *config = Some(new);
     }
 }
+
+/// Replaces the lists whose flags are given.
+pub(super) fn firewall((allow_from, egress): (&[String], &[String]), spec: &mut ServiceSpec, problems: &mut Problems) {
+    use rswarm_types::spec::firewall::parse_list;
+    let entries = |given: &[String]| if given == [""] { Vec::new() } else { given.to_vec() };
+    if !allow_from.is_empty() {
+        spec.allow_from = problems.each("--allow-from", &entries(allow_from), parse_list).concat();
+    }
+    if !egress.is_empty() {
+        spec.egress = problems.each("--egress", &entries(egress), parse_list).concat();
+    }
+}

@@ -40,6 +40,7 @@ pub fn change_service(
     let old_ports = spec.endpoint.ports.clone();
     ports(args, &mut spec.endpoint.ports, &mut problems);
     spec.endpoint.renumber_lists(&old_ports);
+    super::flags::firewall((&args.allow_from, &args.egress), spec, &mut problems);
     port_lists(args, &mut spec.endpoint.access, &mut problems);
     let old = spec.task.container.image.clone();
     if let Some(image) = &args.image {

@@ -3258,6 +3258,10 @@ pub struct ServiceSpec {
     pub starts_in_parallel: bool,
     #[prost(enumeration = "Priority", tag = "6100")]
     pub priority: i32,
+    #[prost(string, repeated, tag = "8300")]
+    pub allow_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8301")]
+    pub egress: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "71")]
     pub schedule: ::core::option::Option<Schedule>,
     #[prost(bool, tag = "600")]
@@ -6383,6 +6387,10 @@ pub struct AssignedTask {
     pub deploy: u64,
     #[prost(bool, tag = "8202")]
     pub leaves_container: bool,
+    #[prost(string, repeated, tag = "8300")]
+    pub allow_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8301")]
+    pub egress: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AssignedPayload {
@@ -6494,6 +6502,8 @@ pub struct AssignedService {
     pub port_home: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(string, tag = "8001")]
     pub container_prefix: ::prost::alloc::string::String,
+    #[prost(string, tag = "8002")]
+    pub caller_name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Endpoint {
@@ -8739,6 +8749,8 @@ pub mod upkeep_order {
         ReadImageVolumes = 10,
         /// Since 0.8.0, only from managers: ask the LAN whether a machine has the address in `container`.
         ProbeAddress = 11,
+        /// Since 0.8.0, only from managers: count the packets that the tasks' `allow_from` and `egress` have refused.
+        CountRefusals = 12,
     }
     impl Verb {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -8759,6 +8771,7 @@ pub mod upkeep_order {
                 Self::PreparePaths => "VERB_PREPARE_PATHS",
                 Self::ReadImageVolumes => "VERB_READ_IMAGE_VOLUMES",
                 Self::ProbeAddress => "VERB_PROBE_ADDRESS",
+                Self::CountRefusals => "VERB_COUNT_REFUSALS",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8776,6 +8789,7 @@ pub mod upkeep_order {
                 "VERB_PREPARE_PATHS" => Some(Self::PreparePaths),
                 "VERB_READ_IMAGE_VOLUMES" => Some(Self::ReadImageVolumes),
                 "VERB_PROBE_ADDRESS" => Some(Self::ProbeAddress),
+                "VERB_COUNT_REFUSALS" => Some(Self::CountRefusals),
                 _ => None,
             }
         }
@@ -13168,6 +13182,19 @@ pub struct NodeContents {
     /// Since 0.8.0: the answer to PROBE_ADDRESS.
     #[prost(bool, tag = "8000")]
     pub is_answered: bool,
+    /// Since 0.8.0: the answer to COUNT_REFUSALS.
+    #[prost(message, repeated, tag = "8001")]
+    pub refusals: ::prost::alloc::vec::Vec<Refusals>,
+}
+/// Packets since the task's start, or since the last change of the list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Refusals {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub task: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub incoming: u64,
+    #[prost(uint64, tag = "3")]
+    pub outgoing: u64,
 }
 /// names: of nodes or sites.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

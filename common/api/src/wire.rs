@@ -184,6 +184,8 @@ text!(
     HostAddress = "host address",
     OnUpdate = "update action",
     AsEnv = "variable",
+    rswarm_types::spec::firewall::Caller = "caller",
+    rswarm_types::spec::firewall::Destination = "destination",
     Grant = "role",
     SubjectKind = "kind of user",
     AuthorKind = "kind of caller"

@@ -64,11 +64,13 @@ pub const SERVICE: [&str; 51] = [
 /// Keys under a service's `x-rswarm`.
 pub const EXTENSION: &[&str] = &[
     "affinity",
+    "allow_from",
     "auto_update",
     "autoscale",
     "canary",
     "domain",
     "drain",
+    "egress",
     "parallel_start",
     "port_allow",
     "port_site",

@@ -81,6 +81,10 @@ pub struct AssignedTask {
     pub deploy: u64,
     /// A user has stopped the project's task before its start, so it leaves a container that has never started.
     pub leaves_container: bool,
+    /// The service's present list. Since level 8, like the next field.
+    pub allow_from: Vec<crate::spec::firewall::Caller>,
+    /// The service's present list, within the limit of its stack.
+    pub egress: Vec<crate::spec::firewall::Destination>,
 }
 
 impl Table<AssignedTask> {
@@ -150,6 +154,8 @@ pub struct AssignedService {
     pub port_home: Option<NodeId>,
     /// The start of the names of a project's containers, such as `shop-web-`; empty = they have no numbered names.
     pub container_prefix: String,
+    /// See [`ServiceSpec::caller_name`]; empty = the same as `name`. Since level 8.
+    pub caller_name: String,
 }
 
 /// Endpoint of a task in the cluster that is starting, running or draining.

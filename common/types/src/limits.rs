@@ -110,6 +110,8 @@ pub const SIGN_IN_GROUPS_MAX: usize = 200;
 pub const GRANTS_MAX: usize = 100;
 /// Maximum number of allowances of one stack. Each deploy looks through them.
 pub const ALLOWED_MAX: usize = 200;
+/// Maximum number of entries in `allow_from` and in `egress`. A packet may pass a rule for each of them.
+pub const FIREWALL_ENTRIES_MAX: usize = 200;
 /// Maximum number of keys for SOPS of one stack or pattern. A rotation needs two.
 pub const STACK_KEYS_MAX: usize = 16;
 /// Maximum size of the name of an OIDC user or group, in bytes (OpenID Connect Core 1.0, section 2).

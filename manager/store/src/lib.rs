@@ -38,6 +38,7 @@ mod volumes;
 
 mod access;
 mod audit_log;
+mod firewall;
 mod quota;
 
 mod apply;

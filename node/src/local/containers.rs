@@ -69,7 +69,7 @@ fn ended(end: &RunEnd) -> pb::ContainerEnd {
 }
 
 impl LocalApi {
-    async fn worker(&self) -> Result<Worker, Status> {
+    pub(super) async fn worker(&self) -> Result<Worker, Status> {
         self.daemon.worker().await.map_err(|error| Status::failed_precondition(chain(&*error)))
     }
 

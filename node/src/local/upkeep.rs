@@ -51,6 +51,12 @@ pub async fn perform(api: &super::LocalApi, own: &Daemon, order: pb::UpkeepOrder
             let declared = Box::pin(api.daemon.images.volumes_of(&image, auth.as_ref())).await;
             answer.image_volumes = declared.map_err(|error| Status::unavailable(chain(&error)))?;
         }
+        Verb::CountRefusals => {
+            let counts = api.worker().await?.refusals().await.map_err(Status::unavailable)?.into_iter();
+            answer.refusals = counts
+                .map(|own| pb::Refusals { task: own.task.to_pb(), incoming: own.incoming, outgoing: own.outgoing })
+                .collect();
+        }
         Verb::ProbeAddress => {
             let address = name.parse().map_err(|_| Status::invalid_argument("invalid address"))?;
             let asked = rswarm_worker::is_address_answered(address).await;

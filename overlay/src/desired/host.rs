@@ -71,6 +71,7 @@ pub(super) fn add(view: &View<'_>, reach: &mut Reach, sandboxes: &Sandboxes, des
     table.sets.extend(uplinks::maps(view));
     uplinks::add(view, &mut host);
     host.tables.insert(names::host_table(), Arc::new(table));
+    host.tables.extend(super::egress::table(view, &sets.nodes).map(|table| (names::egress_table(), Arc::new(table))));
     host.opened.clone_from(&view.facts.foreign_drops);
     host.opened
         .retain(|chain| view.assignments.node.has_sites || chain.place != crate::nfnl::foreign::ChainPosition::Input);

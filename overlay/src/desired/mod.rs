@@ -1,7 +1,9 @@
 //! Computes the desired kernel state of this node from the managers' orders.
 
 pub mod bridges;
+pub mod callers;
 mod claims;
+pub mod egress;
 pub mod fast;
 mod frames;
 pub mod here;

@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use rswarm_netd::LOOPBACK_STAND_IN;
-use rswarm_types::spec::Protocol;
+use rswarm_types::spec::firewall::Ports;
+use rswarm_types::spec::{PortRange, Protocol};
 
 use super::DnsPorts;
 use super::frames::{frame, frames, raw_output};
@@ -23,7 +24,8 @@ pub const MARK: u32 = 0x1_0000;
 pub const MARK_MASK: u32 = 0xffff_0000;
 
 pub(super) const HOOK_PREROUTING: u32 = 0;
-const HOOK_FORWARD: u32 = 2;
+pub(super) const HOOK_INPUT: u32 = 1;
+pub(super) const HOOK_FORWARD: u32 = 2;
 pub(super) const HOOK_OUTPUT: u32 = 3;
 pub(super) const HOOK_POSTROUTING: u32 = 4;
 pub(super) const HOOK_BRIDGE_PREROUTING: u32 = 0;
@@ -175,6 +177,17 @@ pub(super) fn plain(rules: Vec<Rule>) -> Chain {
 
 pub(super) fn rule() -> Expressions {
     Expressions::new()
+}
+
+/// Returns the rules that tell a sender at once that its packet is refused.
+pub(super) fn refusal() -> Vec<Rule> {
+    vec![rule().protocol_is(TCP).reset().rule(), rule().reject().rule()]
+}
+
+/// Returns the starts of the rules for some ports: one for each protocol, or one for all packets.
+pub(super) fn for_ports(ports: Option<Ports>, port_in: fn(Expressions, PortRange) -> Expressions) -> Vec<Expressions> {
+    let Some(ports) = ports else { return vec![rule()] };
+    ports.protocols().into_iter().map(|protocol| port_in(rule().protocol_is(number(protocol)), ports.range)).collect()
 }
 
 /// Appends the number of the IP version to a name.

@@ -34,6 +34,9 @@ pub struct Sandboxes {
     ground: Option<Ground>,
     networks: Rows<AssignedNetwork>,
     tasks: Rows<AssignedTask>,
+    /// The callers of tasks with `allow_from`.
+    endpoints: Rows<rswarm_types::assignment::Endpoint>,
+    services: Rows<rswarm_types::assignment::AssignedService>,
     /// See [`Reach::version`].
     reach: u64,
     made: BTreeMap<TaskId, Made>,
@@ -137,6 +140,10 @@ impl Sandboxes {
         let networks = OtherNetworks::between(&self.networks, &view.assignments.networks);
         changed.extend(tasks.iter().filter(|task| networks.concern(task)).map(|task| task.id));
         let is_reach_other = std::mem::replace(&mut self.reach, reach.version) != reach.version;
+        let neighbours = std::cell::LazyCell::new(|| super::callers::Neighbours::of(view.assignments));
+        let has_other_neighbours = tasks.iter().any(|task| !task.allow_from.is_empty())
+            && (&self.endpoints, &self.services, &self.tasks)
+                != (&view.assignments.endpoints, &view.assignments.services, &view.assignments.tasks);
         for task in &tasks {
             let told = redirections.get(&task.id).map(|(_, table)| table);
             let redirection = told.or_else(|| view.facts.dns_found.get(&task.id));
@@ -153,6 +160,15 @@ impl Sandboxes {
                 self.forget(task.id);
                 let made = self.make(view, task, gateway_address, redirection.cloned());
                 self.made.insert(task.id, made);
+            }
+            if !task.allow_from.is_empty()
+                && (!is_known || has_other_neighbours)
+                && let Some(Made { namespace: Ok(namespace), .. }) = self.made.get_mut(&task.id)
+            {
+                let table = super::callers::table(view, &neighbours, task);
+                if namespace.tables.get(&names::callers_table()).is_none_or(|known| **known != table) {
+                    namespace.tables.insert(names::callers_table(), Arc::new(table));
+                }
             }
             if let Some(Made { namespace: Ok(namespace), networks, .. }) = self.made.get_mut(&task.id)
                 && let Some(inside) = reach.sandboxes.get(networks)
@@ -174,6 +190,8 @@ impl Sandboxes {
             gone.into_iter().for_each(|task| self.forget(task));
         }
         self.tasks = view.assignments.tasks.clone();
+        self.endpoints = view.assignments.endpoints.clone();
+        self.services = view.assignments.services.clone();
         self.networks = view.assignments.networks.clone();
     }
 

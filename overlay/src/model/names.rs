@@ -121,13 +121,24 @@ pub fn dns_table() -> TableName {
     NAME.clone()
 }
 
+/// Returns the table in a sandbox for `allow_from`.
+pub fn callers_table() -> TableName {
+    static NAME: LazyLock<TableName> = LazyLock::new(|| TableName::new(Family::Inet, "rswarm_callers"));
+    NAME.clone()
+}
+
+/// Returns the table in the host's namespace for `egress`.
+pub fn egress_table() -> TableName {
+    TableName::new(Family::Inet, "rswarm_egress")
+}
+
 /// Returns our tables in a namespace.
 pub fn tables(of: NamespaceKey) -> Vec<TableName> {
     match of {
-        NamespaceKey::Host => vec![host_table(), return_table()],
+        NamespaceKey::Host => vec![host_table(), return_table(), egress_table()],
         NamespaceKey::Tunnels => vec![sender_table()],
         NamespaceKey::Network(_) => vec![guard_table(), balancer_table()],
-        NamespaceKey::Sandbox(_) => vec![balancer_table(), met_table(), dns_table()],
+        NamespaceKey::Sandbox(_) => vec![balancer_table(), met_table(), dns_table(), callers_table()],
     }
 }
 

@@ -309,6 +309,19 @@ impl Kernel {
         Ok(())
     }
 
+    /// Returns the number of packets that the counters in each chain of a table have seen.
+    ///
+    /// # Errors
+    ///
+    /// If the namespace is gone, or the kernel refuses the request.
+    pub fn counted(
+        &mut self,
+        key: NamespaceKey,
+        table: &crate::model::ruleset::TableName,
+    ) -> Result<std::collections::BTreeMap<String, u64>, KernelError> {
+        Ok(crate::nfnl::dump::counted(&mut self.opened(key)?.netfilter, table)?)
+    }
+
     pub(super) fn foreign_chains(&mut self, key: NamespaceKey) -> Result<foreign::ForeignChains, KernelError> {
         let open = self.opened(key)?;
         let ours = open.indexes.iter().filter(|(name, _)| name.starts_with(names::FORWARD_PREFIX));

@@ -56,6 +56,26 @@ fn read_table(socket: &mut Socket, name: &TableName, table: &mut Table) -> Resul
     Ok(())
 }
 
+/// Returns the number of packets that the counters in each chain of a table have seen.
+///
+/// # Errors
+///
+/// If the kernel refuses the dump.
+pub fn counted(socket: &mut Socket, name: &TableName) -> Result<BTreeMap<String, u64>, NetlinkError> {
+    let (mut of_table, mut found) = (Writer::default(), BTreeMap::<String, u64>::new());
+    of_table.text(1, &name.name);
+    for body in socket.dump(&nftables(GET_RULE, 0, name.family.number(), &of_table.0))? {
+        let Some(chain) = text(&body, 2).filter(|_| is_in(&body, name)) else { continue };
+        let packets = Attributes(attribute(rest(&body), 4).unwrap_or_default()).filter_map(|(_, expression)| {
+            let counter = attribute(expression, 2)
+                .filter(|_| attribute(expression, 1).map(trimmed).as_deref() == Some("counter"))?;
+            attribute(counter, 2)?.try_into().ok().map(u64::from_be_bytes)
+        });
+        *found.entry(chain).or_default() += packets.sum::<u64>();
+    }
+    Ok(found)
+}
+
 fn elements(socket: &mut Socket, table: &TableName, set: &str) -> Result<Elements, NetlinkError> {
     let mut which = Writer::default();
     which.text(1, &table.name).text(2, set);

@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
+use rswarm_types::spec::PortRange;
 
 use crate::model::ruleset::Rule;
 use crate::model::{Version, octets};
@@ -35,6 +36,7 @@ const fn register(index: u32) -> u32 {
 const VERDICT_DROP: u32 = 0;
 const VERDICT_ACCEPT: u32 = 1;
 const VERDICT_GOTO: u32 = -4i32 as u32;
+const VERDICT_RETURN: u32 = -5i32 as u32;
 
 const BASE_LINK: u32 = 0;
 const BASE_NETWORK: u32 = 1;
@@ -56,6 +58,8 @@ const PACKET_OTHERHOST: u8 = 3;
 const CT_STATE: u32 = 0;
 const CT_DIRECTION: u32 = 1;
 const CT_STATUS: u32 = 2;
+const CT_MARK: u32 = 3;
+const CT_PROTO_DST: u32 = 12;
 pub(super) const CT_ZONE: u32 = 17;
 const CT_DST_IP: u32 = 20;
 const CT_DST_IP6: u32 = 22;
@@ -64,7 +68,11 @@ const CT_REPLY: u8 = 1;
 
 const CMP_EQUAL: u32 = 0;
 const CMP_UNEQUAL: u32 = 1;
+const CMP_AT_MOST: u32 = 3;
+const CMP_AT_LEAST: u32 = 5;
 
+const STATE_INVALID: u32 = 1;
+const STATE_UNTRACKED: u32 = 64;
 const STATE_ESTABLISHED: u32 = 2;
 const STATE_RELATED: u32 = 4;
 const STATUS_DNAT: u32 = 0x20;
@@ -278,6 +286,33 @@ impl Expressions {
         self.payload(BASE_TRANSPORT, 2, 2, 0).equals(&port.to_be_bytes())
     }
 
+    pub fn protocol_is_not(self, protocol: u8) -> Self {
+        self.meta(META_L4PROTO, 0).differs(&[protocol])
+    }
+
+    pub fn port_in(self, range: PortRange) -> Self {
+        self.payload(BASE_TRANSPORT, 2, 2, 0).within(range)
+    }
+
+    /// Matches the destination port before any translation.
+    pub fn called_port_in(self, range: PortRange) -> Self {
+        self.ct(CT_PROTO_DST, Some(CT_ORIGINAL)).within(range)
+    }
+
+    fn within(self, PortRange { first, last }: PortRange) -> Self {
+        self.compare(CMP_AT_LEAST, &first.to_be_bytes()).compare(CMP_AT_MOST, &last.to_be_bytes())
+    }
+
+    /// Matches the destination address before any translation.
+    pub fn called_in(self, network: IpNet) -> Self {
+        let version = Version::of(network.addr());
+        self.is_version(version).called(version).mask(&octets(network.netmask())).equals(&octets(network.network()))
+    }
+
+    pub fn called_in_set(self, version: Version, set: &str) -> Self {
+        self.is_version(version).called(version).look_up(set, None)
+    }
+
     fn source(self, version: Version, to: u32) -> Self {
         let offset = if version == Version::V4 { 12 } else { 8 };
         self.payload(BASE_NETWORK, offset, version.octets(), to)
@@ -446,6 +481,19 @@ impl Expressions {
         self.ct(CT_STATE, None).mask(&wanted.to_ne_bytes()).differs(&[0; 4])
     }
 
+    /// Matches ICMP errors about a connection, and neighbour discovery, which the kernel does not track.
+    pub fn is_related_or_untracked(self) -> Self {
+        self.ct(CT_STATE, None).mask(&(STATE_RELATED | STATE_UNTRACKED).to_ne_bytes()).differs(&[0; 4])
+    }
+
+    pub fn is_invalid(self) -> Self {
+        self.ct(CT_STATE, None).mask(&STATE_INVALID.to_ne_bytes()).differs(&[0; 4])
+    }
+
+    pub fn connection_mark_is(self, mark: u32) -> Self {
+        self.ct(CT_MARK, None).equals(&mark.to_ne_bytes())
+    }
+
     /// Matches connections whose destination was translated.
     pub fn is_dnat(self) -> Self {
         self.ct(CT_STATUS, None).mask(&STATUS_DNAT.to_ne_bytes()).differs(&[0; 4])
@@ -489,6 +537,22 @@ impl Expressions {
     /// Calls a chain. Packets that it neither accepts nor drops continue with the next rule.
     pub fn jump_to(self, chain: &str) -> Self {
         self.verdict(super::foreign_rule::VERDICT_JUMP, Some(chain))
+    }
+
+    /// Continues after the last jump.
+    pub fn go_back(self) -> Self {
+        self.verdict(VERDICT_RETURN, None)
+    }
+
+    pub fn set_connection_mark(self, mark: u32) -> Self {
+        self.load(&mark.to_ne_bytes(), 0).add("ct", |a| {
+            a.be32(2, CT_MARK).be32(4, register(0));
+        })
+    }
+
+    /// Jumps to the chain map(source address).
+    pub fn go_by_source(self, version: Version, map: &str) -> Self {
+        self.is_version(version).source(version, 0).look_up(map, Some(REGISTER_VERDICT))
     }
 
     /// Sends a TCP reset to the sender.

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use rswarm_types::NodeId;
 use rswarm_types::examination::{Echo, ExamineRequest, FastPathState, KernelDifference};
+use rswarm_types::spec::firewall::Refusals;
 
 use super::{Overlay, OverlayError, blocking};
+use crate::desired::{callers, egress};
 use crate::examine::{Answers, Checkup};
+use crate::model::{NamespaceKey, names};
 use rswarm_netd::limits::{EXAMINE_STEPS, EXAMINE_WINDOW};
 
 /// Number of namespaces that are read at once. New orders wait for at most one such group.
@@ -74,6 +77,29 @@ impl Overlay {
         }
         let (_, checkup) = blocking(state, |state| state.shell.checkup()).await?;
         Ok(Checkup { questions: Vec::new(), ..checkup })
+    }
+
+    /// Returns the packets that `allow_from` and `egress` have refused, for each task with such a list.
+    ///
+    /// # Errors
+    ///
+    /// If the kernel does not return the host's rules.
+    pub async fn refusals(&self) -> Result<Vec<Refusals>, OverlayError> {
+        let (_, counts) = blocking(self.lock().await, |state| {
+            let outgoing = state.shell.kernel.counted(NamespaceKey::Host, &names::egress_table())?;
+            let listed =
+                state.ordered.tasks.iter().filter(|task| !task.allow_from.is_empty() || !task.egress.is_empty());
+            let count = |id: rswarm_types::TaskId| {
+                // A task may have no sandbox yet, or no longer.
+                let incoming = state.shell.kernel.counted(NamespaceKey::Sandbox(id), &names::callers_table()).ok()?;
+                let counts = [incoming.get(callers::REFUSE), outgoing.get(&egress::chain_of(id))];
+                let [incoming, outgoing] = counts.map(|count| count.copied().unwrap_or(0));
+                Some(Refusals { task: id, incoming, outgoing })
+            };
+            Ok(listed.map(|task| task.id).filter_map(count).collect())
+        })
+        .await?;
+        Ok(counts)
     }
 
     /// Returns how this node uses the fast path.

@@ -43,7 +43,7 @@ const HOOKS: &str = "bpf";
 
 /// Performs the side effects of the overlay. Only one caller uses it at a time.
 pub struct Shell {
-    kernel: Kernel,
+    pub(crate) kernel: Kernel,
     fast: FastPath,
     changes: Arc<RulesetNews>,
     data_path: IpAddr,

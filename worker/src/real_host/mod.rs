@@ -38,6 +38,7 @@ use rswarm_types::node::GenericResource;
 use rswarm_types::session::{LogBatch, StreamRequest};
 use rswarm_types::spec::LifecycleHook;
 use rswarm_types::spec::Resources;
+use rswarm_types::spec::firewall::Refusals;
 use rswarm_types::template;
 use rswarm_types::units::TimestampMs;
 use rswarm_types::volume::HeldVolume;
@@ -542,6 +543,10 @@ impl Host for RealHost {
 
     fn fast_path(&self) -> BoxFuture<'_, FastPathState> {
         Box::pin(async move { self.overlay.fast_path().await })
+    }
+
+    fn refusals(&self) -> BoxFuture<'_, Result<Vec<Refusals>, String>> {
+        Box::pin(async move { self.overlay.refusals().await.map_err(|error| chain(&error)) })
     }
 
     fn repair(&self) -> BoxFuture<'_, Result<bool, String>> {

@@ -91,6 +91,7 @@ pub enum Need {
     Node,
     Browser,
     Postgres,
+    Sops,
     /// Debian's base image, with the packages of `examples/production`.
     Debian,
     /// `rswarm` itself.
@@ -126,6 +127,7 @@ pub const NEEDS: &[(Need, &[&str])] = &[
     (Need::Node, &["::netns dashboard::", "::netns sign_in::"]),
     (Need::Browser, &["::netns dashboard::"]),
     (Need::Postgres, &["::netns volumes::postgres::"]),
+    (Need::Sops, &["::netns teams::previews::"]),
     (Need::Debian, &["::netns production::"]),
     (Need::Program, LABS),
     (Need::Program, &["::package "]),

@@ -51,6 +51,7 @@ impl Tools {
                     install::ensure(&[install::DATABASE])?;
                     images::build_postgres()?;
                 }
+                Need::Sops => crate::sops::unpack()?,
                 Need::Debian => {
                     install::ensure(&[install::EXAMPLE])?;
                     images::debian::build()?;
@@ -104,6 +105,7 @@ pub fn obstacle(need: Need) -> Option<String> {
         | Need::Browser
         | Need::Debian
         | Need::Postgres => host::obstacle().map(|why| format!("each of them {why}")),
+        Need::Sops => crate::sops::obstacle(),
         Need::Program | Need::Client | Need::OlderProgram | Need::Helpers | Need::Examples => None,
     }
 }

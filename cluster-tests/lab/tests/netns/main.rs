@@ -25,6 +25,7 @@ mod edge;
 mod encrypted;
 mod enter;
 mod exposure;
+mod firewall;
 mod floating;
 mod follow;
 mod gossip;

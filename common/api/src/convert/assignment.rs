@@ -10,7 +10,7 @@ use crate::wire::{Wire, WireError, required, wire_struct};
 
 wire_struct!(LogId => pb::LogId { era, term, index });
 wire_struct!(AssignedTask => pb::AssignedTask {
-    files_version, deploy, leaves_container,
+    files_version, deploy, leaves_container, allow_from, egress,
     id, service, desired, state, stop_at, attachments, ingress, ports, access, is_pinned, may_resume, starts_alone, priority,
     source_files, moved_container, project_labels, exposed, registry_auth, fallback_auth, next_image, host;
     slot, spec
@@ -18,7 +18,7 @@ wire_struct!(AssignedTask => pb::AssignedTask {
 wire_struct!(AssignedNetwork => pb::AssignedNetwork {
     id, name, driver, vni, blocks, internal, ingress, mtu, encrypted, is_isolating, parent, config_from
 });
-wire_struct!(AssignedService => pb::AssignedService { id, name, mode, balance, vips, aliases, ports, access, is_stateful, stack, port_home, container_prefix });
+wire_struct!(AssignedService => pb::AssignedService { id, name, mode, balance, vips, aliases, ports, access, is_stateful, stack, port_home, container_prefix, caller_name });
 wire_struct!(Endpoint => pb::Endpoint {
     task, service, node, node_number, spec_version, state, addresses, ingress, hostname, container; slot
 });

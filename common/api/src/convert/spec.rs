@@ -79,6 +79,7 @@ wire_struct!(ScheduledMin => pb::ScheduledMin { cron, min });
 wire_struct!(Autoscale => pb::Autoscale { min, max, cpu, requests, active, at, time_zone, idle });
 wire_struct!(ServiceSpec => pb::ServiceSpec as Box<pb::ServiceSpec> {
     name, labels, autoscale, update, rollback, canary, depends_on, schedule, is_stateful, starts_in_parallel, priority,
+    allow_from, egress,
     as_given, shows_uname, compose, one_off;
     task, mode, endpoint
 });

@@ -197,6 +197,8 @@ fn full_spec() -> ServiceSpec {
         one_off: Some(OneOff { service: text("app"), is_removed_at_end: true, is_attached: true }),
         is_stateful: true,
         starts_in_parallel: true,
+        allow_from: vec!["api:5432".parse().unwrap()],
+        egress: vec!["[2001:db8::/32]:443/tcp".parse().unwrap()],
         as_given: text("[]"),
         shows_uname: true,
     }
@@ -328,6 +330,7 @@ fn ipv4_ipv6_and_dual_stack_addresses_survive_a_round_trip() {
             vips: vec![(NetworkId(1), both(6))],
             is_stateful: true,
             container_prefix: "shop-web-".into(),
+            caller_name: "shop_api".into(),
             ..AssignedService::default()
         }]
         .into(),

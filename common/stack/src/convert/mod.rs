@@ -24,6 +24,7 @@ mod deploy;
 mod devices;
 mod domains;
 pub mod environment;
+mod firewall;
 mod mount_backups;
 mod networks;
 mod payloads;
@@ -154,6 +155,7 @@ pub fn stack(context: &Context<'_>, tree: &Node, report: &mut Report<'_>) -> Sta
             (archives, data_paths) = compose::finish(context, compose, node, &mut services, report);
             payloads.extend(archives);
         }
+        firewall::read(context, node, &mut services, report);
     } else {
         report.error(tree.place, "no services; expected a mapping of services at the top level");
     }

@@ -377,6 +377,8 @@ fn extension(spec: &ServiceSpec) -> Value {
             some(balance.prefers_local.then_some("local").or(balance.ignores_sites.then_some("any")), text_value),
         ),
         ("port_allow", list(spec.endpoint.access.allow.clone(), text_value)),
+        ("allow_from", list(&spec.allow_from, text_value)),
+        ("egress", list(&spec.egress, text_value)),
         ("port_site", list(spec.endpoint.access.sites.clone(), text_value)),
         ("autoscale", some(spec.autoscale.as_ref(), text_value)),
         ("canary", some(spec.canary.as_ref(), text_value)),

@@ -131,3 +131,15 @@ fn long_ports_may_be_ranges() {
         assert_eq!(ports(&format!("ports: [{item}]")), expected, "{item}");
     }
 }
+
+#[test]
+fn lists_name_services_of_the_file_and_an_empty_one_allows_nothing() {
+    let lists = |keys: &str| {
+        let web = service(&format!("x-rswarm: {{{keys}}}"));
+        [rswarm_types::access::fields::joined(&web.allow_from), rswarm_types::access::fields::joined(&web.egress)]
+    };
+    assert_eq!(lists("allow_from: ['web:80', blog_api], egress: public"), ["app_web:80, blog_api", "public"]);
+    assert_eq!(lists("allow_from: [], egress: []"), ["none", "none"]);
+    assert!(complaints(&[&web("x-rswarm: {allow_from: [wbe]}")])[0].contains("did you mean web?"));
+    assert!(complaints(&[&web("x-rswarm: {egress: [example.org]}")])[0].contains("host names"));
+}

@@ -12,12 +12,13 @@ use crate::parse::ImageName;
 use crate::parse::csv::split_csv;
 use crate::parse::mount::driver_name;
 use crate::parse::ulimit::ULIMIT_NAMES;
+use crate::spec::firewall::Destination;
 use crate::spec::{Clients, PortRange};
 use crate::units::TimestampMs;
 use crate::validate::{self, CAPABILITIES};
 
 /// The flags of `rswarm stack allow`, without dashes.
-pub const KINDS: [&str; 21] = [
+pub const KINDS: [&str; 22] = [
     "bind",
     "cap",
     "config",
@@ -25,6 +26,7 @@ pub const KINDS: [&str; 21] = [
     "default-memory",
     "device",
     "domain",
+    "egress",
     "image",
     "log-driver",
     "managers",
@@ -159,6 +161,8 @@ pub enum Allowed {
     Max(Resource, u64),
     /// The limit for tasks that have none.
     DefaultLimit(Resource, u64),
+    /// With such entries, the stack's tasks reach nothing else outside their networks.
+    Egress(Destination),
 }
 
 impl Allowed {
@@ -176,6 +180,7 @@ impl Allowed {
         let amount =
             |of: Resource, new: fn(Resource, u64) -> Self| (of.parse(value).map(|it| new(of, it)), of.format());
         let (parsed, allowed) = match kind {
+            "egress" => return value.parse().map(Self::Egress).map_err(|error| format!("invalid --egress {error}")),
             "max-memory" => amount(Resource::Memory, Self::Max),
             "max-cpus" => amount(Resource::Cpus, Self::Max),
             "default-memory" => amount(Resource::Memory, Self::DefaultLimit),
@@ -236,6 +241,7 @@ impl Allowed {
             Self::Image(_) => "image",
             Self::Managers => "managers",
             Self::HighPriority => "priority",
+            Self::Egress(_) => "egress",
             Self::Max(Resource::Memory, _) => "max-memory",
             Self::Max(Resource::Cpus, _) => "max-cpus",
             Self::DefaultLimit(Resource::Memory, _) => "default-memory",
@@ -245,7 +251,7 @@ impl Allowed {
 
     /// Returns whether this limits the stack for everybody, and allows its deployers nothing.
     pub fn is_limit(&self) -> bool {
-        matches!(self, Self::Max(..) | Self::DefaultLimit(..))
+        matches!(self, Self::Max(..) | Self::DefaultLimit(..) | Self::Egress(_))
     }
 
     /// Returns whether this takes the place of another allowance, because its kind has only one value.
@@ -278,6 +284,7 @@ impl Allowed {
             Self::PortClients(clients) => clients.to_string(),
             Self::Managers => String::new(),
             Self::HighPriority => "high".into(),
+            Self::Egress(destination) => destination.to_string(),
             Self::Max(resource, amount) | Self::DefaultLimit(resource, amount) => resource.exact(*amount),
         }
     }
@@ -325,6 +332,7 @@ impl Allowed {
             | Self::Config(_)
             | Self::PortClients(_)
             | Self::HighPriority
+            | Self::Egress(_)
             | Self::Max(..)
             | Self::DefaultLimit(..)
             | Self::Image(_) => None,
@@ -503,6 +511,7 @@ mod tests {
             ("default-memory 1.5GiB", "1536m"),
             ("device nvidia.com/gpu=0", "nvidia.com/gpu=0"),
             ("domain *.Shop.example.org.", "*.shop.example.org"),
+            ("egress 192.0.2.7/24:443", "192.0.2.0/24:443"),
             ("image docker.io/shop/", "shop/"),
             ("log-driver journald", "journald"),
             ("managers", ""),
@@ -535,6 +544,7 @@ mod tests {
             "cap FLY",
             "device /dev/fuse:/dev/x",
             "domain *",
+            "egress example.org",
             "image nginx:1",
             "image docker.io/",
             "image docker.io/docker.io/web",

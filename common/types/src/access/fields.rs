@@ -55,6 +55,7 @@ impl Fields {
         let has_same_settings = (mode, autoscale, update) == (&new.mode, &new.autoscale, &new.update)
             && (rollback, canary, endpoint) == (&new.rollback, &new.canary, &new.endpoint)
             && (depends_on, schedule, &old.is_stateful) == (&new.depends_on, &new.schedule, &new.is_stateful)
+            && (&old.allow_from, &old.egress) == (&new.allow_from, &new.egress)
             && (old.starts_in_parallel, old.priority) == (new.starts_in_parallel, new.priority);
         let has_same_task = *task == new.task;
         [(old, new), (new, old)].map(|(spec, other)| {
@@ -102,6 +103,8 @@ impl Fields {
             fields.show("Time zone", &schedule.time_zone);
             fields.show("Overlap", &schedule.overlap);
         }
+        fields.show("Allowed callers", &joined(&spec.allow_from));
+        fields.show("Egress", &joined(&spec.egress));
         fields.show("Priority", &spec.priority);
         fields.switch("Stateful", spec.is_stateful);
         fields.switch("Parallel start", spec.starts_in_parallel);

@@ -154,6 +154,7 @@ pub(super) fn hidden_spec(spec: &ServiceSpec, hides_labels: bool) -> ServiceSpec
     let ServiceSpec {
         name: _, labels, task, mode: _, autoscale: _, update: _, rollback: _, canary, endpoint: _, depends_on: _,
         schedule: _, is_stateful: _, starts_in_parallel: _, priority: _, as_given, shows_uname: _, compose: _, one_off: _,
+        allow_from: _, egress: _,
     } = &mut shown;
     #[rustfmt::skip]
     let TaskSpec {

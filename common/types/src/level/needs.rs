@@ -83,7 +83,7 @@ impl ServiceSpec {
         let ServiceSpec {
             name: _, labels: _, task, mode: _, autoscale: _, update, rollback, canary: _, endpoint, depends_on: _,
             schedule: _, is_stateful: _, starts_in_parallel: _, priority: _, as_given: _, shows_uname: _, compose,
-            one_off: _,
+            one_off: _, allow_from: _, egress: _,
         } = self;
         #[rustfmt::skip]
         let TaskSpec {
@@ -134,6 +134,7 @@ impl ServiceSpec {
         level_if(
             compose.as_ref().is_some_and(|own| own.is_single || own.runs_once)
                 || !hooks.is_empty()
+                || self.has_firewall()
                 || container.image_mounts().next().is_some()
                 || self.has_mac_address()
                 || networks.iter().any(|own| is_known_to_node(&own.target) && !self.fixed_addresses(own).is_empty())

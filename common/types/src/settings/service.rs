@@ -36,7 +36,7 @@ pub fn of_service(spec: &ServiceSpec, network_name: &dyn Fn(&str) -> String, sel
     #[rustfmt::skip]
     let ServiceSpec {
         name, labels, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule, is_stateful,
-        starts_in_parallel, priority, compose, one_off, as_given: _, shows_uname: _,
+        starts_in_parallel, priority, compose, one_off, allow_from, egress, as_given: _, shows_uname: _,
     } = spec;
     #[rustfmt::skip]
     let TaskSpec {
@@ -58,6 +58,8 @@ pub fn of_service(spec: &ServiceSpec, network_name: &dyn Fn(&str) -> String, sel
     all.flag("Parallel start", *starts_in_parallel);
     all.list("Schedule", schedule.iter().map(|own| format!("{} {}", own.cron, own.time_zone).trim().to_owned()));
     all.one("Overlapping runs", &schedule.as_ref().map(|schedule| schedule.overlap).unwrap_or_default());
+    all.list("Allowed callers", allow_from);
+    all.list("Egress", egress);
     all.list("Depends on", depends_on.iter().map(|on| format!("{} ({})", on.service, on.condition)));
 
     let ComposeService { key, container_name, restarts_with, exposed, is_single, runs_once } =

@@ -8,6 +8,7 @@ pub mod container;
 pub mod data;
 mod databases;
 pub mod file;
+pub mod firewall;
 mod hook;
 pub mod network;
 pub mod node;

@@ -66,6 +66,8 @@ impl ServiceSpec {
                 ..EndpointSpec::default()
             },
             depends_on: self.depends_on.clone(),
+            allow_from: self.allow_from.clone(),
+            egress: self.egress.clone(),
             compose: Some(ComposeService {
                 key: self.key().to_owned(),
                 is_single: self.is_single(),

@@ -50,6 +50,10 @@ pub struct ServiceSpec {
     /// `None` if the service has Swarm's meaning, or only the defaults.
     pub compose: Option<super::ComposeService>,
     pub one_off: Option<super::OneOff>,
+    /// The only callers on the service's networks; empty = all. A change restarts no task. Since level 8, like `egress`.
+    pub allow_from: Vec<super::firewall::Caller>,
+    /// The only destinations outside the service's networks; empty = all.
+    pub egress: Vec<super::firewall::Destination>,
 }
 
 impl ServiceSpec {

@@ -48,6 +48,10 @@ pub fn service_spec(spec: &ServiceSpec) -> Vec<Violation> {
     balance(&mut found, &spec.endpoint);
     ports(&mut found, spec, is_host_network);
     port_access(&mut found, &spec.endpoint);
+    for (field, count) in [("allow-from", spec.allow_from.len()), ("egress", spec.egress.len())] {
+        let max = crate::limits::FIREWALL_ENTRIES_MAX;
+        found.check(count <= max, field, || format!("has {count} entries; the limit is {max}"));
+    }
     super::edge::domains(&mut found, spec);
     found.0
 }

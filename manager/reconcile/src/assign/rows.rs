@@ -139,6 +139,8 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         ingress: task.ingress,
         ports: service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
         access: service.map_or(&task.spec, |s| &s.spec).endpoint.access.clone(),
+        allow_from: service.map_or(&task.spec, |s| &s.spec).allow_from.clone(),
+        egress: state.egress_of(service.map_or(&task.spec, |s| &s.spec)),
         priority: service.map_or(&task.spec, |s| &s.spec).priority,
         is_pinned: service.is_some_and(|s| is_pinned(state, s, task.slot)),
         may_resume: super::resume::may_resume(state, task),
@@ -330,6 +332,10 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
         container_prefix: match service.spec.is_compose() && state.level() >= SAFE_DEFAULTS_LEVEL {
             true => service.spec.container_prefix(),
             false => String::new(),
+        },
+        caller_name: match service.spec.caller_name() {
+            name if name != service.spec.name && state.level() >= SAFE_DEFAULTS_LEVEL => name.to_owned(),
+            _ => String::new(),
         },
         stack: service.spec.stack().unwrap_or_default().to_owned(),
     };

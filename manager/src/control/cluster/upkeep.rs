@@ -33,7 +33,7 @@ impl ControlService {
                 Verb::Stop => "container.stop",
                 Verb::Remove => "container.remove",
                 Verb::RemoveVolume => "volume.remove",
-                Verb::PreparePaths | Verb::ReadImageVolumes | Verb::ProbeAddress => {
+                Verb::PreparePaths | Verb::ReadImageVolumes | Verb::ProbeAddress | Verb::CountRefusals => {
                     return Err(Status::invalid_argument("only managers give this order"));
                 }
             },

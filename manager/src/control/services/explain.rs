@@ -76,10 +76,11 @@ impl ControlService {
         let state = self.read().await?.state;
         let wanted = request.into_inner();
         let scaling = self.explain_scaling(&state, &wanted, &permit).await?;
+        let refusals = self.explain_refusals(&state, &wanted, &permit).await?;
         let now = self.core.consensus.now();
         let explained = self.threads.run(state.object_count(), move || -> Result<pb::ExplanationList, Status> {
             let tasks: Vec<&Arc<Task>> = selected(&state, &wanted, &permit)?.collect();
-            let explanations = shown(&permit, &state, explanations(&state, &tasks, now));
+            let explanations = [shown(&permit, &state, explanations(&state, &tasks, now)), refusals].concat();
             Ok(pb::ExplanationList { explanations, tasks: tasks.len() as u64, scaling })
         });
         explained.await?

@@ -1,6 +1,7 @@
 //! API calls for services.
 
 pub(super) mod explain;
+mod explain_refusals;
 pub(super) mod explain_scaling;
 pub(super) mod plan;
 pub(super) mod port_capacity;

@@ -14,11 +14,14 @@ pub(super) fn copy_settings(target: &mut ServiceSpec, old: &ServiceSpec, new: &S
     let ServiceSpec {
         name: _, labels: _, task, mode, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
         is_stateful, starts_in_parallel, priority, as_given: _, shows_uname: _, compose: _, one_off: _,
+        allow_from, egress,
     } = new;
     copy_labels(target, old, new);
     if old.endpoint.access != endpoint.access {
         target.endpoint.take_access_of(endpoint);
     }
+    copy(&mut target.allow_from, &old.allow_from, allow_from);
+    copy(&mut target.egress, &old.egress, egress);
     copy(&mut target.priority, &old.priority, priority);
     copy_items(&mut target.depends_on, &old.depends_on, depends_on);
     let Placement { constraints, preferences, max_replicas_per_node, platforms: _, volume_wait } = &task.placement;

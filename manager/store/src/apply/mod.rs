@@ -205,7 +205,9 @@ impl State {
             _ => author.is_some(),
         };
         if asks_for_tasks {
-            result = result.and_then(|answer| draft.state.check_quotas(self, &draft.changed.services).map(|()| answer));
+            let (after, changed) = (&draft.state, &draft.changed.services);
+            result = result.and_then(|answer| after.check_quotas(self, changed).map(|()| answer));
+            result = result.and_then(|answer| after.check_firewalls(self, changed).map(|()| answer));
         }
         let is_kept = never_refused || result.is_ok();
         let after = if is_kept { &draft.state } else { &*self };

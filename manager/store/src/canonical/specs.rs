@@ -5,8 +5,10 @@ use rswarm_types::host_access::HostAccess;
 use rswarm_types::node::GenericResource;
 use rswarm_types::payload::PayloadKind;
 use rswarm_types::pressure::Priority;
+use rswarm_types::spec::AsEnv;
 use rswarm_types::spec::autoscale::{Autoscale, ScheduledMin};
 use rswarm_types::spec::container::DnsConfig;
+use rswarm_types::spec::firewall::{Caller, Destination};
 use rswarm_types::spec::{
     Balance, BindOptions, Canary, CanaryTasks, Clients, ComposeService, ContainerSpec, Dependency, DependencyCondition,
     EndpointMode, EndpointSpec, FailureAction, FileRef, Healthcheck, HookPoint, HostAddress, HostEntry, LifecycleHook,
@@ -78,7 +80,7 @@ records! {
     Autoscale { min, max, cpu, requests, active, at, time_zone, idle }
     ServiceSpec {
         name, labels, task, mode, update, rollback, endpoint, depends_on, schedule, is_stateful, as_given, shows_uname;
-        autoscale, canary, compose, one_off; starts_in_parallel; priority
+        autoscale, canary, compose, one_off; starts_in_parallel; priority, allow_from, egress
     }
     ComposeService { key, container_name, restarts_with;; is_single, runs_once; exposed }
     OneOff { service, is_removed_at_end, is_attached }
@@ -106,11 +108,14 @@ impl Canonical for HostAddress {
     }
 }
 
-impl Canonical for rswarm_types::spec::AsEnv {
-    fn write(&self, out: &mut Vec<u8>) {
-        self.to_string().write(out);
-    }
+macro_rules! texts {
+    ($($type:ty),*) => { $(impl Canonical for $type {
+        fn write(&self, out: &mut Vec<u8>) {
+            self.to_string().write(out);
+        }
+    })* };
 }
+texts!(AsEnv, Caller, Destination);
 
 impl Canonical for OnUpdate {
     fn write(&self, out: &mut Vec<u8>) {

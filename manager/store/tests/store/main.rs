@@ -12,6 +12,7 @@ mod history;
 mod network;
 mod node;
 mod payload;
+mod quota;
 mod random;
 mod replica_addresses;
 mod rules;

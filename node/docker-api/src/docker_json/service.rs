@@ -125,6 +125,8 @@ pub(super) fn spec(spec: &ServiceSpec, defaults: Defaults) -> Object {
         .with("EndpointSpec", endpoint_spec(spec))
         .with_some("Autoscale", spec.autoscale.as_ref().map(ToString::to_string))
         .with_some("Priority", (!spec.priority.is_empty()).then(|| spec.priority.to_string()))
+        .with_some("AllowFrom", list(&spec.allow_from, ToString::to_string))
+        .with_some("Egress", list(&spec.egress, ToString::to_string))
         .with_some("Stateful", spec.is_stateful)
         .with_some("ParallelStart", spec.starts_in_parallel)
         .with_some(

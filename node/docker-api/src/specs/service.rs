@@ -77,6 +77,7 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     let ServiceSpec {
         name: _, labels: _, task, mode: _, autoscale, update, rollback, canary, endpoint, depends_on, schedule,
         is_stateful, starts_in_parallel, priority, as_given: _, shows_uname: _, compose, one_off,
+        allow_from, egress,
     } = now;
     #[rustfmt::skip]
     let TaskSpec {
@@ -111,6 +112,8 @@ fn keep(spec: &mut ServiceSpec, now: &ServiceSpec) {
     spec.canary.clone_from(canary);
     spec.is_stateful = *is_stateful;
     spec.priority = *priority;
+    spec.allow_from.clone_from(allow_from);
+    spec.egress.clone_from(egress);
     spec.starts_in_parallel = *starts_in_parallel;
     let container = &mut spec.task.container;
     container.devices.clone_from(devices);

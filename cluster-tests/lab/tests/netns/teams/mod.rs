@@ -6,6 +6,7 @@ mod commands;
 mod docker;
 mod files;
 mod grpc;
+mod previews;
 mod scopes;
 
 use std::collections::BTreeSet;
@@ -51,7 +52,7 @@ const FOR_DEPLOYERS: [(&str, &str); 2] = [
         "ControlApi",
         "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService PlanService \
          PromoteService RemoveService DeployStack EditStack PlanStack RemoveStack RollBackStack PlanStackRollback GetStackHome \
-         GetStackData GetStackSource FollowStack GetFollow ResolveStackImage GetTags",
+         GetStackData GetStackSource FollowStack GetFollow ResolveStackImage GetTags ChangeStackKeys",
     ),
     ("NodeApi", "ResolveImage"),
 ];

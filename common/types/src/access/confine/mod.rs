@@ -129,7 +129,7 @@ impl<'a> Review<'a> {
         let ServiceSpec {
             name, labels, task, mode: _, autoscale: _, update: _, rollback: _, canary: _, endpoint, depends_on,
             schedule: _, is_stateful: _, starts_in_parallel: _, priority, as_given: _, shows_uname: _,
-            compose: _, one_off,
+            compose: _, one_off, allow_from: _, egress: _,
         } = spec;
         self.owned(name, labels);
         self.domain_labels(labels);

@@ -227,6 +227,11 @@ impl Catalog {
                 new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
             }
         }
+        if changed.access {
+            for service in new.services().filter(|own| old.egress_of(&own.spec) != new.egress_of(&own.spec)) {
+                new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
+            }
+        }
         for service in with_other_pins((old, new), changed) {
             new.tasks_of_service(service.id).for_each(|task| hint(task.id, task.node));
         }
@@ -355,6 +360,8 @@ fn has_same_tasks(old: Option<&Arc<Service>>, new: Option<&Arc<Service>>) -> boo
             && update(old) == update(new)
             && old.spec.task.placement == new.spec.task.placement
             && old.spec.endpoint.access == new.spec.endpoint.access
+            && (&old.spec.allow_from, &old.spec.egress) == (&new.spec.allow_from, &new.spec.egress)
+            && old.spec.stack() == new.spec.stack()
             && old.spec.priority == new.spec.priority
             && old.spec.exposed() == new.spec.exposed()
             && has_same_trial
