@@ -209,9 +209,10 @@ pub struct Allow {
 
 /// Print the age recipient for a stack's SOPS files, or change its keys
 ///
-/// The first call creates the key. The managers keep its private half, also after stack rm.
+/// Give the recipient to "sops encrypt --age". The first call creates the key. The managers keep its private half, also
+/// after stack rm.
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  sops encrypt --age $(rswarm stack key shop) prod.env > prod.sops.env")]
+#[command(after_help = "Example:\n  rswarm stack key shop")]
 pub struct Key {
     /// List all keys that decrypt the stack's files
     #[arg(long, short, conflicts_with_all = ["rm", "rotate"])]

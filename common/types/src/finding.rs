@@ -137,7 +137,7 @@ codes! {
     DockerCopy = "docker-copy":
         "Docker runs a project or stack that rswarm runs too; only commands on that host see this";
     TasksMissing = "tasks-missing":
-        "fewer tasks run than should; canaries do not count, and a task in its `start_period` is not missing";
+        "fewer tasks run than should; canaries do not count, and a task in its `start_period` is not missing, unless it replaces a failed one";
     TaskFrozen = "task-frozen":
         "a task's node has frozen it, because the managers do not renew the lease of its volume";
     ReplicasTogether = "replicas-together":

@@ -512,7 +512,10 @@ impl Overlay {
 
 /// Returns whether the two orders are the same for the networks.
 fn says_the_same(one: &Arc<Assignments>, other: &Arc<Assignments>) -> bool {
-    let substance = |t: &AssignedTask| (t.id, t.spec.clone(), t.attachments.clone(), t.ingress, t.ports.clone());
+    let substance = |t: &AssignedTask| {
+        let lists = (t.access.clone(), t.allow_from.clone(), t.egress.clone());
+        (t.id, t.spec.clone(), t.attachments.clone(), t.ingress, t.ports.clone(), lists)
+    };
     Arc::ptr_eq(one, other)
         || (one.node == other.node
             && one.networks == other.networks

@@ -59,8 +59,9 @@ fn lists_admit_only_their_callers_and_destinations() {
     assert_eq!(cluster.container("w1", "shop_db"), task, "no change of a list restarts the task");
 
     let m1 = cluster.manager();
-    refused(m1, "service update --cap-add NET_ADMIN shop_db").says(1, &["could get around them"]);
-    refused(m1, &format!("service create --egress none --network host {BUSYBOX}")).says(1, &["overlay network"]);
+    refused(m1, "service update --cap-add NET_ADMIN shop_db").says(2, &["could get around them"]);
+    refused(m1, &format!("service create --no-resolve-image --egress none --network host {BUSYBOX}"))
+        .says(2, &["overlay network"]);
     refused(m1, "service update --egress example.org shop_db").says(2, &["host names are not supported"]);
 }
 
@@ -133,5 +134,5 @@ fn egress_limits_destinations(cluster: &Cluster) {
     cluster.run(&format!("stack allow --egress {v4} shop"));
     reaches("neighbour", [true, false, false]);
     reaches("db", [false; 3]);
-    refused(cluster.manager(), "service update --egress public shop_db").says(1, &["stack allow --egress public shop"]);
+    refused(cluster.manager(), "service update --egress public shop_db").says(7, &["stack allow --egress public shop"]);
 }

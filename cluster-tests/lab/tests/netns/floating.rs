@@ -43,7 +43,8 @@ fn a_floating_address_answers_through_a_drain_a_cut_link_and_a_power_cut() {
     await_holder(&cluster, "w1", "w2");
     assert!(!cluster.run("node inspect w1").contains(ADDRESSES[0]));
     assert!(cluster.run("status --without w1").contains("moves     to w2"));
-    refused(cluster.manager(), "status --without w1 --without w2").says(1, &["10.99.0.200 and 1 more would stop"]);
+    refused(cluster.manager(), "status --without w1 --without w2")
+        .says(1, &["10.99.0.200 and 1 more would not survive"]);
 
     let keys = format!("command: {HTTPD}, ports: ['8081:80']");
     Project::new(&cluster, "wiki", &keys, "").says("rswarm compose up -d", "");

@@ -55,7 +55,6 @@ impl Fields {
         let has_same_settings = (mode, autoscale, update) == (&new.mode, &new.autoscale, &new.update)
             && (rollback, canary, endpoint) == (&new.rollback, &new.canary, &new.endpoint)
             && (depends_on, schedule, &old.is_stateful) == (&new.depends_on, &new.schedule, &new.is_stateful)
-            && (&old.allow_from, &old.egress) == (&new.allow_from, &new.egress)
             && (old.starts_in_parallel, old.priority) == (new.starts_in_parallel, new.priority);
         let has_same_task = *task == new.task;
         [(old, new), (new, old)].map(|(spec, other)| {
@@ -103,8 +102,6 @@ impl Fields {
             fields.show("Time zone", &schedule.time_zone);
             fields.show("Overlap", &schedule.overlap);
         }
-        fields.show("Allowed callers", &joined(&spec.allow_from));
-        fields.show("Egress", &joined(&spec.egress));
         fields.show("Priority", &spec.priority);
         fields.switch("Stateful", spec.is_stateful);
         fields.switch("Parallel start", spec.starts_in_parallel);
@@ -263,8 +260,7 @@ impl Fields {
         self.show("Host options", &joined(container.host.words()));
         self.show("Devices", &joined(&container.devices));
         for file in &container.files {
-            let env = file.env.as_ref().map(|env| format!(", env: {env}")).unwrap_or_default();
-            let source = format!("{} {}, version {}{env}", file.kind, file.source, file.version);
+            let source = format!("{} {}, version {}", file.kind, file.source, file.version);
             self.show(
                 &format!("File {}", file.updated_path().map_or_else(|| file.path().to_string(), str::to_owned)),
                 &source,

@@ -256,7 +256,7 @@ mod tests {
             allowed(rights(&["deployer"])),
             "CreateNetwork RemoveNetwork CreatePayload UpdatePayload RemovePayload CreateService UpdateService \
              PromoteService RemoveService Enter DeployStack EditStack GetStackSource GetFollow FollowStack SendWebhook \
-             RemoveStack RollBackStack SignIn SignOut ChangePassword"
+             RemoveStack RollBackStack ChangeStackKeys SignIn SignOut ChangePassword"
         );
         assert!(CALLS.iter().all(|need| need.who.includes(&Rights::admin())));
     }
