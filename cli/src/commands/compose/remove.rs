@@ -7,13 +7,13 @@ use rswarm_api::pb::stack_outcome::{Named, Outcome};
 use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_api::{Wire, pb};
 use rswarm_stack::OutlinedService;
-use rswarm_types::NodeId;
 use rswarm_types::network::LocalNetwork;
 use rswarm_types::parse::ImageName;
 use rswarm_types::service::Service;
 use rswarm_types::spec::{BUILT_LABEL, IMAGE_LABEL, STACK_LABEL, ServiceSpec, built_image_names, unnamed_volume_owner};
 use rswarm_types::stack::StackVerb;
 use rswarm_types::tag::{TagRecord, TagSource};
+use rswarm_types::{NodeId, TaskId};
 
 use super::project::Project;
 use super::run_state::{StopHooks, stop_services, switch, until_stopped};
@@ -49,9 +49,10 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
     }
     stop_in_order(client, project, &services, args).await?;
     if is_whole {
+        let tasks = BTreeSet::from_iter(stack::tasks_of(client, &project.name).await?.iter().map(|task| task.id));
         stack::rm(client, crate::args::stack::Rm { detach: false, forget: false, stacks: vec![project.name.clone()] })
             .await?;
-        remove_home_networks(client, &project.name).await?;
+        remove_home_networks(client, &project.name, &tasks).await?;
     } else {
         remove_services(client, &services).await?;
     }
@@ -89,21 +90,29 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
 }
 
 /// Removes the networks that `up` has created on this node for a project.
-async fn remove_home_networks(client: &Client, stack: &str) -> Result<()> {
-    let all = match network::local::all(client).await {
-        // Only admins can create such networks.
-        Err(Error::Denied(_)) => return Ok(()),
-        all => all?,
+///
+/// The node releases the addresses of the project's `tasks` a moment after their services are gone.
+async fn remove_home_networks(client: &Client, stack: &str, tasks: &BTreeSet<TaskId>) -> Result<()> {
+    const LIMIT: Duration = Duration::from_secs(60);
+    let released = async || {
+        let mut all = match network::local::all(client).await {
+            // Only admins can create such networks.
+            Err(Error::Denied(_)) => Vec::new(),
+            all => all?,
+        };
+        all.retain(|own| own.network.spec.labels.get(STACK_LABEL).is_some_and(|owner| owner == stack));
+        Ok(match all.iter().find(|own| own.users.keys().any(|user| tasks.contains(user))) {
+            Some(used) => Look::Pending(format!("the containers are leaving network {}", used.network.spec.name)),
+            None => Look::Done(all),
+        })
     };
-    for LocalNetwork { network, .. } in all {
-        if network.spec.labels.get(STACK_LABEL).is_some_and(|owner| owner == stack) {
-            status(&format!("Removing network {}", network.spec.name))?;
-            match client.node(reference(&network.id.to_string()), async |mut c, r| c.remove_network(r).await).await {
-                Err(Error::Conflict(why) | Error::Denied(why)) => {
-                    note(&format!("warning: network {} stays: {why}\n", network.spec.name))
-                }
-                removed => drop(removed?),
+    for LocalNetwork { network, .. } in watch::finish(Some(LIMIT), released).await? {
+        status(&format!("Removing network {}", network.spec.name))?;
+        match client.node(reference(&network.id.to_string()), async |mut c, r| c.remove_network(r).await).await {
+            Err(Error::Conflict(why) | Error::Denied(why)) => {
+                note(&format!("warning: network {} stays: {why}\n", network.spec.name))
             }
+            removed => drop(removed?),
         }
     }
     Ok(())
