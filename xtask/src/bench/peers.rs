@@ -1,16 +1,15 @@
 //! Unpacks the newest builds of the compared programs that Debian 13 and conda-forge have.
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::{Result, docker, install, sh, unpacked};
 
 /// Debian's packages with their programs.
-const OF_DEBIAN: [(&str, &str); 5] = [
+const OF_DEBIAN: [(&str, &str); 4] = [
     ("dnsmasq-base", "sbin/dnsmasq"),
     ("etcd-server", "bin/etcd"),
     ("haproxy", "sbin/haproxy"),
-    ("keepalived", "sbin/keepalived"),
     ("nginx", "sbin/nginx"),
 ];
 const OF_CONDA: [&str; 5] = ["crun", "nginx", "rsync", "runc", "traefik"];
@@ -45,11 +44,21 @@ pub fn unpack() -> Result<Vec<String>> {
         if !script.exists() {
             // Debian 13's programs need a newer C library than the machine has.
             let line = format!("'{libraries}'/ld-linux* --library-path '{libraries}' '{}'", program.display());
-            std::fs::write(&script, format!("#!/bin/sh\nexec {line} \"$@\"\n"))?;
-            std::fs::set_permissions(script, std::fs::Permissions::from_mode(0o755))?;
+            write_script(&script, &line)?;
         }
     }
+    // keepalived reads its own file through /proc, so another loader cannot start it.
+    let root = unpacked::with_libraries("keepalived", &["keepalived"])?;
+    let libraries = unpacked::library_path(&root, &[]);
+    let line = format!("env LD_LIBRARY_PATH='{libraries}' '{}/usr/sbin/keepalived'", root.display());
+    write_script(&folder().join("keepalived"), &line)?;
     let script = "PATH=$0:$PATH; for line in 'crun -V' 'dnsmasq -v' 'etcd --version' 'haproxy -v' 'keepalived -v' \
                   'nginx -v' 'rsync -V' 'runc -v' 'traefik version'; do echo $line: $($line 2>&1 | head -1); done";
     Ok(sh::output(sh::command("sh", &["-c", script]).arg(folder()))?.lines().map(str::to_owned).collect())
+}
+
+/// Writes a script that runs a command line with the script's own arguments.
+fn write_script(path: &Path, line: &str) -> Result<()> {
+    std::fs::write(path, format!("#!/bin/sh\nexec {line} \"$@\"\n"))?;
+    Ok(std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?)
 }
