@@ -40,7 +40,9 @@ pub fn ours() -> Result<()> {
 
 /// All hosts have the default priority and interval, so each is like a leader.
 pub fn keepalived() -> Result<()> {
-    let lab = Lab::builder().hosts(["k1", "k2", "k3", "k4"]).build()?;
+    let names = ["k1", "k2", "k3", "k4"];
+    let lab = Lab::builder().hosts(names).build()?;
+    let hosts = || names.iter().map(|name| lab.host(name));
     let start = |host: &Host| {
         let settings = format!(
             "vrrp_instance bench {{\ninterface eth0\nvirtual_router_id 51\nvirtual_ipaddress {{\n{ADDRESS}\n}}\n}}"
@@ -48,14 +50,14 @@ pub fn keepalived() -> Result<()> {
         let script = "echo \"$0\" > /run/keepalived.conf; exec keepalived -n -l --vrrp -f /run/keepalived.conf";
         host.spawn("keepalived", &["sh", "-c", script, &settings])
     };
-    lab.hosts().iter().try_for_each(start)?;
+    hosts().try_for_each(start)?;
     let holds = |host: &&Host| host.exec(&["ip", "-o", "address"]).is_ok_and(|all| all.stdout.contains(ADDRESS));
     let mut measured = Vec::new();
     for round in 0..ROUNDS {
         crate::turn()?;
         sleep(REST);
-        until("one host has the address", PATIENCE, || lab.hosts().iter().filter(holds).count() == 1)?;
-        let host = lab.hosts().iter().find(holds).context("no host has the address")?;
+        until("one host has the address", PATIENCE, || hosts().filter(holds).count() == 1)?;
+        let host = hosts().find(holds).context("no host has the address")?;
         measured.push(outage(&lab, host, round)?);
         start(host)?;
     }
