@@ -115,7 +115,7 @@ fn sandbox(assignments: &Assignments, task: &AssignedTask, (netns, number): (Pat
         udp_port: None,
         tcp_port: None,
         networks: task.chosen_attachments().map(|a| a.network).collect(),
-        // A query could carry data out.
+        // With `egress: none`, netd forwards no DNS query, because its name could carry data out.
         internal_only: is_internal(task, &assignments.networks)
             || !task.egress.is_empty() && task.egress.iter().all(|own| *own == Destination::NONE),
         servers: container.dns.nameservers.clone(),

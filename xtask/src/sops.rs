@@ -4,7 +4,7 @@ use crate::{Result, sh};
 
 const PACKAGE: &str = "https://conda.anaconda.org/conda-forge/linux-64/go-sops-3.13.1-hfc2019e_1.conda";
 const SHA256: &str = "598feb84ead805c0e51c23eda80f109448a697752a54e98972ed2d0200d3e2a9";
-/// A conda package is a zip file with a tar archive. The program gets its name last.
+/// A conda package is a zip file with a tar archive. The final `mv` keeps an interrupted run from counting as done.
 const UNPACK: &str = r#"
 curl --fail --silent --show-error --location --retry 3 --max-time 300 --output package "$1"
 echo "$2  package" | sha256sum --check --quiet

@@ -24,7 +24,7 @@ use document::{Document, Item};
 /// SOPS uses nonces of 32 bytes instead of the usual 12.
 type Cipher = AesGcm<Aes256, U32>;
 
-/// Why a file cannot be decrypted.
+/// The reason why [`decrypt`] refuses a file. Users read it after "cannot decrypt this SOPS file".
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("only dotenv and binary files are supported; encrypt it with --input-type binary --output-type binary")]

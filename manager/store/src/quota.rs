@@ -27,7 +27,7 @@ impl State {
         let has_ended = || runs().next().is_some() && runs().all(|task| task.status.state.is_terminal());
         match spec.mode {
             _ if service.removing || service.is_stopped() || spec.is_one_off() && has_ended() => 0,
-            // A service without a suitable node would get one task with the next node.
+            // A global service counts at least one task, because it gets one as soon as a suitable node joins.
             mode if mode.is_global() => self.nodes().filter(|node| spec.allows(node)).count().max(1) as u64,
             _ => spec.tasks_at_most(),
         }

@@ -25,7 +25,7 @@ pub const REFUSE: &str = "refuse";
 /// Marks the TCP connections whose start the rules have seen. For older ones, the kernel takes the sender of the next
 /// packet for the client.
 const SEEN_FROM_START: u32 = 1;
-/// The ports of clients, by the default of Linux.
+/// The range from which Linux, by default, chooses the local port of an outgoing connection.
 const CLIENT_PORTS: PortRange = PortRange { first: 32_768, last: 60_999 };
 
 /// The addresses of all containers on this node's networks, with the names under which lists admit them.
@@ -84,7 +84,7 @@ pub(super) fn table(view: &View<'_>, neighbours: &Neighbours<'_>, task: &Assigne
         rule().is_reply().connection_mark_is(SEEN_FROM_START).accept().rule(),
         rule().is_reply().protocol_is_not(TCP).accept().rule(),
         rule().is_related_or_untracked().accept().rule(),
-        // The container has opened this connection before it got its first list.
+        // Keep the connections that the container opened before its first list. Only their local port shows them.
         rule().protocol_is(TCP).connection_mark_is(0).port_in(CLIENT_PORTS).accept().rule(),
         // A reset for a late packet would end a connection that is allowed.
         rule().is_invalid().drop().rule(),

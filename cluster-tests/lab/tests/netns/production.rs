@@ -50,7 +50,7 @@ struct Probe {
     ended: Instant,
 }
 
-/// Sets a flag at its end, also after a panic.
+/// Sets its flag when it is dropped, also after a panic.
 struct Ending<'a>(&'a AtomicBool);
 
 impl Drop for Ending<'_> {
@@ -138,7 +138,7 @@ impl Shop {
             ("shop.example.org", "shop.test"),
             ("registry.example.com", REGISTRY),
         ];
-        // The first line names the language.
+        // A block of Markdown starts with the name of its language, which is no command.
         let script = blocks(PAGE, section)[block][1..].join("\n");
         self.run(host, &usual.iter().chain(replacements).fold(script, |text, (from, to)| text.replace(from, to)))
     }
@@ -234,7 +234,7 @@ impl Shop {
         assert_eq!(lost, BTreeSet::new(), "these acknowledged rows are lost");
     }
 
-    /// Does something, and prints the longest time without an order until all is well again.
+    /// Causes a fault, and prints the longest pause between two orders until the stack has recovered.
     fn disturb(&self, what: &str, action: impl FnOnce()) {
         let first = self.orders.lock().unwrap().len() - 1;
         action();

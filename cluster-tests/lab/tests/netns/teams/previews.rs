@@ -6,7 +6,7 @@ use rswarm_lab::cluster::{BUSYBOX, Cluster};
 
 struct Ci {
     cluster: Cluster,
-    /// The first lines of each script.
+    /// Shell commands that run before each script: they enter the repository, and put `sops` into `PATH`.
     start: String,
 }
 
