@@ -147,6 +147,8 @@ impl Manager {
         core.tasks().spawn(keep_pace(core.consensus.clone(), peers.clone(), core.stopping()));
         let copies = crate::leader::copies::keep_copies(core.clone(), peers.clone());
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(copies)));
+        let removals = crate::leader::removals::remove_stacks(core.clone(), peers.clone(), config.node);
+        core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(removals)));
         let overdue = crate::cluster::core::overdue::tell_overdue(core.clone());
         core.tasks().spawn(core.stopping().run_until_cancelled_owned(Box::pin(overdue)));
         let alerts = control.for_other_callers().send_alerts();

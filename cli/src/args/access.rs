@@ -140,6 +140,9 @@ pub struct Allow {
     /// Config outside the stack
     #[arg(long, value_name = "CONFIG")]
     pub config: Vec<String>,
+    /// Stack whose data a deploy may copy; the deployers can read all of it
+    #[arg(long, value_name = "STACK")]
+    pub data_from: Vec<String>,
     /// Limit of CPUs for tasks that have none
     #[arg(long, value_name = "NUMBER")]
     pub default_cpus: Option<String>,

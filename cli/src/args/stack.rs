@@ -370,9 +370,9 @@ pub struct Services {
     pub stack: String,
 }
 
-/// Remove one or more stacks with their services and networks; volumes stay
+/// Remove one or more stacks with their services and networks; volumes stay without --volumes
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  rswarm stack rm --detach=false shop")]
+#[command(after_help = "Example:\n  rswarm stack rm --detach=false shop\n  rswarm stack rm --volumes pr-12")]
 pub struct Rm {
     /// Do not wait for stack removal [default: true]
     #[arg(
@@ -390,6 +390,9 @@ pub struct Rm {
     /// Also forget the stack's meaning, home, backup target, images and list of data; the data itself stays
     #[arg(long)]
     pub forget: bool,
+    /// Also delete the volumes that the stack has created, on all nodes, and wait for that
+    #[arg(long, short = 'v')]
+    pub volumes: bool,
     /// Name of a stack
     #[arg(value_name = "STACK", required = true)]
     pub stacks: Vec<String>,

@@ -32,7 +32,9 @@ pub struct Backup {
 
 /// Restore all data of a stack from its backups; the present data stays as kept copies
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  rswarm stack restore shop\n  rswarm stack restore --at 2h shop")]
+#[command(
+    after_help = "Example:\n  rswarm stack restore shop\n  rswarm stack restore --at 2h shop\n  rswarm stack restore --from shop staging"
+)]
 pub struct Restore {
     /// Use the latest backups that are not newer than this timestamp or age, e.g. 2h
     #[arg(long, value_name = "TIME")]
@@ -40,6 +42,9 @@ pub struct Restore {
     /// Use the backups from before the images of this deploy were replaced
     #[arg(long, value_name = "DEPLOY", conflicts_with = "at", value_parser = clap::value_parser!(u64).range(1..))]
     pub deploy: Option<u64>,
+    /// Use the backups of this other stack, and then run the jobs that services wait for
+    #[arg(long, value_name = "STACK", conflicts_with_all = ["deploy", "cancel", "accept_data", "keep_data"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub from: Option<String>,
     /// Give up an unfinished restore or move, and start the tasks with the data that they have now
     #[arg(long, conflicts_with_all = ["at", "deploy", "dry_run"])]
     pub cancel: bool,

@@ -40,9 +40,15 @@ pub struct Project {
     pub all_resources: bool,
 }
 
-/// Flags for a deploy with Compose's meaning.
+/// Flags that all typed deploys have.
 #[derive(Args, Clone, Debug, Default, PartialEq)]
 pub struct ProjectFlags {
+    /// Fill the volumes and folders that do not exist yet from the latest backup of this stack
+    #[arg(long, value_name = "STACK", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub data_from: Option<String>,
+    /// Remove a new stack with its volumes this long after its last deploy, e.g. 3d; "never" ends that
+    #[arg(long, value_name = "DURATION", value_parser = crate::specs::lifetime)]
+    pub expires: Option<std::time::Duration>,
     /// Replace the tasks of a compose project, even if nothing has changed
     #[arg(long)]
     pub force_recreate: bool,

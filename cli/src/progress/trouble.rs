@@ -79,6 +79,7 @@ pub(super) fn held(slots: &BTreeMap<Slot, SlotView<'_>>, tasks: &[&Task], since:
 pub(super) fn gated(tasks: &[&Task], since: TimestampMs) -> Option<Verdict> {
     tasks.iter().filter(|task| task.is_live()).find_map(|task| match task.stop_reason() {
         StopReason::WaitsForBackup => Some(Verdict::Wait(None)),
+        StopReason::WaitsForJobs => Some(Verdict::Blocked { since, why: task.desired_reason.clone() }),
         StopReason::Held => {
             Some(Verdict::Struggles { since, why: format!("task {} {}", task.short_name(), task.desired_reason) })
         }

@@ -1,5 +1,7 @@
 //! Reads the flags for roles, tokens, allowances and the dashboard's settings.
 
+use std::time::Duration;
+
 use rswarm_api::pb;
 use rswarm_types::access::Grant;
 use rswarm_types::access::allowance::Allowed;
@@ -29,15 +31,22 @@ pub fn check_roles(roles: &[String]) -> Result<()> {
 /// # Errors
 /// Returns an error for anything else than `never`, days or a duration. A duration of 0 must not mean "never".
 pub fn lifetime_ms(text: &str) -> Result<u64> {
+    let lifetime =
+        lifetime(text).map_err(|allowed| Error::Usage(format!("invalid --expires \"{text}\"\n       {allowed}")))?;
+    Ok(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Like [`lifetime_ms`], for the parser of a flag.
+///
+/// # Errors
+/// Returns the allowed values.
+pub fn lifetime(text: &str) -> std::result::Result<Duration, String> {
     if text == "never" {
-        return Ok(0);
+        return Ok(Duration::ZERO);
     }
-    let lifetime = parse_duration(text).ok().and_then(|duration| u64::try_from(duration.as_millis()).ok());
-    lifetime.filter(|ms| (1_000..=DAYS_MAX * DAY_MS).contains(ms)).ok_or_else(|| {
-        Error::Usage(format!(
-            "invalid --expires \"{text}\"\n       allowed: never, or 1s to {DAYS_MAX}d, e.g. 90d, 12h or 1h30m"
-        ))
-    })
+    let allowed = Duration::from_secs(1)..=Duration::from_millis(DAYS_MAX * DAY_MS);
+    let lifetime = parse_duration(text).ok().filter(|lifetime| allowed.contains(lifetime));
+    lifetime.ok_or_else(|| format!("allowed: never, or 1s to {DAYS_MAX}d, e.g. 90d, 12h or 1h30m"))
 }
 
 /// Returns the allowances that the flags of `stack allow` name.
@@ -51,6 +60,7 @@ pub fn allowances(args: &Allow) -> Result<Vec<pb::Allowed>> {
         ("bind", args.bind.as_slice()),
         ("cap", &args.cap),
         ("config", &args.config),
+        ("data-from", &args.data_from),
         ("default-cpus", args.default_cpus.as_slice()),
         ("default-memory", args.default_memory.as_slice()),
         ("device", &args.device),
@@ -136,7 +146,7 @@ mod tests {
     #[test]
     fn every_kind_of_allowance_has_a_flag_and_commas_stay_in_values() {
         let all = allowed(
-            "--bind /srv/a:ro --cap net_admin --config c --device /dev/fuse --domain *.a.test --image web --log-driver \
+            "--bind /srv/a:ro --cap net_admin --config c --data-from s --device /dev/fuse --domain *.a.test --image web --log-driver \
              journald --managers --network n --port 80-90 --port-allow any --priority high --secret s --security-opt userns=host --sysctl a.b --ulimit \
              core --egress public --default-cpus 1 --default-memory 1g --max-cpus 2 --max-memory 2g --volume data,size=1g",
         )

@@ -23,7 +23,7 @@ mod run;
 mod update;
 mod volume;
 
-pub use access::{allowances, check_roles, lifetime_ms};
+pub use access::{allowances, check_roles, lifetime, lifetime_ms};
 pub use cluster::{change_cluster, cluster_spec, given_settings};
 pub use create::service_spec;
 pub use exec::exec_order;

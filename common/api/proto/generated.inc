@@ -1542,6 +1542,25 @@ pub struct SnapshotSource {
     pub older: ::prost::alloc::vec::Vec<SnapshotPart>,
     #[prost(bool, tag = "8000")]
     pub replaces: bool,
+    #[prost(message, repeated, tag = "8001")]
+    pub copies: ::prost::alloc::vec::Vec<CopiedFrom>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopiedFrom {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotPart {
@@ -1621,6 +1640,8 @@ pub struct KeptCopy {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "7")]
     pub is_removing: bool,
+    #[prost(message, optional, tag = "8000")]
+    pub refreshed: ::core::option::Option<EntryId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Progress {
@@ -1881,6 +1902,10 @@ pub struct StackOperation {
     pub author: ::prost::alloc::string::String,
     #[prost(string, tag = "11")]
     pub failure: ::prost::alloc::string::String,
+    #[prost(string, tag = "8000")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(bool, tag = "8001")]
+    pub is_of_deploy: bool,
 }
 /// Nested message and enum types in `StackOperation`.
 pub mod stack_operation {
@@ -1943,6 +1968,8 @@ pub struct NewOperation {
     pub restores: ::prost::alloc::vec::Vec<GroupRestore>,
     #[prost(message, optional, tag = "4")]
     pub operation: ::core::option::Option<StackOperation>,
+    #[prost(string, repeated, tag = "8000")]
+    pub folders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupRestore {
@@ -1994,7 +2021,7 @@ pub struct StackRollback {
 pub struct VolumeChange {
     #[prost(
         oneof = "volume_change::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 7000, 7001, 7002, 7003"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 7000, 7001, 7002, 7003, 8000, 8001"
     )]
     pub kind: ::core::option::Option<volume_change::Kind>,
 }
@@ -2054,6 +2081,17 @@ pub mod volume_change {
         #[prost(message, optional, tag = "3")]
         pub step: ::core::option::Option<super::OperationStep>,
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Deleted {
+        #[prost(string, tag = "1")]
+        pub stack: ::prost::alloc::string::String,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub node: ::prost::bytes::Bytes,
+        #[prost(string, repeated, tag = "3")]
+        pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(string, tag = "4")]
+        pub problem: ::prost::alloc::string::String,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "1")]
@@ -2082,6 +2120,10 @@ pub mod volume_change {
         BeginOperation(super::NewOperation),
         #[prost(message, tag = "7003")]
         Operate(Operate),
+        #[prost(message, tag = "8000")]
+        Deleted(Deleted),
+        #[prost(string, tag = "8001")]
+        EndRemoval(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4364,6 +4406,13 @@ pub struct StackChange {
     pub own_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "8202")]
     pub tracked: ::prost::alloc::vec::Vec<TrackedFolder>,
+    /// expires: in nanoseconds; 0 = never. Managers replace `copy`.
+    #[prost(string, tag = "8300")]
+    pub data_from: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "8301")]
+    pub copy: ::core::option::Option<NewOperation>,
+    #[prost(uint64, optional, tag = "8302")]
+    pub expires: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `StackChange`.
 pub mod stack_change {
@@ -4470,6 +4519,12 @@ pub struct StackRecord {
     pub own_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "8204")]
     pub tracked: ::prost::alloc::vec::Vec<TrackedFolder>,
+    #[prost(message, optional, tag = "8300")]
+    pub unprepared: ::core::option::Option<Unprepared>,
+    #[prost(message, optional, tag = "8301")]
+    pub expiry: ::core::option::Option<Expiry>,
+    #[prost(message, optional, tag = "8302")]
+    pub removal: ::core::option::Option<Removal>,
 }
 /// Nested message and enum types in `StackRecord`.
 pub mod stack_record {
@@ -4509,6 +4564,33 @@ pub mod stack_record {
             }
         }
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Unprepared {
+    #[prost(string, tag = "1")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub jobs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Expiry {
+    #[prost(uint64, tag = "1")]
+    pub after: u64,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    #[prost(uint64, tag = "3")]
+    pub era: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Removal {
+    #[prost(string, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "2")]
+    pub era: u64,
+    #[prost(string, tag = "3")]
+    pub problem: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TypedGuard {
@@ -4744,6 +4826,8 @@ pub mod stack_edit {
         Stop = 5,
         Start = 6,
         Restart = 7,
+        RemoveWithVolumes = 8,
+        Expire = 9,
     }
     impl Verb {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -4760,6 +4844,8 @@ pub mod stack_edit {
                 Self::Stop => "VERB_STOP",
                 Self::Start => "VERB_START",
                 Self::Restart => "VERB_RESTART",
+                Self::RemoveWithVolumes => "VERB_REMOVE_WITH_VOLUMES",
+                Self::Expire => "VERB_EXPIRE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4773,6 +4859,8 @@ pub mod stack_edit {
                 "VERB_STOP" => Some(Self::Stop),
                 "VERB_START" => Some(Self::Start),
                 "VERB_RESTART" => Some(Self::Restart),
+                "VERB_REMOVE_WITH_VOLUMES" => Some(Self::RemoveWithVolumes),
+                "VERB_EXPIRE" => Some(Self::Expire),
                 _ => None,
             }
         }
@@ -5153,6 +5241,8 @@ pub struct GitSpec {
     pub profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "8")]
     pub flags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "8000")]
+    pub data_from: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowAttempt {
@@ -5233,6 +5323,8 @@ pub struct OneDeploy {
     pub has_consent: bool,
     #[prost(string, repeated, tag = "8000")]
     pub keep_data: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "8001")]
+    pub expires: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FollowChange {
@@ -7545,6 +7637,7 @@ pub enum StopReason {
     UpdateWaitsForServices = 13,
     Frozen = 14,
     NodeLost = 15,
+    WaitsForJobs = 16,
 }
 impl StopReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -7569,6 +7662,7 @@ impl StopReason {
             Self::UpdateWaitsForServices => "STOP_REASON_UPDATE_WAITS_FOR_SERVICES",
             Self::Frozen => "STOP_REASON_FROZEN",
             Self::NodeLost => "STOP_REASON_NODE_LOST",
+            Self::WaitsForJobs => "STOP_REASON_WAITS_FOR_JOBS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -7590,6 +7684,7 @@ impl StopReason {
             "STOP_REASON_UPDATE_WAITS_FOR_SERVICES" => Some(Self::UpdateWaitsForServices),
             "STOP_REASON_FROZEN" => Some(Self::Frozen),
             "STOP_REASON_NODE_LOST" => Some(Self::NodeLost),
+            "STOP_REASON_WAITS_FOR_JOBS" => Some(Self::WaitsForJobs),
             _ => None,
         }
     }
@@ -8718,6 +8813,8 @@ pub struct UpkeepOrder {
     pub paths: ::prost::alloc::vec::Vec<PathOrder>,
     #[prost(message, optional, tag = "7001")]
     pub image: ::core::option::Option<ResolveImageOrder>,
+    #[prost(string, repeated, tag = "8000")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `UpkeepOrder`.
 pub mod upkeep_order {
@@ -8751,6 +8848,8 @@ pub mod upkeep_order {
         ProbeAddress = 11,
         /// Since 0.8.0, only from managers: count the packets that the tasks' `allow_from` and `egress` have refused.
         CountRefusals = 12,
+        /// Since 0.8.0, only from managers: delete those unmanaged `volumes` that have the label of the stack in `container`.
+        DeleteVolumesOfStack = 13,
     }
     impl Verb {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -8772,6 +8871,7 @@ pub mod upkeep_order {
                 Self::ReadImageVolumes => "VERB_READ_IMAGE_VOLUMES",
                 Self::ProbeAddress => "VERB_PROBE_ADDRESS",
                 Self::CountRefusals => "VERB_COUNT_REFUSALS",
+                Self::DeleteVolumesOfStack => "VERB_DELETE_VOLUMES_OF_STACK",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8790,6 +8890,7 @@ pub mod upkeep_order {
                 "VERB_READ_IMAGE_VOLUMES" => Some(Self::ReadImageVolumes),
                 "VERB_PROBE_ADDRESS" => Some(Self::ProbeAddress),
                 "VERB_COUNT_REFUSALS" => Some(Self::CountRefusals),
+                "VERB_DELETE_VOLUMES_OF_STACK" => Some(Self::DeleteVolumesOfStack),
                 _ => None,
             }
         }
@@ -12011,7 +12112,7 @@ pub struct StackDataRequest {
     pub stack: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub is_dry_run: bool,
-    #[prost(oneof = "stack_data_request::Action", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "stack_data_request::Action", tags = "3, 4, 5, 6, 8000")]
     pub action: ::core::option::Option<stack_data_request::Action>,
 }
 /// Nested message and enum types in `StackDataRequest`.
@@ -12044,6 +12145,14 @@ pub mod stack_data_request {
         #[prost(string, repeated, tag = "2")]
         pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
+    /// Since 0.8.0: restores the backups of the stack `from` that are not newer than the wall time `at`.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Refresh {
+        #[prost(string, tag = "1")]
+        pub from: ::prost::alloc::string::String,
+        #[prost(uint64, optional, tag = "2")]
+        pub at: ::core::option::Option<u64>,
+    }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Action {
         #[prost(message, tag = "3")]
@@ -12054,6 +12163,8 @@ pub mod stack_data_request {
         MoveTo(Move),
         #[prost(message, tag = "6")]
         Cancel(super::Plain),
+        #[prost(message, tag = "8000")]
+        Refresh(Refresh),
     }
 }
 /// The backup of one group for the round that its stack has last asked for.
@@ -12625,6 +12736,8 @@ pub struct ServiceView {
     pub completed: u64,
     #[prost(string, repeated, tag = "6000")]
     pub reach: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "8000")]
+    pub stack_expires_at: u64,
 }
 /// subnet: absent = a free one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12944,6 +13057,9 @@ pub struct StackPlan {
     /// The services that must stop before the deploy, so that it can replace their networks.
     #[prost(string, repeated, tag = "7001")]
     pub on_replaced_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What `data_from` would copy.
+    #[prost(string, repeated, tag = "8000")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Between the leader and the confined process that deploys a commit. Both run the same program.
 /// root: the checkout. folder: the project's folder in it.
@@ -13288,6 +13404,11 @@ pub struct StackDataView {
     pub round: ::prost::alloc::vec::Vec<RoundProgress>,
     #[prost(string, tag = "7002")]
     pub why_home_stays: ::prost::alloc::string::String,
+    /// The nodes that have yet to delete volumes of the removed stack.
+    #[prost(string, repeated, tag = "8000")]
+    pub deleting_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8001")]
+    pub lost_deleting_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// name: as in the stack's files. volume: empty = the data is no volume. group: empty = it is not managed. node: empty = no node has it.
 /// backed_up: wall time of the last backup; 0 = none. no_backup, no_move: the reasons; empty = it has a target, and can move.

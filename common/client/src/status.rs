@@ -23,7 +23,9 @@ pub fn is_short(view: &ServiceView) -> bool {
 /// Returns why a service lacks tasks: what a task waits for, why it cannot be placed, or the state of the next task. If
 /// there is no next task, returns the error of the last one.
 pub fn reason(tasks: &[Task]) -> Option<String> {
-    let waits = |why: StopReason| why.is_node_unavailable() || why == StopReason::WaitsForServices;
+    let waits = |why: StopReason| {
+        why.is_node_unavailable() || [StopReason::WaitsForServices, StopReason::WaitsForJobs].contains(&why)
+    };
     let live = || tasks.iter().filter(|task| task.is_live());
     if let Some(held) = live().find(|task| waits(task.stop_reason())) {
         return Some(held.desired_reason.clone());

@@ -32,6 +32,8 @@ pub struct ServiceView {
     pub completed: u64,
     /// Sentences about who reaches the ports. Lists of services do not have them.
     pub reach: Vec<String>,
+    /// The wall time at which the service's stack is removed.
+    pub stack_expires_at: Option<rswarm_types::TimestampMs>,
 }
 
 /// A snapshot of a service and its tasks.
@@ -73,6 +75,7 @@ impl ServiceView {
             desired: pb.desired,
             completed: pb.completed,
             reach: pb.reach,
+            stack_expires_at: (pb.stack_expires_at > 0).then_some(rswarm_types::TimestampMs(pb.stack_expires_at)),
         })
     }
 }

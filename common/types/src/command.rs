@@ -354,6 +354,12 @@ pub struct StackChange {
     pub own_files: Vec<String>,
     /// The writable paths of the project whose files this deploy brings.
     pub tracked: Vec<Arc<crate::stack::TrackedFolder>>,
+    /// The stack whose backups fill the data that does not exist yet; empty = none.
+    pub data_from: String,
+    /// The restore for `data_from`. Only managers set this.
+    pub copy: Option<crate::volume::NewOperation>,
+    /// The value of `--expires`; zero = never.
+    pub expires: Option<std::time::Duration>,
 }
 
 impl StackChange {

@@ -39,6 +39,8 @@ pub struct GitSpec {
     pub env_files: Vec<String>,
     pub profiles: Vec<String>,
     pub flags: Vec<GitOption>,
+    /// See [`crate::command::StackChange::data_from`]. Since level 8.
+    pub data_from: String,
 }
 
 /// An option of each deploy from a repository.
@@ -147,6 +149,8 @@ pub struct OneDeploy {
     pub accept_data: Vec<String>,
     /// Since level 8.
     pub keep_data: Vec<String>,
+    /// See [`crate::command::StackChange::expires`]. Since level 8.
+    pub expires: Option<Duration>,
     /// Empty = the stack keeps its backup target.
     pub backup: String,
     /// The values of `--set`, which join [`Follow::variables`].

@@ -25,6 +25,7 @@ pub mod node;
 pub mod payload;
 pub mod port_reach;
 pub mod pressure;
+pub mod preview;
 pub mod registry_login;
 pub mod service;
 pub mod service_data;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::NodeId;
 use crate::history::{Deploy, IMAGE_FIELD, Origin};
+use crate::preview::{Expiry, Removal, Unprepared};
 use crate::service_data::ServiceData;
 use crate::spec::{Mount, ServiceSpec, file_volume, folder_volume};
 use crate::units::TimestampMs;
@@ -80,6 +81,9 @@ pub struct StackRecord {
     pub own_files: Vec<String>,
     /// Sorted by path.
     pub tracked: Vec<Arc<TrackedFolder>>,
+    pub unprepared: Option<Unprepared>,
+    pub expiry: Option<Expiry>,
+    pub removal: Option<Removal>,
 }
 
 /// The files that the last deploy from elsewhere had in a project's writable folder.
@@ -290,10 +294,14 @@ pub enum StackVerb {
     Start,
     /// Gives these services new containers that keep their files.
     Restart,
+    /// Removes the stack, and the volumes that it has created. Since level 8, like the next verb.
+    RemoveWithVolumes,
+    /// Does the same if the stack's [`Expiry`] is due.
+    Expire,
 }
 
 impl StackVerb {
-    /// Returns whether the verb stops or starts services. Deployers may use only these verbs.
+    /// Returns whether the verb stops or starts services.
     #[must_use]
     pub fn switches_services(self) -> bool {
         matches!(self, Self::Stop | Self::Start | Self::Restart)

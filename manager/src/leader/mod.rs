@@ -4,6 +4,7 @@
 mod canaries;
 pub(crate) mod copies;
 mod passes;
+pub(crate) mod removals;
 mod roles;
 mod scaling;
 

@@ -70,7 +70,8 @@ impl DataIndex {
             let saved = stack.save_points.iter().flat_map(|point| &point.backups).flat_map(|saved| &saved.volumes);
             let folders = stack.folders.iter().map(|folder| stack.volume_of(folder));
             let paths = stack.saved_paths.iter().map(|saved| &saved.volume);
-            saved.chain(&stack.restoring).chain(paths).cloned().chain(folders).collect()
+            let copied = stack.unprepared.iter().flat_map(|copy| &copy.volumes);
+            saved.chain(&stack.restoring).chain(paths).chain(copied).cloned().chain(folders).collect()
         };
         if let Some(stack) = new.or(old) {
             self.stacks.replace(&stack.name, old.map(names), new.map(names));

@@ -28,6 +28,7 @@ pub use home::HomeReason;
 pub use tether::Tether;
 
 mod gate;
+mod previews;
 mod settle;
 mod stacks;
 mod twins;

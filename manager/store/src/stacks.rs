@@ -357,7 +357,9 @@ impl State {
                 Some(_) => !group.is_large_path() && group.owner.is_some_and(|node| self.needs_paths_of(stack, node)),
                 None => group.volumes.iter().any(|name| volumes.contains(name)),
             };
-            is_used && (self.volume_settings(group).backup.is_some() || group.awaits_survey())
+            let has_backups =
+                self.volume_settings(group).backup.is_some() && self.preparer_of(&group.volumes).is_none();
+            is_used && (has_backups || group.awaits_survey())
         });
         groups
     }

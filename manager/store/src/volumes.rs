@@ -13,12 +13,9 @@ use rswarm_types::volume::{
 };
 use rswarm_types::{GroupId, NodeId};
 
-pub(crate) use rswarm_types::spec::is_instance_of;
+pub(crate) use rswarm_types::spec::{SLOT, is_instance_of};
 
 use crate::state::State;
-
-/// Template in the name of a policy that stands for any number.
-pub(crate) const SLOT: &str = "{{.Task.Slot}}";
 
 impl State {
     /// Returns the group for which a task's node freezes it, or is about to, because the lease is not renewed.

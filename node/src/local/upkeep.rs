@@ -3,14 +3,16 @@
 
 use std::io;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use rswarm_api::pb;
 use rswarm_api::pb::upkeep_order::Verb;
 use rswarm_api::wire::Wire as _;
 use rswarm_client::Daemon;
 use rswarm_image::RegistryAuth;
+use rswarm_runtime::volume::VolumeError;
 use rswarm_types::errors::chain;
-use rswarm_types::spec::Mount;
+use rswarm_types::spec::{Mount, STACK_LABEL};
 use rswarm_worker::tracked_files::{Places, Step, deliver};
 use tonic::Status;
 
@@ -67,9 +69,34 @@ pub async fn perform(api: &super::LocalApi, own: &Daemon, order: pb::UpkeepOrder
             drop(node.stop_container(pb::StopContainerRequest { name, stop: Some(Default::default()) }).await?)
         }
         Verb::RemoveVolume => drop(node.remove_volume(pb::RemoveVolumeRequest { name, force: true }).await?),
+        Verb::DeleteVolumesOfStack => {
+            for volume in order.volumes {
+                delete_volume(api, &name, &volume).await?;
+            }
+        }
         Verb::Remove => drop(node.remove_container(pb::RemoveContainerRequest { name, ..Default::default() }).await?),
     }
     Ok(answer)
+}
+
+/// Deletes a volume that a stack has created. A managed volume stays, but no container may use it either.
+async fn delete_volume(api: &super::LocalApi, stack: &str, name: &str) -> Result<(), Status> {
+    /// The node deletes the containers of the stack's tasks a moment after they have ended.
+    const PATIENCE: Duration = Duration::from_secs(10);
+    const PAUSE: Duration = Duration::from_millis(20);
+    let (volumes, began) = (&api.daemon.volumes, Instant::now());
+    loop {
+        let removed = match volumes.stored(name) {
+            Ok(volume) if volume.wish.labels.get(STACK_LABEL).is_none_or(|own| own != stack) => return Ok(()),
+            Ok(_) => volumes.remove(name, false).await.map(drop),
+            Err(error) => Err(error),
+        };
+        match removed {
+            Ok(()) | Err(VolumeError::NotFound(_) | VolumeError::Managed(_)) => return Ok(()),
+            Err(VolumeError::InUse { .. }) if began.elapsed() < PATIENCE => tokio::time::sleep(PAUSE).await,
+            Err(error) => return Err(Status::failed_precondition(chain(&error))),
+        }
+    }
 }
 
 /// Carries out the order for a path, and returns its facts afterwards. Blocks the thread.

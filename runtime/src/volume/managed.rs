@@ -73,6 +73,14 @@ fn options(settings: &[u8]) -> Option<BTreeMap<String, String>> {
     serde_json::from_slice::<Meta>(settings).ok().filter(|meta| meta.driver.is_empty()).map(|meta| meta.options)
 }
 
+/// Returns the settings file of a new volume.
+///
+/// # Errors
+/// Returns an error if the settings cannot be encoded.
+pub fn new_settings(wish: &super::VolumeWish) -> io::Result<Vec<u8>> {
+    Ok(serde_json::to_vec(&Meta::new(wish))?)
+}
+
 /// Returns whether these settings describe a plain folder, which belongs to no plugin and has no mount.
 pub fn is_plain_folder(settings: &[u8]) -> bool {
     options(settings).is_some_and(|options| !options.contains_key("device"))

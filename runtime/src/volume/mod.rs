@@ -31,7 +31,7 @@ use crate::state::write_whole;
 
 pub use anonymous::{anonymous_name, anonymous_wish};
 pub use local::MountError;
-pub use managed::{VolumeFolder, check_quotas, is_plain_folder, size_limit};
+pub use managed::{VolumeFolder, check_quotas, is_plain_folder, new_settings, size_limit};
 pub use plugin::{PluginError, Plugins};
 pub use quota::QuotaError;
 pub use usage::disk_usage;
@@ -119,6 +119,14 @@ struct Meta {
     options: BTreeMap<String, String>,
 }
 
+impl Meta {
+    fn new(wish: &VolumeWish) -> Self {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let (VolumeWish { labels, driver, options }, created_at_ms) = (wish.clone(), now.as_millis());
+        Self { labels, created_at_ms: u64::try_from(created_at_ms).unwrap_or(u64::MAX), driver, options }
+    }
+}
+
 fn check_name(name: &str) -> Result<(), VolumeError> {
     volume_name(name).map_or(Ok(()), |problem| Err(VolumeError::BadName(problem)))
 }
@@ -196,13 +204,7 @@ impl VolumeStore {
             Err(VolumeError::NotFound(_)) => {}
             found => return found,
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let meta = Meta {
-            labels: wish.labels.clone(),
-            created_at_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
-            driver: wish.driver.clone(),
-            options: wish.options.clone(),
-        };
+        let meta = Meta::new(wish);
         // Create the volume under a temporary name and then rename it, so that incomplete volumes never appear.
         let making = self.dir.join(format!(".{name}.{}", std::process::id()));
         let io = |source| VolumeError::Io { path: making.clone(), source };

@@ -10,10 +10,12 @@ use std::{fs, io};
 use super::live::{Live, Verdict};
 use rswarm_api::pb;
 use rswarm_runtime::blocking;
+use rswarm_runtime::volume::{VolumeWish, new_settings};
 use rswarm_types::TimestampMs;
 use rswarm_types::volume::EntryId;
 use rswarm_types::volume::{
-    BackupResult, BackupRun, BackupSettings, CHECK_REPOSITORY, FolderInPlace, Reading, RestoreSource, VolumeGroup,
+    BackupResult, BackupRun, BackupSettings, CHECK_REPOSITORY, CopiedFrom, FolderInPlace, Reading, RestoreSource,
+    VolumeGroup,
 };
 
 use super::{OnProgress, Repository, ResticError};
@@ -172,11 +174,15 @@ pub async fn restore(
             return Err("the source of the restore is not a backup".to_owned());
         }
     };
-    let (sources, renamed) = match (volume.as_deref(), volumes) {
-        (None, _) => (volumes.to_vec(), None),
-        (Some(old), [new]) => (vec![old.to_owned()], Some((old.to_owned(), new.clone()))),
+    let mut copies = if let RestoreSource::Snapshot(own) = source { own.copies.clone() } else { Vec::new() };
+    copies.retain(|copy| volumes.contains(&copy.volume));
+    let renamed: Vec<(String, String)> = match (volume.as_deref(), volumes) {
+        (None, _) => copies.iter().map(|copy| (copy.source.clone(), copy.volume.clone())).collect(),
+        (Some(old), [new]) => vec![(old.to_owned(), new.clone())],
         (Some(old), _) => return Err(format!("volume \"{old}\" can only be restored as one volume")),
     };
+    let old_name = |name: &String| renamed.iter().find(|(_, new)| new == name).map_or(name, |(old, _)| old).clone();
+    let sources: Vec<String> = volumes.iter().map(old_name).collect();
     repository.contact().await.map_err(|error| match error {
         ResticError::Missing => format!("the backup target has no backups of {}", sources.join(", ")),
         other => other.to_string(),
@@ -187,7 +193,7 @@ pub async fn restore(
     };
     // restic restores a folder's own owner and mode only under its old name. The empty folder may be a subvolume, so
     // it is renamed and not replaced.
-    if let Some((old, new)) = renamed.clone() {
+    for (old, new) in renamed.clone() {
         let root = into.to_owned();
         on_disk(move || rename(&root, &new, &old)).await?;
     }
@@ -204,9 +210,14 @@ pub async fn restore(
         let found = on_disk(move || fs::symlink_metadata(path)).await;
         found.map_err(|why| format!("cannot find \"{name}\" in the backup: {why}"))?;
     }
-    if let Some((old, new)) = renamed {
+    for (old, new) in renamed {
         let root = into.to_owned();
         on_disk(move || rename(&root, &old, &new)).await?;
+    }
+    for CopiedFrom { volume, labels, options, .. } in copies {
+        let (path, wish) =
+            (into.join("metadata").join(volume), VolumeWish { labels, options, ..VolumeWish::default() });
+        on_disk(move || fs::write(path, new_settings(&wish)?)).await?;
     }
     Ok(())
 }

@@ -44,13 +44,17 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
     }
     let has_volumes =
         services.iter().any(|service| !volumes::declared_in(&project.name, &[(*service.spec).clone()]).is_empty());
-    if args.volumes && has_volumes && !access::rights(client).await?.is_admin() {
-        return Err(Error::Denied("only admins can remove volumes; leave out --volumes, or ask an admin".into()));
+    // Only admins give orders to nodes, so the managers delete a deployer's volumes.
+    let is_deployer = args.volumes && !access::rights(client).await?.is_admin();
+    let is_deployer = is_deployer && (has_volumes || client.daemon().check_upgraded().await.is_ok());
+    if is_deployer && has_volumes && !is_whole {
+        return Err(Error::Denied("deployers can remove volumes only with the whole project; leave out --volumes, or add --remove-orphans and name no service".into()));
     }
     stop_in_order(client, project, &services, args).await?;
     if is_whole {
         let tasks = BTreeSet::from_iter(stack::tasks_of(client, &project.name).await?.iter().map(|task| task.id));
-        stack::rm(client, crate::args::stack::Rm { detach: false, forget: false, stacks: vec![project.name.clone()] })
+        let stacks = vec![project.name.clone()];
+        stack::rm(client, crate::args::stack::Rm { detach: false, forget: false, volumes: is_deployer, stacks })
             .await?;
         remove_home_networks(client, &project.name, &tasks).await?;
     } else {
@@ -71,7 +75,7 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
     let outlined = || outline.services.iter().filter(is_meant);
     // The files of another project may name things that this one has never had.
     let is_own = |name: &String| has_own_files || name.starts_with(&format!("{}_", project.name));
-    if args.volumes {
+    if args.volumes && !(is_deployer && is_whole) {
         let is_mounted =
             |name: &String| services.iter().flat_map(|it| it.spec.named_volumes()).any(|own| own.source == *name);
         let declared = outline.volumes.iter().filter(|volume| !volume.is_external).map(|volume| volume.name.clone());

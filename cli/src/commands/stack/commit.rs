@@ -82,6 +82,8 @@ fn options_of(follow: &Follow, has_consent: bool) -> Options {
         accept_data: if follow.attempt.is_none() { once.accept_data } else { Vec::new() },
         keep_data: if follow.attempt.is_none() { once.keep_data } else { Vec::new() },
         backup: Some(once.backup).filter(|target| !target.is_empty()),
+        data_from: follow.spec.data_from.clone(),
+        expires: once.expires,
         // A commit changes only what it names.
         starting: Starting::Keep,
         ..Options::default()

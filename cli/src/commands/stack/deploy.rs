@@ -145,6 +145,8 @@ pub fn typed_options(flags: &ProjectFlags, resolve_image: Option<&str>) -> Optio
         force_recreate: flags.force_recreate,
         replaces_home: flags.here,
         keep_data: flags.keep_data.clone(),
+        data_from: flags.data_from.clone().unwrap_or_default(),
+        expires: flags.expires,
         starting: Starting::All,
         ..Options::default()
     }
@@ -170,7 +172,9 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
     let specs = specs_of(&change)?;
     let mut plan = None;
     if can_ask() || summary::is_wanted(wait) || networks::has_changed_network(client, &change).await? {
-        plan = unless_refused(client.read(change.clone(), async |mut c, r| c.plan_stack(r).await).await)?;
+        // The questions do not depend on the copy, whose backups take time to list.
+        let change = pb::StackChange { data_from: String::new(), ..change.clone() };
+        plan = unless_refused(client.read(change, async |mut c, r| c.plan_stack(r).await).await)?;
     }
     let summary =
         plan.as_ref().filter(|_| summary::is_wanted(wait)).map(|plan| Summary::of(plan, &specs)).transpose()?;
@@ -206,6 +210,7 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
         is_brief: summary.is_some(),
     };
     let (wait, grace) = (&WaitFlags { deploy: Some(deployed), ..wait.clone() }, Wire::from_pb(change.stop_grace)?);
+    let has_copy = !change.data_from.is_empty();
     let deploy = client.change(change, async |mut c, r| c.deploy_stack(r).await);
     let answer = match networks::without(client, (&name, &on_replaced_networks), (grace, wait.timeout), deploy).await {
         Ok(answer) => answer,
@@ -216,6 +221,7 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
         }
     };
     answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
+    answer.notes.iter().for_each(|text| note(&format!("{text}\n")));
     let awaited = if summary.is_some() { awaited(&answer)? } else { tell(&answer)? };
     if !answer.unprotected.is_empty() {
         note(&format!(
@@ -228,6 +234,10 @@ pub async fn send(client: &Client, prepared: Prepared, steps: &DataSteps, wait: 
         return summary.map_or(Ok(()), |summary| summary.print_unfinished()).and(renewal);
     }
     let finish = async {
+        // The leader's verdict on a watched deploy covers its copy.
+        if has_copy && watch.is_none() {
+            super::copy::await_data(client, &name, wait).await?;
+        }
         let converged = match watch {
             Some(watch) => watch.follow(client, answer.version, &awaited, &specs, wait).await,
             None => edge::converge(client, &awaited, &specs, wait).await,

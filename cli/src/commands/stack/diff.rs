@@ -35,6 +35,7 @@ pub async fn show(client: &Client, change: pb::StackChange, hidden: &Hidden) -> 
 
 /// Prints a plan, and says whether it would change anything.
 pub async fn print(client: &Client, plan: pb::StackPlan) -> Result<bool> {
+    plan.notes.iter().for_each(|text| note(&format!("{text}\n")));
     plan.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     let networks = networks(client).await?;
     let mut names: Vec<(String, String)> =

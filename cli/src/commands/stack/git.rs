@@ -43,10 +43,21 @@ pub async fn follow(client: &Client, args: &Deploy, url: &str) -> Result<()> {
         env_files: texts(&files.env_file),
         profiles: files.profile.clone(),
         flags,
+        data_from: project.data_from.clone().unwrap_or_default(),
     };
+    if project.data_from.is_some() || project.expires.is_some() {
+        client.daemon().check_upgraded().await.map_err(|status| client.explain(status))?;
+    }
     let backup = args.wanted.backup.clone().unwrap_or_default();
     let (accept_data, variables) = (args.wanted.consent.accept_data.clone(), args.git.set.iter().cloned().collect());
-    let once = OneDeploy { accept_data, backup, variables, is_dry_run: args.dry_run, ..OneDeploy::default() };
+    let once = OneDeploy {
+        accept_data,
+        backup,
+        variables,
+        expires: project.expires,
+        is_dry_run: args.dry_run,
+        ..OneDeploy::default()
+    };
     deploy(client, stack, Some(spec), once, &args.wait).await
 }
 
@@ -86,6 +97,7 @@ pub async fn sync(client: &Client, args: SyncStack) -> Result<()> {
                 format!("/hooks/{} at the dashboard's domain", args.stack)
             },
         ),
+        ("Data from", follow.spec.data_from),
         ("Set up by", follow.author),
         (
             "Commit",

@@ -3,6 +3,7 @@
 mod addresses;
 pub(super) mod build;
 pub(super) mod commit;
+mod copy;
 pub(super) mod data;
 pub(super) mod deploy;
 pub(super) mod diff;

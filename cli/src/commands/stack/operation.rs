@@ -71,7 +71,7 @@ pub async fn finish(client: &Client, stack: &str, index: u64, wait: &Waiting) ->
 }
 
 /// Waits until an operation can no longer fail.
-async fn outcome(client: &Client, stack: &str, index: u64, is_quiet: bool) -> Result<Operation> {
+pub async fn outcome(client: &Client, stack: &str, index: u64, is_quiet: bool) -> Result<Operation> {
     let mut meter = Meter::new(is_quiet);
     let look = async || {
         let operation = data::read(client, stack).await?.record.operation;
@@ -89,8 +89,11 @@ async fn outcome(client: &Client, stack: &str, index: u64, is_quiet: bool) -> Re
             OperationPhase::Placing | OperationPhase::Done => Ok(Look::Done(operation)),
             OperationPhase::Failed => {
                 let why = if operation.failure.is_empty() { "a user has cancelled it" } else { &operation.failure };
-                let rest =
-                    if operation.is_move { "repeat this command to go on" } else { "the stack's data is as it was" };
+                let rest = match (operation.is_move, operation.is_of_deploy) {
+                    (true, _) => "repeat this command to go on",
+                    (_, true) => "no task starts until you deploy again, with or without --data-from",
+                    _ => "the stack's data is as it was",
+                };
                 Err(Error::Failed(format!("the {noun} of stack {stack} failed: {why}\n       {rest}")))
             }
             _ => Ok(Look::Pending(stages.first().map_or_else(|| format!("the {noun} goes on"), Meter::text))),

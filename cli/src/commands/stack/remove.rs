@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use rswarm_api::pb;
 use rswarm_api::pb::stack_outcome::Outcome;
+use rswarm_api::{Wire as _, pb};
 use rswarm_client::lists::nodes_of;
 use rswarm_types::node::Node;
+use rswarm_types::stack::{StackEdit, StackVerb};
 use rswarm_types::task::Task;
 
 use super::data;
@@ -19,6 +20,7 @@ use crate::errors::{Error, Result};
 use crate::output::{is_for_person, note, status};
 use crate::patience::waits_for;
 use crate::view::{NodeView, Progress};
+use crate::watch::{self, Look};
 
 /// Interval between checks whether the nodes of the remaining tasks are down.
 const LOOK_PERIOD: Duration = Duration::from_secs(2);
@@ -31,12 +33,21 @@ fn note_nothing(stack: &str) {
 pub async fn rm(client: &Client, args: Rm) -> Result<()> {
     let mut failed = Vec::new();
     for stack in &args.stacks {
-        match client.change(reference(stack), async |mut c, r| c.remove_stack(r).await).await {
-            Ok(answer) if answer.outcomes.is_empty() => note_nothing(stack),
+        let removed = match args.volumes {
+            true => begin_with_volumes(client, stack).await,
+            false => client.change(reference(stack), async |mut c, r| c.remove_stack(r).await).await,
+        };
+        match removed {
+            Ok(answer) if answer.outcomes.is_empty() && !args.volumes => note_nothing(stack),
             Ok(answer) => {
                 if is_for_person() { tell_removed(stack, &answer) } else { tell(&answer).map(drop) }?;
-                if !args.detach {
+                answer.notes.iter().try_for_each(|volume| status(&format!("Removing volume {volume}")))?;
+                answer.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
+                if !args.detach || args.volumes {
                     gone(client, &answer.outcomes).await?;
+                }
+                if args.volumes {
+                    failed.extend(until_deleted(client, stack).await.err());
                 }
             }
             Err(Error::NotFound(_)) if args.forget => {}
@@ -48,6 +59,39 @@ pub async fn rm(client: &Client, args: Rm) -> Result<()> {
         }
     }
     Error::gather(failed)
+}
+
+async fn begin_with_volumes(client: &Client, stack: &str) -> Result<pb::StackAnswer> {
+    client.daemon().check_upgraded().await.map_err(|status| client.explain(status))?;
+    let edit = StackEdit { stack: stack.to_owned(), verb: StackVerb::RemoveWithVolumes, ..StackEdit::default() };
+    client.change(edit.to_pb(), async |mut c, r| c.edit_stack(r).await).await
+}
+
+/// Waits until all nodes that are up have deleted the volumes of a removed stack.
+async fn until_deleted(client: &Client, stack: &str) -> Result<()> {
+    let look = async || {
+        let view = match client.read(reference(stack), async |mut c, r| c.get_stack_data(r).await).await {
+            Err(Error::NotFound(_)) => return Ok(Look::Done(())),
+            view => view?,
+        };
+        let (up, lost) = (view.deleting_nodes.join(", "), view.lost_deleting_nodes.join(", "));
+        match view.record.and_then(|record| record.removal) {
+            None => Ok(Look::Done(())),
+            Some(_) if up.is_empty() && !lost.is_empty() => {
+                note(&format!(
+                    "the volumes of {stack} on {lost} will be deleted when the node is back; until then, the name is taken\n\
+                     if the node is lost for good: rswarm node rm --force NODE\n"
+                ));
+                Ok(Look::Done(()))
+            }
+            Some(removal) if !removal.problem.is_empty() => Err(Error::Conflict(format!(
+                "cannot delete the volumes of stack {stack}: {}\n       the cluster keeps trying",
+                removal.problem
+            ))),
+            Some(_) => Ok(Look::Pending(format!("the volumes of {stack} are being deleted"))),
+        }
+    };
+    watch::finish(None, look).await
 }
 
 /// Names only the services, as the files do. Their networks and secrets are mostly rswarm's own.

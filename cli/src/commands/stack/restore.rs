@@ -34,6 +34,9 @@ pub async fn restore(client: &Client, args: &Restore) -> Result<()> {
         return cancel(client, &args.stack).await;
     }
     let at = args.at.as_deref().map(|text| logs::past_moment("--at", text, Timestamp::now())).transpose()?;
+    if let Some(from) = &args.from {
+        return super::copy::refresh(client, args, from, at.map(|at| at / NS_PER_MS)).await;
+    }
     let mut restores = match args.deploy {
         Some(_) => of_deploy(client, &args.stack, args.deploy, &mut []).await?,
         None => latest(client, args, at.map(|at| at / NS_PER_MS)).await?,

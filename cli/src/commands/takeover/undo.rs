@@ -201,7 +201,8 @@ async fn forget(client: &Client, records: &Records, record: &Record) -> Result<(
     }
     if is_in_cluster(&node_info(client).await?) {
         for project in &record.projects {
-            let removal = crate::args::stack::Rm { detach: false, forget: true, stacks: vec![project.clone()] };
+            let removal =
+                crate::args::stack::Rm { detach: false, volumes: false, forget: true, stacks: vec![project.clone()] };
             match stack::rm(client, removal).await {
                 Ok(()) | Err(Error::NotFound(_)) => {}
                 Err(error) => return Err(error),

@@ -18,6 +18,7 @@ use crate::errors::{Error, Result};
 use crate::filter::Filters;
 use crate::json::{Json, Object};
 use crate::output::{line, note, out};
+use crate::render::cluster_volume::ClusterVolume;
 use crate::specs::Problems;
 use crate::{docker_json, inspect, render};
 
@@ -169,6 +170,13 @@ pub async fn remove(client: &Client, name: &str, args: &Rm) -> Result<Vec<String
             }
             _ => return Err(error),
         }
+    }
+    let is_unmanaged = |own: &ClusterVolume| own.view.name == name && own.group.is_none() && !own.view.node.is_empty();
+    if args.cluster
+        && cluster_volume::managed(client, name).await.is_none()
+        && cluster_volume::all(client, false).await?.iter().any(is_unmanaged)
+    {
+        return super::compose::remove_volumes(client, &[name.to_owned()].into(), &[]).await.map(|()| Vec::new());
     }
     cluster_volume::remove(client, name, &args.volumes).await
 }

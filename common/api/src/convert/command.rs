@@ -22,7 +22,7 @@ wire_struct!(StackService => pb::StackService { id, auth; spec });
 wire_struct!(StackChange => pb::StackChange {
     name, networks, payloads, services, prune, volumes, basis, rolls_back_on_failure, source, project, accept_data,
     backup, without_backup, looked_up, starting, others, takeover, port_sites, replaced_networks, stop_grace,
-    mount_backups, own_files, tracked
+    mount_backups, own_files, tracked, data_from, copy, expires
 });
 wire_struct!(NewTask => pb::NewTask {
     id, service, spec_version, node, desired, start_after, replaces, is_restart, spec_of, cause, cause_kind; slot

@@ -22,7 +22,7 @@ wire_struct!(StackSource => pb::StackSource {
     folder, compose, env_files, profiles, files, variables, mounted, packed, is_at_home, edited, tracked
 });
 wire_struct!(TrackedPath => pb::TrackedPath { path, target, accepted, latest });
-wire_struct!(GitSpec => pb::GitSpec { url, every, credentials, webhook, files, env_files, profiles, flags });
+wire_struct!(GitSpec => pb::GitSpec { url, every, credentials, webhook, files, env_files, profiles, flags, data_from });
 wire_struct!(Attempt => pb::FollowAttempt { commit, token });
 wire_struct!(Follow => pb::Follow {
     stack, author, owner, host_keys, commit, failed, attempt, notes, refusal, poll_error, pause, version, asked,
@@ -30,7 +30,7 @@ wire_struct!(Follow => pb::Follow {
 });
 wire_enum!(FollowVerb { Start = 0, Sync = 1, Stop = 2, Poll = 3 });
 wire_struct!(FollowChange => pb::FollowChange { stack, verb, spec, once });
-wire_struct!(OneDeploy => pb::OneDeploy { accept_data, keep_data, backup, variables, is_dry_run, removed, has_consent });
+wire_struct!(OneDeploy => pb::OneDeploy { accept_data, keep_data, expires, backup, variables, is_dry_run, removed, has_consent });
 wire_struct!(FollowReport => pb::FollowReport {
     stack, version, answered, attempt, token_hash, host_keys, notes, refusal, poll_error, reference, plan
 });

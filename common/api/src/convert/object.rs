@@ -28,7 +28,8 @@ wire_enum!(DesiredState { Ready = 0, Running = 1, Shutdown = 2, Remove = 3 });
 wire_enum!(StopReason {
     Other = 0, Replaced = 1, Volume = 2, VolumeDrained = 3, NodeDrained = 4,
     NodeUnavailable = 5, WaitsForData = 6, WaitsForServices = 7, Held = 8, WaitsForBackup = 9,
-    WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12, UpdateWaitsForServices = 13, Frozen = 14, NodeLost = 15
+    WaitsForImage = 10, StoppedByUser = 11, RestartedByUser = 12, UpdateWaitsForServices = 13, Frozen = 14, NodeLost = 15,
+    WaitsForJobs = 16
 });
 wire_enum!(UpdateResult { Other = 0, RolledBack = 1 });
 wire_enum!(Switch { Stop = 0, Start = 1 });

@@ -12,15 +12,19 @@ use crate::{Wire, WireError, pb};
 wire_enum!(Meaning { Swarm = 0, Compose = 1 });
 wire_enum!(FolderState { Plain = 0, InPlace = 1, Volume = 2, Away = 3 });
 wire_enum!(StackVerb {
-    ManageFolders = 0, SetHome = 1, AwaitRestores = 2, SkipSavePoint = 3, Forget = 4, Stop = 5, Start = 6, Restart = 7
+    ManageFolders = 0, SetHome = 1, AwaitRestores = 2, SkipSavePoint = 3, Forget = 4, Stop = 5, Start = 6, Restart = 7,
+    RemoveWithVolumes = 8, Expire = 9
 });
 wire_enum!(Starting { Keep = 0, All = 1, None = 2 });
 wire_struct!(StackRecord => pb::StackRecord {
     name, meaning, origin, services, home, uses_home, folders, backup, without_backup, save_points, restoring, stays_together,
     port_sites, left_ports, last_backups, copied_volumes, removed, source_files, compose_files, left_out, round_asked,
     operation, is_changed_by_deployer, admin_lists, saves_host_paths, saved_paths, mount_backups, own_files, tracked,
-    typed_guards
+    typed_guards, unprepared, expiry, removal
 });
+wire_struct!(rswarm_types::preview::Unprepared => pb::Unprepared { from, volumes, jobs });
+wire_struct!(rswarm_types::preview::Expiry => pb::Expiry { after, at, era });
+wire_struct!(rswarm_types::preview::Removal => pb::Removal { volumes, era, problem });
 wire_struct!(rswarm_types::stack::TrackedFolder => pb::TrackedFolder { path, files });
 wire_struct!(rswarm_types::spec::port_access::AdminList => pb::AdminList { place, clients });
 wire_struct!(rswarm_types::edge::typed_guards::TypedGuard => pb::TypedGuard { place, options });

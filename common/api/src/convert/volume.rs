@@ -29,12 +29,13 @@ wire_struct!(MarkAnswer => pb::MarkAnswer { node, mark });
 wire_struct!(Move => pb::Move { to, limit, is_drain, is_drafted, has_images; began });
 wire_struct!(Restore => pb::Restore { to, is_delivered, is_filled, is_sealed, problem, stack, is_full, places; began, source });
 wire_struct!(Place => pb::FolderPlace { project, is_arriving, refusal, spared, replaces; folder });
-wire_struct!(SnapshotSource => pb::SnapshotSource { target, repository, id, volumes, volume, paths, reader, older, replaces });
+wire_struct!(SnapshotSource => pb::SnapshotSource { target, repository, id, volumes, volume, paths, reader, older, replaces, copies });
+wire_struct!(CopiedFrom => pb::CopiedFrom { volume, source, labels, options });
 wire_struct!(SnapshotPart => pb::SnapshotPart { id, volumes });
 wire_struct!(Replica => pb::Replica { node, copy, problem; purpose });
 wire_struct!(CopyId => pb::CopyId { number; owned_since });
 wire_struct!(CopyLabel => pb::CopyLabel { at, wall, seal, backup, is_unpaused, has_placeholders; id });
-wire_struct!(KeptCopy => pb::KeptCopy { id, node, volumes, wall, size, reason, is_removing });
+wire_struct!(KeptCopy => pb::KeptCopy { id, node, volumes, wall, size, reason, is_removing, refreshed });
 wire_struct!(Progress => pb::Progress { pass, done, total, last_pass });
 wire_struct!(Outcome => pb::Outcome { at, is_success, message; began });
 
@@ -53,10 +54,10 @@ wire_enum!(Reading { Copied = 0, Checked = 1, Rechecked = 2, CopiedIfItFits = 3,
 wire_struct!(FolderIdentity => pb::FolderIdentity { volume, identity, has_files });
 wire_struct!(SeenFolders => pb::SeenFolders { folders, disks; run });
 wire_struct!(Operation => pb::StackOperation {
-    phase, wall, is_move, volumes, created, home, rollback, replaced, author, failure; began
+    phase, wall, is_move, volumes, created, home, rollback, replaced, author, failure, from, is_of_deploy; began
 });
 wire_enum!(OperationPhase { Filling = 0, Stopping = 1, Placing = 2, Moving = 3, Done = 4, Failed = 5 });
-wire_struct!(NewOperation => pb::NewOperation { stack, adoptions, restores; operation });
+wire_struct!(NewOperation => pb::NewOperation { stack, adoptions, folders, restores; operation });
 wire_struct!(Adoption => pb::volume_change::Adopt { id, volumes, owner });
 wire_struct!(GroupRestore => pb::GroupRestore { group, from, to; source });
 
@@ -215,6 +216,11 @@ impl Wire for VolumeChange {
                 node: node.to_pb(),
                 result: result.to_pb(),
             }),
+            Self::Deleted { stack, node, volumes, problem } => {
+                let (stack, volumes, problem) = (stack.clone(), volumes.clone(), problem.clone());
+                Kind::Deleted(m::Deleted { stack, node: node.to_pb(), volumes, problem })
+            }
+            Self::EndRemoval { stack } => Kind::EndRemoval(stack.clone()),
             Self::AskRound { stack } => Kind::AskRound(stack.clone()),
             Self::StartRound(round) => Kind::StartRound(round.to_pb()),
             Self::BeginOperation(new) => Kind::BeginOperation(new.to_pb()),
@@ -243,6 +249,10 @@ impl Wire for VolumeChange {
             Kind::SetTarget(target) => Self::SetTarget(Wire::from_pb(target)?),
             Kind::RemoveTarget(name) => Self::RemoveTarget { name },
             Kind::Verified(m) => Self::Verified { group: Wire::from_pb(m.group)?, target: m.target, damage: m.damage },
+            Kind::Deleted(m) => {
+                Self::Deleted { stack: m.stack, node: Wire::from_pb(m.node)?, volumes: m.volumes, problem: m.problem }
+            }
+            Kind::EndRemoval(stack) => Self::EndRemoval { stack },
             Kind::AskRound(stack) => Self::AskRound { stack },
             Kind::StartRound(round) => Self::StartRound(Wire::from_pb(round)?),
             Kind::BeginOperation(new) => Self::BeginOperation(Wire::from_pb(new)?),

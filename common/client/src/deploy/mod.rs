@@ -193,6 +193,9 @@ pub fn request(
         mount_backups: stack.mount_backups.to_pb(),
         own_files: Vec::new(),
         tracked: Vec::new(),
+        data_from: options.data_from.clone(),
+        copy: None,
+        expires: options.expires.to_pb(),
     })
 }
 
@@ -491,7 +494,15 @@ impl<C: Caller> Preparation<'_, C> {
         if self.is_checkout() && stack.services.is_empty() {
             return Err(Status::invalid_argument("the files have no service").into());
         }
-        if stack.mount_backups.iter().any(|own| !own.target.is_empty()) {
+        let Options { data_from, expires, selection, .. } = self.options;
+        if !data_from.is_empty()
+            && selection.as_ref().is_some_and(|own| stack.services.iter().any(|spec| !own.names(spec)))
+        {
+            let why =
+                "--data-from needs all services, because their jobs prepare the data; leave out the names of services";
+            return Err(Status::invalid_argument(why).into());
+        }
+        if !data_from.is_empty() || expires.is_some() || stack.mount_backups.iter().any(|own| !own.target.is_empty()) {
             self.daemon.check_upgraded().await?;
         }
         // With Swarm's meaning, users deploy parts of a stack, and choose its profiles anew in each command.

@@ -92,6 +92,10 @@ pub struct Options {
     pub keep_data: Vec<String>,
     /// The value of `--backup`, which overrides the files.
     pub backup: Option<String>,
+    /// The value of `--data-from`; empty = none.
+    pub data_from: String,
+    /// The value of `--expires`; zero = never.
+    pub expires: Option<std::time::Duration>,
     /// The stack has the name of the project's folder, because the user gave none.
     pub has_folder_name: bool,
     /// Whether somebody can answer questions. Otherwise, notes or the managers' warnings take their place.

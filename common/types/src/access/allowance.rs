@@ -18,10 +18,11 @@ use crate::units::TimestampMs;
 use crate::validate::{self, CAPABILITIES};
 
 /// The flags of `rswarm stack allow`, without dashes.
-pub const KINDS: [&str; 22] = [
+pub const KINDS: [&str; 23] = [
     "bind",
     "cap",
     "config",
+    "data-from",
     "default-cpus",
     "default-memory",
     "device",
@@ -163,6 +164,8 @@ pub enum Allowed {
     DefaultLimit(Resource, u64),
     /// With such entries, the stack's tasks reach nothing else outside their networks.
     Egress(Destination),
+    /// Deploys may copy the data of this stack.
+    DataFrom(String),
 }
 
 impl Allowed {
@@ -181,6 +184,9 @@ impl Allowed {
             |of: Resource, new: fn(Resource, u64) -> Self| (of.parse(value).map(|it| new(of, it)), of.format());
         let (parsed, allowed) = match kind {
             "egress" => return value.parse().map(Self::Egress).map_err(|error| format!("invalid --egress {error}")),
+            "data-from" => {
+                (validate::stack_name(value).is_none().then(|| Self::DataFrom(value.into())), "the name of a stack")
+            }
             "max-memory" => amount(Resource::Memory, Self::Max),
             "max-cpus" => amount(Resource::Cpus, Self::Max),
             "default-memory" => amount(Resource::Memory, Self::DefaultLimit),
@@ -242,6 +248,7 @@ impl Allowed {
             Self::Managers => "managers",
             Self::HighPriority => "priority",
             Self::Egress(_) => "egress",
+            Self::DataFrom(_) => "data-from",
             Self::Max(Resource::Memory, _) => "max-memory",
             Self::Max(Resource::Cpus, _) => "max-cpus",
             Self::DefaultLimit(Resource::Memory, _) => "default-memory",
@@ -280,6 +287,7 @@ impl Allowed {
             | Self::Secret(text)
             | Self::Config(text)
             | Self::LogDriver(text)
+            | Self::DataFrom(text)
             | Self::Image(text) => text.clone(),
             Self::PortClients(clients) => clients.to_string(),
             Self::Managers => String::new(),
@@ -299,7 +307,7 @@ impl Allowed {
         shown
     }
 
-    /// Returns a warning if deployers can use this to become root or to take traffic from others.
+    /// Returns a warning if deployers can use this to become root, or to take traffic or data from others.
     pub fn warning(&self) -> Option<String> {
         const ROOT: &str = "can give the stack's deployers root on the nodes";
         let danger = match self {
@@ -323,6 +331,9 @@ impl Allowed {
                 .iter()
                 .any(|port| (range.first..=range.last).contains(port))
                 .then_some("lets the stack's deployers take connections for SSH, the edge or Docker's API"),
+            Self::DataFrom(_) => {
+                Some("lets the stack's deployers read all data in the backups of that stack, unscrubbed")
+            }
             Self::Managers => Some("lets a flaw in the kernel give the stack's deployers the whole cluster"),
             Self::Domain(_)
             | Self::Sysctl(_)

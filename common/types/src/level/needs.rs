@@ -10,7 +10,9 @@ use crate::spec::{
     BindOptions, ClusterSpec, ContainerSpec, EndpointSpec, Mount, Placement, PortConfig, Privileges, Resources,
     ServiceSpec, TaskSpec, TmpfsOptions, UpdateConfig, VolumeOptions,
 };
+use crate::stack::StackVerb;
 use crate::standalone::INTERFACE_OPTION;
+use crate::volume::VolumeChange;
 
 /// The level of everything that the previous release knows. It is not the floor, because a raise starts below that.
 const ANY_LEVEL: u32 = 1;
@@ -26,12 +28,26 @@ impl Body {
         match self {
             Self::Init { cluster, .. } => cluster.feature_level.max(cluster.spec.needs_level()),
             Self::UpdateCluster { spec, .. } => spec.needs_level(),
-            Self::Follow(change) => level_if(change.once.as_ref().is_some_and(|once| !once.keep_data.is_empty())),
+            Self::Follow(change) => level_if(
+                change.once.as_ref().is_some_and(|once| !once.keep_data.is_empty() || once.expires.is_some())
+                    || change.spec.as_ref().is_some_and(|spec| !spec.data_from.is_empty()),
+            ),
+            Self::EditStack(edit) => level_if(matches!(edit.verb, StackVerb::RemoveWithVolumes | StackVerb::Expire)),
+            Self::Volume(change) => level_if(change.is_new()),
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.needs_level(),
             Self::DeployStack(stack) => stack.needs_level(),
             Self::Address(_) => SAFE_DEFAULTS_LEVEL,
             Self::Access(change) => level_if(change.is_new()),
             _ => ANY_LEVEL,
+        }
+    }
+}
+
+impl VolumeChange {
+    fn is_new(&self) -> bool {
+        match self {
+            Self::BeginOperation(new) => !new.operation.from.is_empty(),
+            other => matches!(other, Self::Deleted { .. } | Self::EndRemoval { .. }),
         }
     }
 }
@@ -47,7 +63,8 @@ impl AccessChange {
                 has_pattern(add) || has_pattern(remove)
             }
             Self::Allow { stack, add, remove } => {
-                scope::is_pattern(stack) || add.iter().chain(remove).any(Allowed::is_limit)
+                scope::is_pattern(stack)
+                    || add.iter().chain(remove).any(|own| own.is_limit() || matches!(own, Allowed::DataFrom(_)))
             }
             Self::Keys { .. } => true,
             Self::CreateToken(_)
@@ -68,9 +85,11 @@ impl StackChange {
             name: _, networks: _, payloads: _, services, prune: _, volumes: _, basis: _, rolls_back_on_failure: _,
             source: _, project, accept_data: _, backup: _, without_backup: _, looked_up: _, starting: _, others: _,
             takeover: _, port_sites: _, replaced_networks: _, stop_grace: _, mount_backups, own_files, tracked,
+            data_from, copy: _, expires,
         } = self;
         let has_answers = project.as_ref().is_some_and(|own| !own.following.is_empty() || !own.staying.is_empty());
         let own = level_if(has_answers || !mount_backups.is_empty() || !own_files.is_empty() || !tracked.is_empty());
+        let own = own.max(level_if(!data_from.is_empty() || expires.is_some()));
         services.iter().map(|service| service.spec.needs_level()).fold(own, u32::max)
     }
 }

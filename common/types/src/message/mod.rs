@@ -175,6 +175,8 @@ pub enum StopReason {
     Frozen,
     /// The task should stop, but its node is down.
     NodeLost,
+    /// The task's stack has copied data that its jobs have yet to prepare.
+    WaitsForJobs,
     #[default]
     Other,
 }

@@ -14,9 +14,10 @@ pub fn of_stack(stack: &StackRecord, selects: Selection) -> Settings {
         name: _, meaning: _, origin: _, services: _, home: _, uses_home: _, folders: _, save_points: _, restoring: _,
         stays_together: _, left_ports: _, last_backups: _, copied_volumes: _, removed: _, source_files: _,
         compose_files: _, left_out: _, round_asked: _, operation: _, is_changed_by_deployer: _, admin_lists: _,
-        typed_guards: _, saved_paths: _, own_files: _, tracked: _,
+        typed_guards: _, saved_paths: _, own_files: _, tracked: _, unprepared: _, expiry, removal: _,
     } = stack;
     let mut all = Settings::new(selects);
+    all.one("Expires after", &expiry.map(|own| crate::parse::format_duration(own.after)).unwrap_or_default());
     all.one("Backup target", backup);
     all.list("Volumes without backup", without_backup);
     let chosen = mount_backups.iter().filter(|own| !own.target.is_empty());

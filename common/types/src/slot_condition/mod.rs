@@ -130,7 +130,10 @@ fn newest_first<'a>(service: &Service, mut tasks: Vec<&'a Task>) -> Vec<&'a Task
 
 fn condition_of_task(service: &Service, task: &Task) -> Condition {
     let (state, reason) = (task.status.state, task.stop_reason());
-    let is_held = matches!(reason, StopReason::Held | StopReason::WaitsForBackup | StopReason::WaitsForServices);
+    let is_held = matches!(
+        reason,
+        StopReason::Held | StopReason::WaitsForBackup | StopReason::WaitsForServices | StopReason::WaitsForJobs
+    );
     let is_own_end = matches!(state, TaskState::Complete | TaskState::Failed | TaskState::Rejected);
     match task.is_live() {
         true if reason.is_node_unavailable() => Condition::Unknown,

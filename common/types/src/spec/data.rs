@@ -13,7 +13,7 @@ use crate::template::{self, Subject};
 pub const FOREVER: Duration = Duration::from_nanos(u64::MAX);
 const FOREVER_WORD: &str = "forever";
 /// Template that stands for the slot number of a task.
-pub(super) const SLOT: &str = "{{.Task.Slot}}";
+pub const SLOT: &str = "{{.Task.Slot}}";
 
 /// Returns whether a volume has this name, in which the slot template stands for any number.
 #[must_use]

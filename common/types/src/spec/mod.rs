@@ -29,7 +29,8 @@ pub use container::{
     TmpfsOptions, Ulimit, VolumeOptions, no_entrypoint,
 };
 pub use data::{
-    FOREVER, format_wait, is_instance_of, is_shared_file_system, is_system_path, parse_wait, system_paths, system_tree,
+    FOREVER, SLOT, format_wait, is_instance_of, is_shared_file_system, is_system_path, parse_wait, system_paths,
+    system_tree,
 };
 pub use file::{AsEnv, FileRef, OnUpdate, Original};
 pub use hook::{HOOK_TIMEOUT, HookPoint, LifecycleHook};

@@ -63,10 +63,22 @@ pub enum VolumeChange {
         began: EntryId,
         step: OperationStep,
     },
+    /// A node has deleted these volumes of a removed stack, unless there is a problem. Since level 8, like the next one.
+    Deleted {
+        stack: String,
+        node: NodeId,
+        volumes: Vec<String>,
+        problem: String,
+    },
+    /// Ends a stack's [`crate::preview::Removal`].
+    EndRemoval {
+        stack: String,
+    },
 }
 
 /// A step of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "few steps exist at a time")]
 pub enum Step {
     /// Adds volumes that now share a task with the group. Their groups, if any, have the same owner and end.
     Extend {

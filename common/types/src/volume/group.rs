@@ -1,6 +1,6 @@
 //! The cluster's record of a group of volumes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{BackupResult, BackupStatus, FolderInPlace, Invariant, Mark, MarkRole};
@@ -265,6 +265,18 @@ pub struct SnapshotSource {
     pub older: Vec<SnapshotPart>,
     /// See [`Place::replaces`]. Since level 8.
     pub replaces: bool,
+    /// Those of `volumes` that get the data of another stack's volumes. Since level 8.
+    pub copies: Vec<CopiedFrom>,
+}
+
+/// A volume that gets the data of another one, but keeps its own labels and options.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct CopiedFrom {
+    pub volume: String,
+    /// The volume in the snapshot.
+    pub source: String,
+    pub labels: BTreeMap<String, String>,
+    pub options: BTreeMap<String, String>,
 }
 
 /// Some volumes of a snapshot.
@@ -351,6 +363,8 @@ pub struct KeptCopy {
     pub reason: String,
     /// A user has asked to delete the copy.
     pub is_removing: bool,
+    /// The entry of the `stack restore --from` that has replaced this data. The next one deletes it. Since level 8.
+    pub refreshed: Option<EntryId>,
 }
 
 /// Progress of a transfer.

@@ -28,6 +28,10 @@ pub struct Operation {
     pub author: String,
     /// Why it has failed.
     pub failure: String,
+    /// The stack whose backups a restore reads; empty = the stack's own. Since level 8, like the next field.
+    pub from: String,
+    /// A deploy has begun this copy for its new data. No task of the stack starts until that has arrived.
+    pub is_of_deploy: bool,
 }
 
 /// State of an [`Operation`].
@@ -52,6 +56,8 @@ pub struct NewOperation {
     pub stack: String,
     /// The groups to create first.
     pub adoptions: Vec<Adoption>,
+    /// The paths of the project's folders that a copy adds to groups. Since level 8.
+    pub folders: Vec<String>,
     /// Empty for a move.
     pub restores: Vec<GroupRestore>,
     /// The entry sets `began`, `phase`, `wall`, `created`, `replaced` and `author`.
@@ -109,7 +115,8 @@ impl Operation {
         match (self.is_move, &self.rollback) {
             (true, _) => "move",
             (false, Some(_)) => "rollback",
-            (false, None) => "restore",
+            (false, None) if self.from.is_empty() => "restore",
+            (false, None) => "copy",
         }
     }
 }

@@ -46,6 +46,7 @@ fn is_wanted_on(state: &State, service: &Service, node: &Node) -> bool {
         && node.spec.availability != Availability::Drain
         && service.spec.allows(node)
         && !is_restored
+        && !state.is_unprepared(&service.spec)
         && !rolls_back_with_data(state, service)
 }
 

@@ -20,6 +20,7 @@ use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::NetworkAttachment;
+use rswarm_types::spec::port_access::{Clients, PortAccess, PortRule};
 use rswarm_types::spec::{EXPOSED_MAX, folder_labels};
 use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, PublishMode, Role, ServiceSpec};
 use rswarm_types::task::Slot;
@@ -138,7 +139,7 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         attachments: task.attachments.clone(),
         ingress: task.ingress,
         ports: service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
-        access: service.map_or(&task.spec, |s| &s.spec).endpoint.access.clone(),
+        access: port_access(state, service.map_or(&task.spec, |s| &s.spec)),
         allow_from: service.map_or(&task.spec, |s| &s.spec).allow_from.clone(),
         egress: state.egress_of(service.map_or(&task.spec, |s| &s.spec)),
         priority: service.map_or(&task.spec, |s| &s.spec).priority,
@@ -154,6 +155,15 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         next_image: state.next_image(task).map(Box::new),
         host,
     })
+}
+
+/// Returns the clients of a service's ports. A copy has none until its jobs have completed.
+fn port_access(state: &State, spec: &ServiceSpec) -> PortAccess {
+    let mut access = spec.endpoint.access.clone();
+    if state.is_unprepared(spec) {
+        access.allow = vec![PortRule { port: 0, clients: Clients::None }];
+    }
+    access
 }
 
 /// Returns the container that a project's task continues on another node. Programs such as RabbitMQ keep their data
@@ -326,7 +336,7 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
         vips: vips.map(|vip| (vip.network, vip.addresses)).collect(),
         aliases: joined.collect(),
         ports: ports.copied().collect(),
-        access: service.spec.endpoint.access.clone(),
+        access: port_access(state, &service.spec),
         is_stateful: service.spec.is_stateful,
         port_home: service.spec.port_home(),
         container_prefix: match service.spec.is_compose() && state.level() >= SAFE_DEFAULTS_LEVEL {
@@ -407,7 +417,8 @@ pub fn endpoint(state: &State, task: &Task, near: &[NetworkId], has_service: boo
         false => (task.service, has_service || shared.any(|place| place.network == EDGE_NETWORK)),
     };
     let (node, endpoint_state) = endpoint_state(state, task).filter(|_| is_needed)?;
-    let places = task.attachments.iter().filter(|place| is_near(near, place.network));
+    let is_open = |network| network != EDGE_NETWORK || !state.is_unprepared(&task.spec);
+    let places = task.attachments.iter().filter(|place| is_near(near, place.network) && is_open(place.network));
     let description = &node.description;
     let subject = Subject {
         node: node.id,

@@ -47,8 +47,17 @@ fn verdict(state: &State, deploy: &Deploy, now: TimestampMs) -> Option<Result<()
     let former = state.deploy(&deploy.stack, deploy.restores);
     let is_new = |spec: &Arc<ServiceSpec>| !former.is_some_and(|former| former.has(spec));
     let deadline = Duration::from_millis(DEPLOY_DEADLINE_MS);
-    let mut look =
-        Look { state, deploy, now, progress: deploy.started, deadline, findings: Vec::new(), migration: None };
+    let stack = state.stack(&deploy.stack);
+    let copy = stack.and_then(|own| own.operation.as_ref()).filter(|own| own.is_of_deploy);
+    match copy.filter(|_| stack.is_some_and(|own| !own.awaited_volumes().is_empty())) {
+        // A copy has time limits of its own.
+        Some(copy) if copy.is_open() => return None,
+        Some(copy) => return Some(Err(format!("cannot copy the data of stack {}: {}", copy.from, copy.failure))),
+        None => {}
+    }
+    let copied = copy.into_iter().flat_map(|own| &own.volumes).filter_map(|name| state.group_of_volume(name));
+    let progress = copied.map(|group| group.since).fold(deploy.started, TimestampMs::max);
+    let mut look = Look { state, deploy, now, progress, deadline, findings: Vec::new(), migration: None };
     for service in state.services_labelled_with_stack(&deploy.stack) {
         // New tasks may need the resources or ports of those that are stopping.
         let is_stopping = |task: &Arc<Task>| {

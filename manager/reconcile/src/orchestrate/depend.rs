@@ -1,7 +1,6 @@
 //! Handles services that depend on others. Their first tasks are prepared, but start only when the dependencies have
 //! reached the required condition.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rswarm_store::State;
@@ -9,7 +8,6 @@ use rswarm_types::TimestampMs;
 use rswarm_types::history::Origin;
 use rswarm_types::message::{Reason, StopReason, WAITS_FOR_SERVICES};
 use rswarm_types::service::Service;
-use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::{Dependency, DependencyCondition, ServiceMode, ServiceSpec};
 use rswarm_types::task::Task;
 use rswarm_types::task_state::TaskState;
@@ -17,6 +15,9 @@ use rswarm_types::task_state::TaskState;
 /// Returns what a service must wait for. `None`: all conditions are met, a task of the current version has already
 /// started, or a rollback has restored that version.
 pub fn unmet(state: &State, service: &Service) -> Option<Reason> {
+    if let Some(waits) = super::gate::awaited_jobs(state, &service.spec) {
+        return Some(waits);
+    }
     let unmet: Vec<String> = dependencies(state, service)
         .into_iter()
         .filter(|dependency| !is_met(state, dependency) || has_lost_job(state, service, dependency))
@@ -27,7 +28,7 @@ pub fn unmet(state: &State, service: &Service) -> Option<Reason> {
     let has_started = || {
         let is_updated = service.update.as_ref().is_some_and(|status| status.started >= service.run_state.restarted);
         (is_updated || service.has_slept()) && !service.has_open_update() && !returns_to_its_hook(state, service)
-            || present_tasks(state, service).any(was_started)
+            || state.present_tasks(service).any(was_started)
     };
     (!unmet.is_empty() && !has_started())
         .then(|| StopReason::WaitsForServices.with(format!("{WAITS_FOR_SERVICES}{}", unmet.join(", "))))
@@ -74,16 +75,11 @@ fn restarts_without(state: &State, service: &Service, dependency: &Dependency) -
 pub fn remark(state: &State, task: &Task) -> Option<Reason> {
     let service = state.service(task.service).filter(|_| task.is_live())?;
     let waits = unmet(state, service)?;
-    Some(if task.spec_version == service.spec_version {
+    Some(if task.spec_version == service.spec_version || waits.kind == StopReason::WaitsForJobs {
         waits
     } else {
         StopReason::UpdateWaitsForServices.with(format!("its update {waits}"))
     })
-}
-
-fn present_tasks<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Task> {
-    let tasks = state.tasks_of_service(service.id).map(AsRef::as_ref);
-    tasks.filter(|task: &&Task| task.spec_version == service.spec_version && !service.has_restarted_since(task))
 }
 
 fn was_started(task: &Task) -> bool {
@@ -131,8 +127,8 @@ fn untried_since(state: &State, service: &Service, stack: &str) -> Option<u64> {
 fn has_first_tasks(state: &State, service: &Service) -> bool {
     (service.previous.is_none() || service.spec.mode.is_job())
         && service.run_state.restarted == TimestampMs(0)
-        && present_tasks(state, service).next().is_some()
-        && present_tasks(state, service).all(|task| task.is_live() && task.replaces.is_none())
+        && state.present_tasks(service).next().is_some()
+        && state.present_tasks(service).all(|task| task.is_live() && task.replaces.is_none())
 }
 
 /// Returns whether a job's present version has completed, or need not run.
@@ -157,21 +153,11 @@ fn is_met(state: &State, dependency: &Dependency) -> bool {
         _ if service.spec.is_compose() && service.spec.mode == (ServiceMode::Replicated { replicas: 0 }) => true,
         // A proxy looks the name up at its start, and the name answers only for a container with a process.
         DependencyCondition::Started if service.spec.is_compose() => {
-            present_tasks(state, service).any(Task::has_started)
+            state.present_tasks(service).any(Task::has_started)
         }
-        DependencyCondition::Started => present_tasks(state, service).any(was_started),
+        DependencyCondition::Started => state.present_tasks(service).any(was_started),
         // If a task has a health check, its worker reports it as running only after the check has succeeded.
-        DependencyCondition::Healthy => present_tasks(state, service).any(|task| task.is_live() && task.is_healthy()),
-        DependencyCondition::Completed => {
-            let done = present_tasks(state, service).filter(|task| task.status.state == TaskState::Complete);
-            let done = done.map(|task| task.slot).collect_tree::<BTreeSet<_>>().len() as u64;
-            match service.spec.mode {
-                ServiceMode::Replicated { replicas: wanted }
-                | ServiceMode::ReplicatedJob { completions: wanted, .. } => done >= wanted,
-                ServiceMode::Global | ServiceMode::GlobalJob => {
-                    done > 0 && !present_tasks(state, service).any(Task::is_live)
-                }
-            }
-        }
+        DependencyCondition::Healthy => state.present_tasks(service).any(|task| task.is_live() && task.is_healthy()),
+        DependencyCondition::Completed => state.has_run_to_its_end(service),
     }
 }

@@ -48,9 +48,9 @@ pub(super) fn check_placements(
     let (mut twins, mut passed) = (BTreeMap::<ServiceId, Vec<Twin<'_>>>::new(), Vec::new());
     for decision in decisions {
         let Outcome::Node(node) = decision.outcome else { continue };
-        let (id, slot, spec, spec_version) = match (born.get(&decision.task), state.task(decision.task)) {
-            (Some(born), _) => (born.task.service, born.task.slot, &born.spec, born.spec_version),
-            (None, Some(task)) => (task.service, task.slot, &task.spec, task.spec_version),
+        let (id, slot, spec, spec_version, desired) = match (born.get(&decision.task), state.task(decision.task)) {
+            (Some(born), _) => (born.task.service, born.task.slot, &born.spec, born.spec_version, born.task.desired),
+            (None, Some(task)) => (task.service, task.slot, &task.spec, task.spec_version, task.desired),
             (None, None) => continue,
         };
         let Some(service) = state.service(id) else { continue };
@@ -62,6 +62,8 @@ pub(super) fn check_placements(
         let obstacle = writer.or_else(|| lost_data(state, &start));
         match awaited_restore(state, spec)
             .or_else(|| awaited_path(state, spec, node))
+            // A task that is only prepared passes the gate again before its start.
+            .or_else(|| awaited_jobs(state, spec).filter(|_| desired != DesiredState::Ready))
             .or_else(|| Some(held(spec, &obstacle?)))
         {
             Some(why) => {
@@ -118,11 +120,24 @@ fn held(spec: &ServiceSpec, obstacle: &Obstacle) -> Reason {
 
 fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<Reason> {
     let stack = state.stack_of(spec).filter(|stack| !stack.awaited_volumes().is_empty())?;
+    if let Some(copy) = stack.operation.as_ref().filter(|own| own.is_of_deploy) {
+        let advice = if copy.is_open() { "" } else { "; that has failed, so deploy again" };
+        return Some(Reason::other(format!("waits until the data of stack {} is copied{advice}", copy.from)));
+    }
     Some(Reason::other(format!(
         "waits until the data of its stack is restored: {}; \
          if that has failed, repeat the restore, or: rswarm stack restore --cancel {}",
         stack.awaited_volumes().join(", "),
         stack.name
+    )))
+}
+
+/// Returns why a service must not see the data that its stack has copied from another one.
+pub(super) fn awaited_jobs(state: &State, spec: &ServiceSpec) -> Option<Reason> {
+    let copy = state.awaited_copy(spec)?;
+    let (jobs, from) = (state.unfinished_jobs(copy).join(", "), &copy.from);
+    Some(StopReason::WaitsForJobs.with(format!(
+        "waits until {jobs} has completed on the data of stack {from}; only the depends_on of a job start before it"
     )))
 }
 
@@ -142,8 +157,12 @@ fn awaited_path(state: &State, spec: &ServiceSpec, node: NodeId) -> Option<Reaso
 pub(super) fn stops_for_rollback(state: &State, task: &Task) -> Option<Reason> {
     let operation = state.stack_of(&task.spec)?.operation.as_ref()?;
     let stops = operation.phase == OperationPhase::Stopping && operation.replaced.contains(&task.spec.name);
-    (stops && task.status.state >= TaskState::Assigned && task.desired == DesiredState::Running)
-        .then(|| Reason::other("its stack is being rolled back with its data".to_owned()))
+    (stops && task.status.state >= TaskState::Assigned && task.desired == DesiredState::Running).then(
+        || match operation.from.as_str() {
+            "" => Reason::other("its stack is being rolled back with its data".to_owned()),
+            from => StopReason::Volume.with(format!("its stack gets the data of stack {from}")),
+        },
+    )
 }
 
 /// Returns whether a service is being rolled back together with its stack's data. The rejected version must not start
@@ -161,7 +180,9 @@ pub fn rolls_back_with_data(state: &State, service: &Service) -> bool {
 
 /// Returns whether a prepared task may start.
 pub(super) fn may_start(state: &State, task: &Task) -> bool {
-    awaited_restore(state, &task.spec).is_none() && late_obstacle(state, task).is_none()
+    awaited_restore(state, &task.spec).is_none()
+        && state.awaited_copy(&task.spec).is_none()
+        && late_obstacle(state, task).is_none()
 }
 
 /// Returns an obstacle that has appeared since a task was placed: its predecessor has only now reported its start.

@@ -216,6 +216,9 @@ impl<'a> Search<'a> {
 /// Returns the reason against a backup, if a stack's open restore still lacks a volume of this group. A repeated restore
 /// takes the latest backup, which must not have the data that the user wants to replace.
 pub(super) fn open_restore(state: &State, group: &VolumeGroup) -> Option<String> {
+    if let Some(stack) = state.preparer_of(&group.volumes) {
+        return Some(format!("the jobs of stack {} have yet to prepare its copied data; deploy it again", stack.name));
+    }
     let mut stacks = state.stacks_near(&group.volumes).into_iter();
     let name = &stacks.find(|stack| stack.restoring.iter().any(|name| group.volumes.contains(name)))?.name;
     Some(format!("the restore of stack {name} is not complete; finish it, or: rswarm stack restore --cancel {name}"))

@@ -3,11 +3,13 @@
 pub mod adopt;
 pub mod backups;
 pub mod constrained;
+pub mod copy;
 pub mod drain;
 pub mod folders;
 pub mod host_paths;
 mod needed;
 pub mod operations;
+pub mod removal;
 pub mod removed;
 pub mod replaced;
 pub mod repositories;

@@ -14,7 +14,7 @@ pub(super) fn findings(state: &State, service: &Service) -> Vec<Finding> {
     let mut found = Vec::from_iter(frozen_task(state, service));
     let Some(stack) = state.stack_of(&service.spec) else { return found };
     found.extend(held_task(state, service));
-    if !stack.restoring.is_empty() {
+    if !stack.restoring.is_empty() && stack.operation.as_ref().is_none_or(|own| !own.is_of_deploy) {
         let problem = format!("no task starts until a restore has replaced {}", stack.restoring.join(", "));
         let advice = format!(
             "if the restore has failed, repeat it; or start with the present data: rswarm stack restore --cancel {}",

@@ -103,6 +103,7 @@ impl Permit {
     fn check_parts(&self, state: &State, change: &StackChange) -> Result<(), Status> {
         let stack = &change.name;
         self.require("stack.deploy", AccessRole::Deployer, Some(stack))?;
+        rules::check_data_from(state, change).map_err(refuse)?;
         for spec in change.networks.iter().map(|network| &network.spec) {
             // A deploy changes only the stack's own networks, and the store reviews their new settings.
             let existing = state.find_network(&spec.name).ok().filter(|network| network.spec.name == spec.name);

@@ -33,7 +33,11 @@ impl ControlService {
                 Verb::Stop => "container.stop",
                 Verb::Remove => "container.remove",
                 Verb::RemoveVolume => "volume.remove",
-                Verb::PreparePaths | Verb::ReadImageVolumes | Verb::ProbeAddress | Verb::CountRefusals => {
+                Verb::PreparePaths
+                | Verb::ReadImageVolumes
+                | Verb::ProbeAddress
+                | Verb::CountRefusals
+                | Verb::DeleteVolumesOfStack => {
                     return Err(Status::invalid_argument("only managers give this order"));
                 }
             },

@@ -170,7 +170,8 @@ pub(super) fn view(state: &State, service: &Service) -> pb::ServiceView {
     let Counts { running, desired, completed } = counts(state, service);
     let mut shown = service.to_pb();
     shown.registry_auth.clear();
-    pb::ServiceView { service: Some(shown), running, desired, completed, reach: Vec::new() }
+    let stack_expires_at = state.stack_of(&service.spec).and_then(|stack| state.expiry_of(stack)).unwrap_or_default().0;
+    pb::ServiceView { service: Some(shown), running, desired, completed, reach: Vec::new(), stack_expires_at }
 }
 
 /// Like [`view`], without the service's earlier specs, for lists and for frequent messages.

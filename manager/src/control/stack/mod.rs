@@ -1,6 +1,7 @@
 //! API calls for stacks. A deployment is a single log entry, so that it succeeds or fails as a whole.
 
 pub(super) mod compose;
+mod copy;
 pub(super) mod data;
 mod edited_files;
 pub(super) mod history;
@@ -45,15 +46,17 @@ impl ControlService {
         let unprotected = volumes::unprotected(&self.core.consensus.local().state, &change);
         let environment = self.core.consensus.environment();
         let request = Some(Body::DeployStack(Box::new(change.clone())));
+        let (facts, notes) = Box::pin(self.prepare_copy(&ask.permit, &change)).await?;
         let reviewed = self.change_services(ask, request, move |state| {
             let is_unattended =
                 state.follow(&change.name).is_some_and(|follow| follow.is_deployed_with(token) && !follow.is_asked());
             change.replaced_networks = networks::replaced(state, &change, is_admin).map_err(refuse)?;
             resolve(state, &mut change, environment, is_admin, is_unattended)?;
+            copy::add(state, &mut change, &facts, environment)?;
             Ok(Body::DeployStack(Box::new(change)))
         });
         let Reviewed { index, answer, warnings } = reviewed.await?;
-        Ok(pb::StackAnswer { warnings, version: index, unprotected, ..stack_answer(answer)? })
+        Ok(pb::StackAnswer { warnings, version: index, unprotected, notes, ..stack_answer(answer)? })
     }
 
     /// Reads a deploy, limits it to the caller's rights, and waits for the objects that it needs.
@@ -75,6 +78,7 @@ impl ControlService {
     pub(super) async fn plan_stack_change(&self, request: Request<pb::StackChange>) -> Result<pb::StackPlan, Status> {
         let permit = self.permit(&request, "PlanStack")?;
         let mut change = self.receive(&permit, request.into_inner()).await?;
+        let (_, notes) = Box::pin(self.prepare_copy(&permit, &change)).await?;
         let before = self.read().await?.state;
         let (name, request) = (change.name.clone(), Some(Body::DeployStack(Box::new(change.clone()))));
         // The client stops the services on these networks before it deploys.
@@ -84,7 +88,7 @@ impl ControlService {
         let running: BTreeSet<String> = replaceable.into_iter().flat_map(|own| own.running).collect();
         resolve(&before, &mut change, self.core.consensus.environment(), is_admin, false)?;
         let plan = self.plan_of(&permit, &before, &name, Body::DeployStack(Box::new(change)), request).await?;
-        Ok(pb::StackPlan { on_replaced_networks: running.into_iter().collect(), ..plan })
+        Ok(pb::StackPlan { on_replaced_networks: running.into_iter().collect(), notes, ..plan })
     }
 
     /// Applies a command for the stack `name` to a copy of the state, and returns the differences. `request` is
@@ -178,6 +182,7 @@ fn read(mut request: pb::StackChange) -> Result<StackChange, Status> {
     // A stack that fits into a log entry only without its files is deployed without them.
     let (size, own) = (request.size(), request.source.as_ref().map(prost::Message::encoded_len));
     request.source.take_if(|_| size > BATCH_BYTES_MAX || own > Some(2 * SOURCE_BYTES_MAX));
+    request.copy = None;
     let change: StackChange = Wire::from_pb(request).map_err(status::from_wire)?;
     check_bound(&change)?;
     let is_project = change.services.iter().any(|own| own.spec.is_compose());

@@ -42,6 +42,9 @@ impl ControlService {
             true => self.permit(&request, "ChangeStackData")?,
             false => self.permit_change(&request, "ChangeStackData")?,
         };
+        if let Some(wanted::Action::Refresh(wanted)) = request.get_ref().action.clone() {
+            return Box::pin(self.refresh(permit, request, &wanted)).await;
+        }
         let mut request = request.into_inner();
         let ask = Ask::new(permit.clone(), "ChangeStackData", &request);
         let state = self.read().await?.state;

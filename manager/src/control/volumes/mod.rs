@@ -58,7 +58,13 @@ impl ControlService {
     }
 
     /// Asks one node, or all, for the volumes with these names; no names = all volumes.
-    async fn ask_nodes(&self, state: &State, only: Option<NodeId>, names: Vec<String>, measures: bool) -> Seen {
+    pub(in crate::control) async fn ask_nodes(
+        &self,
+        state: &State,
+        only: Option<NodeId>,
+        names: Vec<String>,
+        measures: bool,
+    ) -> Seen {
         let order = pb::ListVolumesOrder { names, measure_ms: if measures { MEASURE_MS } else { 0 } };
         let nodes: Vec<&Node> =
             state.nodes().map(AsRef::as_ref).filter(|node| only.is_none_or(|id| id == node.id)).collect();

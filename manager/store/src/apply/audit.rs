@@ -128,6 +128,7 @@ impl<'a> Compared<'a> {
                 entry.changes.splice(..0, (old != new).then(|| field("Commit", "", new)));
 
                 entry.changes.extend((!stack.backup.is_empty()).then(|| field("Backup target", "", &stack.backup)));
+                entry.changes.extend(stack.copy.as_ref().map(|_| field("Data from", "", &stack.data_from)));
                 entry
             }
             Body::EditStack(edit) => {
@@ -140,10 +141,14 @@ impl<'a> Compared<'a> {
                     StackVerb::Stop => "stack.stop",
                     StackVerb::Start => "stack.start",
                     StackVerb::Restart => "stack.restart",
+                    StackVerb::RemoveWithVolumes => "stack.remove",
+                    StackVerb::Expire => "stack.expire",
                 };
                 let home = edit.node.map(|node| field("Home", "", &self.after.node_name(node)));
                 let kind = if edit.verb.switches_services() { "Service" } else { "Data" };
-                let data = edit.names.iter().map(|name| field(kind, "", name));
+                let removal = self.after.stack(&edit.stack).and_then(|own| own.removal.as_ref());
+                let deleted = removal.into_iter().flat_map(|own| &own.volumes).map(|name| field("Volume", name, ""));
+                let data = edit.names.iter().map(|name| field(kind, "", name)).chain(deleted);
                 changed(action, &edit.stack, Some(&edit.stack), data.chain(home).collect())
             }
             Body::Follow(change) => {
@@ -380,10 +385,15 @@ impl<'a> Compared<'a> {
                 let home = operation.home.map(|node| field("Home", "", &self.after.node_name(node)));
                 let deploy = operation.rollback.as_ref().map(|own| field("Deploy", "", &own.to.to_string()));
                 let changes = [field("Data", "", &joined(&operation.volumes))].into_iter().chain(home).chain(deploy);
+                let changes =
+                    changes.chain((!operation.from.is_empty()).then(|| field("Data from", "", &operation.from)));
                 changed(&format!("stack.{}", operation.noun()), stack, Some(stack), changes.collect())
             }
             VolumeChange::Operate { stack, .. } => changed("stack.cancel", stack, Some(stack), Vec::new()),
-            VolumeChange::Report { .. } | VolumeChange::StartRound(_) => return None,
+            VolumeChange::Report { .. }
+            | VolumeChange::StartRound(_)
+            | VolumeChange::Deleted { .. }
+            | VolumeChange::EndRemoval { .. } => return None,
         })
     }
 

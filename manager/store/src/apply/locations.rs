@@ -290,8 +290,12 @@ impl Draft {
         let deleted = group.volumes.iter().filter(|name| folders.iter().all(|folder| folder.volume != **name));
         let all = deleted.flat_map(|name| self.state.locations_of(name));
         let gone: Vec<_> = all.filter(|one| Some(one.node) == group.owner).cloned().collect();
+        self.forget_locations(&gone);
+    }
+
+    pub(super) fn forget_locations(&mut self, gone: &[VolumeLocation]) {
         gone.iter().for_each(|one| self.state.locations.remove(&key(one)));
-        for user in &gone {
+        for user in gone {
             self.forget_missing_data(&user.service);
             self.touch_stack(&user.stack);
         }

@@ -21,6 +21,7 @@ mod migrations;
 mod network;
 mod node;
 mod payload;
+mod previews;
 mod reconcile;
 mod removed;
 mod replaced_networks;
@@ -317,6 +318,7 @@ impl Draft {
             }
             Body::RemovePayload { id } => self.remove_payload(*id).map(|()| Answer::Done),
             Body::CreateService { id, spec, auth } => {
+                self.renew_expiry_for(spec)?;
                 let answer = self.create_service(*id, spec, auth)?;
                 self.accept_data(&spec.name, &[], true);
                 Ok(answer)
@@ -330,6 +332,7 @@ impl Draft {
                         .is_some_and(|old| old.spec.task.container.mounts != spec.task.container.mounts);
                 let answer = self.update_service(*id, *version, wanted, auth.as_ref())?;
                 if let Some(spec) = self.state.service(*id).map(|service| Arc::clone(&service.spec)) {
+                    self.renew_expiry_for(&spec)?;
                     self.accept_data(&spec.name, accept_data, has_new_mounts);
                     if *rollback {
                         self.follow_rollback(&spec.name);
@@ -428,6 +431,9 @@ impl Draft {
         self.note_task(&task);
         self.locate_task(&task);
         self.follow_task_data(&task);
+        if task.status.state.is_terminal() && self.state.is_unprepared(&task.spec) {
+            self.touch_stack(task.spec.stack().unwrap_or_default());
+        }
         let old = task.status.sandbox_gone.then(|| self.state.task(task.id).cloned()).flatten();
         self.state.put_task(task);
         if let Some(old) = old {

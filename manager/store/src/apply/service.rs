@@ -113,6 +113,7 @@ impl Draft {
             return Err(Refusal::Conflict(format!("service id {id} is taken")));
         }
         self.check_replicas_names(id, spec)?;
+        self.check_no_removal(spec)?;
         self.inherit_data(spec);
         self.touch_stack(spec.stack().unwrap_or_default());
         let spec = with_uname(self.state.settled(&self.resolved(spec)?), self.state.level() >= 3);

@@ -43,7 +43,13 @@ impl Draft {
             self.overrule_operation(&stack.name, "a deploy");
         }
         self.record_deploy(stack)?;
+        if !stack.is_run() {
+            self.renew_expiry(&stack.name, stack.expires)?;
+        }
         let outcomes = self.change_stack(stack, None)?;
+        if !stack.is_run() {
+            self.retry_jobs(stack)?;
+        }
         for new in &stack.services {
             self.accept_data(&new.spec.name, &stack.accept_data, true);
         }
@@ -57,6 +63,9 @@ impl Draft {
         }
         self.abandon_before(&mut before, &unproven);
         self.deploy_policies(stack)?;
+        if let Some(copy) = &stack.copy {
+            self.begin_operation(copy)?;
+        }
         // The files of `run` may have further settings, which the stack does not keep.
         if stack.is_run() && before.is_like(&self.present_entry(&stack.name)) {
             return Ok(Answer::Stack(outcomes));
@@ -183,6 +192,9 @@ impl Draft {
     }
 
     pub(super) fn remove_stack(&mut self, name: &str) -> Result<Answer, Refusal> {
+        if self.state.stack(name).and_then(|own| own.operation.as_ref()).is_some_and(|own| own.is_of_deploy) {
+            self.abandon_operation(name);
+        }
         self.overrule_operation(name, "the removal of its services");
         let services: Vec<Arc<Service>> =
             self.state.services_labelled_with_stack(name).filter(|own| !own.removing).cloned().collect();

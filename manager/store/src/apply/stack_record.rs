@@ -185,8 +185,11 @@ impl Draft {
 
     pub(super) fn edit_stack(&mut self, edit: &StackEdit) -> Result<Answer, Refusal> {
         let name = &edit.stack;
-        let mut stack = self.state.stack(name).cloned().ok_or_else(|| Refusal::not_found("stack", name))?;
+        let mut stack = self.own_stack(name);
         match edit.verb {
+            StackVerb::RemoveWithVolumes => return self.remove_with_volumes(name),
+            _ if self.state.stack(name).is_none() => return Err(Refusal::not_found("stack", name)),
+            StackVerb::Expire => return self.expire_stack(name),
             StackVerb::ManageFolders => self.manage_folders(&mut stack, &edit.names)?,
             StackVerb::SetHome => stack.home = Some(self.node(edit.node.unwrap_or_default())?.id),
             StackVerb::AwaitRestores => stack.restoring.clone_from(&edit.names),
@@ -201,7 +204,7 @@ impl Draft {
     }
 
     /// Removes the records of a stack's data, and returns an empty record for the stack.
-    fn forget_stack(&mut self, stack: &StackRecord) -> Result<StackRecord, Refusal> {
+    pub(super) fn forget_stack(&mut self, stack: &StackRecord) -> Result<StackRecord, Refusal> {
         let name = &stack.name;
         if !self.state.members(name).is_empty() {
             return Err(Refusal::Conflict(format!("stack {name} still has services; first: rswarm stack rm {name}")));
@@ -221,7 +224,9 @@ impl Draft {
             self.state.drop_service_data(service);
         }
         self.forget_tags(name);
-        Ok(StackRecord { name: name.clone(), ..StackRecord::default() })
+        // The data stays, so an unprepared copy must stay closed. A removal that has begun goes on.
+        let (unprepared, removal) = (stack.unprepared.clone(), stack.removal.clone());
+        Ok(StackRecord { name: name.clone(), unprepared, removal, ..StackRecord::default() })
     }
 
     /// Lets these folders belong to groups of volumes; no paths = all that can.
@@ -277,7 +282,7 @@ impl Draft {
         for stack in state.stacks().filter(|stack| {
             let has_data =
                 !stack.folders.is_empty() || !stack.mount_backups.is_empty() || !stack.saved_paths.is_empty();
-            has_data || !stack.backup.is_empty() || !stack.restoring.is_empty()
+            has_data || !stack.backup.is_empty() || !stack.restoring.is_empty() || stack.unprepared.is_some()
         }) {
             let mut stack = stack.clone();
             stack.restoring.retain(|volume| !(is_restored && group.volumes.contains(volume)));
@@ -352,6 +357,7 @@ impl Draft {
             != (&stack.backup, &stack.without_backup, &stack.folders, &stack.save_points, &stack.restoring)
             || (&old.last_backups, &old.left_out) != (&stack.last_backups, &stack.left_out)
             || (old.round_asked, &old.operation) != (stack.round_asked, &stack.operation)
+            || old.unprepared != stack.unprepared
             || (&old.saved_paths, &old.mount_backups) != (&stack.saved_paths, &stack.mount_backups);
         // A path that leaves this stack may get the target of another one.
         let left = old.saved_paths.iter().filter(|saved| !stack.saved_paths.contains(saved));
@@ -359,7 +365,8 @@ impl Draft {
         // Waiting services may go on now. A plan lists the changed services, so a new wait marks none.
         let is_saved = old.open_save_point().is_some() && stack.open_save_point().is_none();
         let holds = |record: &StackRecord| record.operation.as_ref().is_some_and(|own| own.holds_tasks());
-        if is_saved || !old.restoring.is_empty() && stack.restoring.is_empty() || holds(&old) != holds(&stack) {
+        let is_restored = !old.restoring.is_empty() && stack.restoring.is_empty();
+        if is_saved || is_restored || holds(&old) != holds(&stack) || old.unprepared != stack.unprepared {
             self.changed.services.extend(self.state.users_of_data(&stack.name).map(|service| service.id));
         }
         // Nodes read these for a boot without managers.
@@ -391,6 +398,7 @@ impl Draft {
             self.follow_host_paths(&name);
             let mut stack = self.own_stack(&name);
             self.derive_folders(&mut stack);
+            stack.unprepared.take_if(|copy| self.is_prepared(&name, copy));
             let members = self.state.members(&name);
             if let Some(member) = members.first() {
                 stack.meaning =
@@ -422,6 +430,9 @@ impl Draft {
         let has_own_target = self.state.backup_target(&stack.backup).is_some_and(|target| !target.is_default);
         stack.uses_home
             || stack.open_operation().is_some()
+            || stack.unprepared.is_some()
+            || stack.expiry.is_some()
+            || stack.removal.is_some()
             || stack.meaning == Meaning::Compose && has_own_target
             || !stack.folders.is_empty()
             || !stack.port_sites.is_empty()

@@ -169,7 +169,9 @@ impl Deployer<'_> {
                 payload.into_iter().for_each(|payload| findings.changed_payload(payload));
                 findings.followers(before, &BTreeSet::new());
             }),
-            Body::DeployStack(change) => self.change(Some(&change.name), &|findings| self.deploy(findings, change)),
+            Body::DeployStack(change) => self
+                .change(Some(&change.name), &|findings| self.deploy(findings, change))
+                .and_then(|()| check_data_from(before, change)),
             Body::Follow(change)
                 if change.verb == rswarm_types::follow::FollowVerb::Sync
                     && before.follow(&change.stack).is_some_and(|own| {
@@ -181,6 +183,9 @@ impl Deployer<'_> {
             }
             Body::Follow(change) => self.change(Some(&change.stack), &|_| {}),
             Body::RemoveStack { name } => self.change(Some(name), &|findings| self.removals(findings)),
+            Body::EditStack(edit) if edit.verb == rswarm_types::stack::StackVerb::RemoveWithVolumes => {
+                self.change(Some(&edit.stack), &|findings| self.removals(findings))
+            }
             Body::RollBackStack(rollback) => self.change(Some(&rollback.name), &|findings| self.rollback(findings)),
             Body::EditStack(edit) if edit.verb.switches_services() => self.change(Some(&edit.stack), &|findings| {
                 for name in edit.names.iter().filter(|name| {
@@ -385,6 +390,22 @@ fn of_network(state: &State, id: NetworkId) -> Option<&str> {
 
 fn of_payload(state: &State, id: PayloadId) -> Option<&str> {
     stack_of_payload(state.payload(id)?)
+}
+
+/// Checks that a stack's deployers may copy the data that a deploy asks for.
+///
+/// # Errors
+/// Returns `Denied`, whether the other stack exists or not.
+pub fn check_data_from(state: &State, change: &StackChange) -> Result<(), Refusal> {
+    let (stack, wanted) = (&change.name, Allowed::DataFrom(change.data_from.clone()));
+    if change.data_from.is_empty() || allowed(state, stack).contains(&wanted) {
+        return Ok(());
+    }
+    Err(Refusal::Denied(format!(
+        "deployers of stack \"{stack}\" may not copy the data of stack \"{}\"\n       \
+         an admin can allow it with: rswarm stack allow {wanted} {stack}",
+        change.data_from
+    )))
 }
 
 /// Checks that deployers may change a stack.

@@ -20,7 +20,7 @@ const RECENT_ENTRIES: u64 = 8;
 
 /// The kinds of allowances with their titles, and what deployers may use without one. A kind without such a text has a
 /// row only if the stack has an allowance.
-pub const KINDS: [(&str, &str, &str); 22] = [
+pub const KINDS: [(&str, &str, &str); 23] = [
     ("domain", "Domains", "None"),
     ("port", "Ports", "Automatically chosen ones"),
     ("network", "Networks", "Its own"),
@@ -29,6 +29,7 @@ pub const KINDS: [(&str, &str, &str); 22] = [
     ("config", "Configs", "Its own"),
     ("bind", "Host folders", "None"),
     ("managers", "Nodes", "Workers, if the cluster has any"),
+    ("data-from", "Data from", ""),
     ("egress", "Egress only to", ""),
     ("max-memory", "Memory quota", ""),
     ("max-cpus", "CPU quota", ""),

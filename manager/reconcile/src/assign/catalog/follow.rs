@@ -142,6 +142,7 @@ impl Catalog {
                 tasks.extend(new.tasks_on_node(*id).map(|task| task.id));
             }
         }
+        tasks.extend(opened_or_closed((old, new), changed).map(|task| task.id));
         // The started tasks of a project's service get connections only while it has no healthy one.
         let of_projects =
             tasks.iter().filter_map(|id| new.task(*id).or(old.task(*id))).filter(|it| it.spec.is_compose());
@@ -215,7 +216,7 @@ impl Catalog {
                 mates.for_each(|mate| hint(mate.id, mate.node));
             }
         }
-        for task in may_start_otherwise((old, new), changed) {
+        for task in may_start_otherwise((old, new), changed).into_iter().chain(opened_or_closed((old, new), changed)) {
             hint(task.id, task.node);
         }
         if changed.payloads || old.level() != new.level() {
@@ -284,6 +285,16 @@ impl Catalog {
         self.former_peers.retain(|(_, version)| *version >= self.peers.swept);
         self.journal.removals = 0;
     }
+}
+
+/// Returns the tasks of the stacks that have just got another stack's data, or whose jobs have just prepared it.
+fn opened_or_closed<'a>(
+    (old, new): (&'a State, &'a State),
+    changed: &'a Changed,
+) -> impl Iterator<Item = &'a Arc<Task>> {
+    let is_closed = |state: &State, name: &str| state.stack(name).is_some_and(|stack| stack.unprepared.is_some());
+    let stacks = changed.stacks.iter().filter(move |name| is_closed(old, name) != is_closed(new, name));
+    stacks.flat_map(|name| new.services_labelled_with_stack(name)).flat_map(|service| new.tasks_of_service(service.id))
 }
 
 /// Returns the tasks for which a change of a node, a stack or a group may concern [`crate::assign::alone`].

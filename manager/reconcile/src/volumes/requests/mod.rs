@@ -19,6 +19,8 @@ use rswarm_types::validate::{self, Violation};
 use rswarm_types::volume::{KeptCopy, Step, VolumeChange, VolumeGroup, VolumePolicy};
 use rswarm_types::{GroupId, NodeId, Refusal, TimestampMs};
 
+pub(super) use settings::may_have_old_mark;
+
 use super::usage;
 use super::views::{Call, Seen};
 use crate::jobs::schedule;

@@ -196,7 +196,7 @@ impl Planner<'_> {
 
 /// Returns whether an owner's mark may be from before the group's volumes changed. The owner deletes the volumes
 /// that its mark lists.
-fn may_have_old_mark(group: &VolumeGroup, owner: NodeId) -> bool {
+pub(in crate::volumes) fn may_have_old_mark(group: &VolumeGroup, owner: NodeId) -> bool {
     let is_harmless = |mark: &Mark| mark.volumes.iter().all(|name| group.volumes.contains(name));
     // Only an unconfirmed group has answers. Its owner writes no new mark.
     let has_harmless_answer = group.answer(owner).is_some_and(|answer| answer.mark.as_ref().is_none_or(is_harmless));

@@ -36,6 +36,10 @@ impl Draft {
             VolumeChange::StartRound(round) => self.start_round(round),
             VolumeChange::BeginOperation(new) => self.begin_operation(new)?,
             VolumeChange::Operate { stack, began, step } => self.operate(stack, *began, step)?,
+            VolumeChange::Deleted { stack, node, volumes, problem } => {
+                self.note_deletion(stack, *node, volumes, problem)
+            }
+            VolumeChange::EndRemoval { stack } => self.end_removal(stack),
         }
         Ok(Answer::Done)
     }
@@ -116,12 +120,7 @@ impl Draft {
     fn remove_kept(&mut self, id: KeptId) -> Result<(), Refusal> {
         let group = self.state.volume_groups().find(|group| group.kept.iter().any(|kept| kept.id == id));
         let mut group = VolumeGroup::clone(group.ok_or_else(|| Refusal::not_found("kept copy", id))?);
-        let reads_copy = |phase: &Phase| match phase {
-            Phase::Restoring(restore) => matches!(restore.source, RestoreSource::Kept { id: read, .. } if read == id),
-            _ => false,
-        };
-        // A restore under a new name belongs to another group than the copy.
-        if self.state.volume_groups().any(|group| reads_copy(&group.phase)) {
+        if self.is_being_restored(id) {
             return Err(Refusal::Conflict(format!("kept copy {} is being restored", id.short())));
         }
         group.kept.iter_mut().filter(|kept| kept.id == id).for_each(|kept| kept.is_removing = true);
@@ -129,9 +128,17 @@ impl Draft {
         Ok(())
     }
 
+    /// A restore under a new name belongs to another group than the copy.
+    fn is_being_restored(&self, id: KeptId) -> bool {
+        self.state.volume_groups().any(|group| match &group.phase {
+            Phase::Restoring(restore) => matches!(restore.source, RestoreSource::Kept { id: read, .. } if read == id),
+            _ => false,
+        })
+    }
+
     /// Returns the id of this entry.
     fn entry(&self) -> EntryId {
-        EntryId { era: self.state.cluster().map_or(0, |cluster| cluster.era), index: self.index }
+        EntryId { era: self.state.era(), index: self.index }
     }
 
     /// Stores a group, after it has updated the fields that follow from the others.

@@ -4,20 +4,25 @@ use std::collections::BTreeMap;
 
 use rswarm_types::history::StackRollback;
 use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
-use rswarm_types::stack::StackRecord;
+use rswarm_types::stack::{FolderState, StackRecord};
 use rswarm_types::volume::{
-    EntryId, Invariant, NewOperation, Operation, OperationPhase, OperationStep, Phase, Restore, Step, VolumeGroup,
+    EntryId, Invariant, NewOperation, Operation, OperationPhase, OperationStep, Phase, Restore, RestoreSource, Step,
+    VolumeGroup,
 };
 use rswarm_types::{GroupId, Refusal};
 
 use crate::apply::{Draft, makes_same_tasks};
 
 impl Draft {
-    pub(super) fn begin_operation(&mut self, new: &NewOperation) -> Result<(), Refusal> {
+    pub(in crate::apply) fn begin_operation(&mut self, new: &NewOperation) -> Result<(), Refusal> {
         let name = &new.stack;
         check_turn(self.state.stack(name).ok_or_else(|| Refusal::not_found("stack", name))?, &new.operation)?;
         let mut operation = Operation { began: self.entry(), author: self.author.clone(), ..new.operation.clone() };
         operation.home.map(|node| self.node(node)).transpose()?;
+        self.take_folders(name, &new.folders);
+        if operation.is_of_deploy {
+            self.put_stack(StackRecord { restoring: operation.volumes.clone(), ..self.own_stack(name) });
+        }
         for adoption in &new.adoptions {
             self.adopt(adoption.id, &adoption.volumes, adoption.owner)?;
             operation.created.extend(adoption.volumes.first().filter(|_| adoption.owner.is_none()).cloned());
@@ -60,13 +65,16 @@ impl Draft {
     pub(super) fn operate(&mut self, stack: &str, began: EntryId, step: &OperationStep) -> Result<(), Refusal> {
         let known = self.state.stack(stack).and_then(|own| own.operation.clone()).filter(|own| own.began == began);
         let stale = || Refusal::Stale { kind: "stack".into(), name: stack.to_owned(), at: 0, from: began.index };
-        let operation = known.ok_or_else(stale)?;
+        let mut operation = known.ok_or_else(stale)?;
         let all_restores = |holds: fn(&VolumeGroup, &Restore) -> bool| {
             operation.volumes.iter().all(|name| self.state.restore_of(name, began).is_some_and(|(g, r)| holds(g, r)))
         };
         match (step, operation.phase) {
             (OperationStep::Stop, OperationPhase::Filling) if all_restores(|_, restore| restore.is_full) => {
                 self.stop_for_restores(&operation);
+                if !operation.from.is_empty() {
+                    operation.replaced = self.stopped_for_copy(stack);
+                }
                 self.put_operation(stack, operation, OperationPhase::Stopping);
             }
             (OperationStep::Switch, OperationPhase::Stopping) if all_restores(is_ready_to_switch) => {
@@ -111,8 +119,15 @@ impl Draft {
             let home = Some(self.node(home)?.id);
             self.put_stack(StackRecord { home, ..self.own_stack(stack) });
         }
+        let mut copied = Vec::new();
         for group in self.groups_in(operation) {
+            if let Phase::Restoring(Restore { source: RestoreSource::Snapshot(source), .. }) = &group.phase {
+                copied.extend(source.copies.iter().map(|copy| copy.volume.clone()));
+            }
             self.step(group.id, group.entry, &Step::Switch)?;
+        }
+        if !copied.is_empty() {
+            self.await_jobs(stack, operation, copied)?;
         }
         let Some(rollback) = &operation.rollback else { return Ok(()) };
         // The earlier specs must know the present places of the folders.
@@ -151,7 +166,10 @@ impl Draft {
         }
         for name in operation.created.iter().filter(|_| operation.is_before_switch()) {
             let empty = self.state.group_of_volume(name).filter(|group| group.owner.is_none());
-            if let Some((id, entry)) = empty.map(|group| (group.id, group.entry)) {
+            if let Some((id, entry, volumes)) = empty.map(|group| (group.id, group.entry, group.volumes.clone())) {
+                if !operation.from.is_empty() {
+                    self.edit_folders(&volumes, |_, _, own| (own.state, own.is_written) = (FolderState::Plain, false));
+                }
                 // The next deploy would wait for the data of this record. If a user has taken it over, it stays.
                 drop(self.step(id, entry, &Step::Release { removes_data: true }));
             }
@@ -165,11 +183,23 @@ impl Draft {
     /// earlier failure. After a failed restore, the wanted data is still missing, so that failure stays.
     pub(in crate::apply) fn overrule_operation(&mut self, stack: &str, by: &str) {
         let Some(operation) = self.state.stack(stack).and_then(|own| own.operation.clone()) else { return };
+        if operation.is_of_deploy && operation.phase == OperationPhase::Failed {
+            // The command begins the copy again, or does without it.
+            return self.put_stack(StackRecord { operation: None, restoring: Vec::new(), ..self.own_stack(stack) });
+        }
         let is_kept = !operation.is_move && operation.rollback.is_none() && self.state.level() >= SAFE_DEFAULTS_LEVEL;
         if operation.rollback.is_some() && operation.is_before_switch() {
             self.cancel_operation(stack, operation, &format!("{by} has cancelled it"));
         } else if !operation.failure.is_empty() && !is_kept {
             self.cancel_operation(stack, operation, "");
+        }
+    }
+
+    /// Ends and forgets the operation of a stack that is being removed.
+    pub(in crate::apply) fn abandon_operation(&mut self, stack: &str) {
+        if let Some(operation) = self.state.stack(stack).and_then(|own| own.operation.clone()) {
+            self.cancel_operation(stack, operation, "");
+            self.put_stack(StackRecord { operation: None, restoring: Vec::new(), ..self.own_stack(stack) });
         }
     }
 

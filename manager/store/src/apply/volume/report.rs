@@ -7,8 +7,8 @@ use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
 use rswarm_types::volume::{
-    BackupResult, BackupWork, CopyLabel, FoundPath, HostData, Invariant, KeptCopy, MarkAnswer, MarkRole, PathKind,
-    Phase, Progress, Purpose, Replica, Restore, RestoreSource, VolumeGroup, VolumeReport, Work,
+    BackupResult, BackupWork, CopyLabel, EntryId, FoundPath, HostData, Invariant, KeptCopy, MarkAnswer, MarkRole,
+    Origin, PathKind, Phase, Progress, Purpose, Replica, Restore, RestoreSource, VolumeGroup, VolumeReport, Work,
 };
 use rswarm_types::{NodeId, TimestampMs};
 
@@ -98,10 +98,21 @@ impl Draft {
 
     fn note_copies(&self, group: &mut VolumeGroup, node: NodeId, report: &VolumeReport, is_new: bool) {
         let old = std::mem::take(&mut group.kept);
-        let is_removing = |kept: &KeptCopy| old.iter().any(|known| known.id == kept.id && known.is_removing);
+        let refresh = std::cell::LazyCell::new(|| self.refresh_of(group, node));
+        let noted = |kept: &KeptCopy| match old.iter().find(|known| known.id == kept.id) {
+            Some(known) => {
+                KeptCopy { node, is_removing: known.is_removing, refreshed: known.refreshed, ..kept.clone() }
+            }
+            None => KeptCopy { node, is_removing: false, refreshed: *refresh, ..kept.clone() },
+        };
+        let own = Vec::from_iter(report.kept.iter().map(noted));
         group.kept.extend(old.iter().filter(|kept| kept.node != node).cloned());
-        let own = report.kept.iter().map(|kept| KeptCopy { node, is_removing: is_removing(kept), ..kept.clone() });
         group.kept.extend(own);
+        // A nightly refresh must not fill the disk.
+        let latest = group.kept.iter().filter_map(|kept| kept.refreshed).max();
+        for kept in group.kept.iter_mut().filter(|kept| kept.refreshed.is_some() && kept.refreshed < latest) {
+            kept.is_removing |= !self.is_being_restored(kept.id);
+        }
         group.kept.order_by_key(|kept| (kept.wall, kept.id, kept.node));
         if matches!(group.phase, Phase::Releasing { .. }) {
             return;
@@ -131,6 +142,14 @@ impl Draft {
                 group.doubt(self.entry(), self.at, reason);
             }
         }
+    }
+
+    /// Returns the entry of the copy from another stack that a node is putting in place, if any.
+    fn refresh_of(&self, group: &VolumeGroup, node: NodeId) -> Option<EntryId> {
+        let Origin::Restored { entry } = group.origin else { return None };
+        let mut operations = self.state.stacks().filter_map(|stack| stack.operation.as_ref());
+        let is_placing = group.owner == Some(node) && !group.is_marked;
+        (is_placing && operations.any(|own| own.began == entry && !own.from.is_empty())).then_some(entry)
     }
 
     fn note_owner(&self, group: &mut VolumeGroup, node: NodeId, report: &VolumeReport) {
