@@ -1906,6 +1906,8 @@ pub struct StackOperation {
     pub from: ::prost::alloc::string::String,
     #[prost(bool, tag = "8001")]
     pub is_of_deploy: bool,
+    #[prost(bool, tag = "8002")]
+    pub replaces_unprepared: bool,
 }
 /// Nested message and enum types in `StackOperation`.
 pub mod stack_operation {

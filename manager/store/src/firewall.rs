@@ -26,8 +26,17 @@ impl State {
         for service in changed.iter().filter_map(|id| self.service(*id)).filter(|own| !own.removing) {
             let (spec, old) = (&*service.spec, before.service(service.id));
             let leader = self.leader_of(spec).filter(|_| spec.task.container.host.joins_network);
-            [spec].into_iter().chain(leader.map(|own| &*own.spec)).try_for_each(|own| self.check_enforceable(own))?;
             let limit = self.egress_limit(spec);
+            // A service from before its stack's limit keeps running, and can be scaled.
+            let is_limited = !limit.is_empty() && old.is_none_or(|old| !crate::makes_same_tasks(&old.spec, spec));
+            let has_own_network = !spec.task.container.host.joins_network && spec.joined_container().is_none();
+            for own in [spec].into_iter().chain(leader.map(|own| &*own.spec)) {
+                if own.has_firewall() {
+                    self.check_enforceable(own, "allow_from or egress")?;
+                } else if is_limited && (has_own_network || own.name != spec.name) {
+                    self.check_enforceable(own, "its stack's limit for egress")?;
+                }
+            }
             let is_new = |own: &&Destination| old.is_none_or(|old| !old.spec.egress.contains(own));
             if let Some(beyond) = spec.egress.iter().filter(is_new).find(|own| !own.is_within(&limit)) {
                 return Err(Refusal::Denied(format!(
@@ -43,10 +52,7 @@ impl State {
         Ok(())
     }
 
-    fn check_enforceable(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
-        if !spec.has_firewall() {
-            return Ok(());
-        }
+    fn check_enforceable(&self, spec: &ServiceSpec, rules: &str) -> Result<(), Refusal> {
         let sidecars = self.sidecars_of(spec).into_iter().map(|own| &*own.spec);
         let mut users = [spec].into_iter().chain(sidecars.filter(|own| own.task.container.host.joins_network));
         let why = if spec.task.container.host.joins_network || spec.joined_container().is_some() {
@@ -58,9 +64,6 @@ impl State {
         } else {
             return Ok(());
         };
-        Err(Refusal::invalid(
-            format!("service {}", spec.name),
-            format!("cannot have allow_from or egress, because {why}"),
-        ))
+        Err(Refusal::invalid(format!("service {}", spec.name), format!("cannot have {rules}, because {why}")))
     }
 }

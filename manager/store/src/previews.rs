@@ -41,7 +41,9 @@ impl State {
         let all = members.iter().flat_map(|own| &own.spec.depends_on);
         let names = all.filter(|on| on.condition == DependencyCondition::Completed).map(|on| &on.service);
         let names: BTreeSet<&String> = names.collect_tree();
-        let jobs = members.iter().filter(|own| names.contains(&own.spec.name) && own.spec.schedule.is_none());
+        let jobs = members.iter().filter(|own| {
+            names.contains(&own.spec.name) && own.spec.schedule.is_none() && own.spec.tasks_at_most() > 0
+        });
         jobs.map(|own| own.spec.name.clone()).collect()
     }
 
@@ -59,8 +61,10 @@ impl State {
 
     /// Returns the jobs that have yet to complete on a copy.
     pub fn unfinished_jobs<'a>(&self, copy: &'a Unprepared) -> Vec<&'a str> {
-        let is_done =
-            |name: &str| self.service_named(name).is_some_and(|job| !job.skips_run && self.has_run_to_its_end(job));
+        let is_done = |name: &str| {
+            self.service_named(name)
+                .is_some_and(|job| !job.skips_run && job.spec.tasks_at_most() > 0 && self.has_run_to_its_end(job))
+        };
         copy.jobs.iter().map(String::as_str).filter(|name| !is_done(name)).collect()
     }
 
@@ -113,12 +117,24 @@ impl State {
         let reported = self.volume_locations().filter(|one| one.is_report() && one.stack == stack);
         let mut all: BTreeSet<String> = reported.map(|one| one.volume.clone()).collect_tree();
         // A node reports a volume a moment after its creation.
-        let may_be_new = |name: &String| match self.group_of_volume(name) {
-            _ if is_project_volume(stack, name) => false,
-            Some(group) => group.owner.is_none_or(|owner| self.may_have_created(stack, name, owner)),
-            None => self.locations_of(name).any(|one| self.may_have_created(stack, name, one.node)),
+        let declared: BTreeSet<String> = self.declared_volumes(stack).into_iter().map(|(name, ..)| name).collect_tree();
+        let may_be_new = |name: &&String| {
+            let mut places = self.locations_of(name);
+            self.group_of_volume(name).is_some() || places.any(|one| self.may_have_created(stack, name, one.node))
         };
-        all.extend(self.declared_volumes(stack).into_iter().map(|(name, ..)| name).filter(may_be_new));
+        all.extend(declared.iter().filter(|name| !is_project_volume(stack, name)).filter(may_be_new).cloned());
+        let (members, history) = (self.members(stack), self.deploys_of(stack));
+        let last = history.iter().rfind(|own| members.is_empty() && !own.services.is_empty());
+        let specs = members.iter().map(|own| &own.spec).chain(last.into_iter().flat_map(|own| own.specs()));
+        let mounts = specs.flat_map(|spec| spec.named_volumes());
+        let external =
+            Vec::from_iter(mounts.filter(|own| own.volume.labels.get(STACK_LABEL).is_none_or(|it| it != stack)));
+        all.retain(|name| {
+            // The files may have given a volume up. A managed volume is what its owner has, whatever other nodes report.
+            let is_given_up = !declared.contains(name) && external.iter().any(|own| is_instance_of(&own.source, name));
+            let owner = self.group_of_volume(name).and_then(|group| group.owner);
+            !is_given_up && owner.is_none_or(|owner| self.may_have_created(stack, name, owner))
+        });
         if let Some(record) = self.stack(stack).filter(|record| record.expiry.is_some()) {
             let folders = record.folders.iter().map(|folder| record.volume_of(folder));
             all.extend(folders.filter(|name| self.group_of_volume(name).is_some()));

@@ -15,8 +15,20 @@ use crate::{State, makes_same_tasks};
 impl State {
     /// Returns how much of a resource the stacks of a scope count against their quota.
     pub fn quota_use(&self, scope: &str, resource: Resource) -> u64 {
+        self.use_since(self, scope, resource)
+    }
+
+    /// A task that an update has yet to replace counts with its own need, unless that update has begun since `before`.
+    /// Otherwise, updates that never finish would free the quota again and again.
+    fn use_since(&self, before: &Self, scope: &str, resource: Resource) -> u64 {
         let own = self.services().filter(|own| own.spec.stack().is_some_and(|stack| scope::covers(scope, stack)));
-        let needs = own.map(|own| resource.need(&own.spec.task.resources).saturating_mul(self.counted_tasks(own)));
+        let needs = own.map(|own| {
+            let (need, count) = (resource.need(&own.spec.task.resources), self.counted_tasks(own));
+            let version = before.service(own.id).filter(|_| count > 0).map_or(0, |old| old.spec_version);
+            let outdated = self.tasks_of_service(own.id).filter(|task| task.is_live() && task.spec_version < version);
+            let excess = outdated.map(|task| resource.need(&task.spec.task.resources).saturating_sub(need));
+            excess.fold(need.saturating_mul(count), u64::saturating_add)
+        });
         needs.fold(0, u64::saturating_add)
     }
 
@@ -90,7 +102,7 @@ impl State {
     }
 
     fn check_sum(&self, before: &Self, scope: &str, resource: Resource, max: u64) -> Result<(), Refusal> {
-        let (old, new) = (before.quota_use(scope, resource), self.quota_use(scope, resource));
+        let (old, new) = (before.quota_use(scope, resource), self.use_since(before, scope, resource));
         if new <= max.max(old) {
             return Ok(());
         }

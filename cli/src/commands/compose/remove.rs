@@ -45,8 +45,13 @@ pub async fn down(client: &Client, project: &Project, args: &DownFlags) -> Resul
     let has_volumes =
         services.iter().any(|service| !volumes::declared_in(&project.name, &[(*service.spec).clone()]).is_empty());
     // Only admins give orders to nodes, so the managers delete a deployer's volumes.
-    let is_deployer = args.volumes && !access::rights(client).await?.is_admin();
-    let is_deployer = is_deployer && (has_volumes || client.daemon().check_upgraded().await.is_ok());
+    let mut is_deployer = args.volumes && !access::rights(client).await?.is_admin();
+    if is_deployer && let Err(status) = client.daemon().check_upgraded().await {
+        if has_volumes {
+            return Err(client.explain(status));
+        }
+        is_deployer = false;
+    }
     if is_deployer && has_volumes && !is_whole {
         return Err(Error::Denied("deployers can remove volumes only with the whole project; leave out --volumes, or add --remove-orphans and name no service".into()));
     }

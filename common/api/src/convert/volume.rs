@@ -54,7 +54,7 @@ wire_enum!(Reading { Copied = 0, Checked = 1, Rechecked = 2, CopiedIfItFits = 3,
 wire_struct!(FolderIdentity => pb::FolderIdentity { volume, identity, has_files });
 wire_struct!(SeenFolders => pb::SeenFolders { folders, disks; run });
 wire_struct!(Operation => pb::StackOperation {
-    phase, wall, is_move, volumes, created, home, rollback, replaced, author, failure, from, is_of_deploy; began
+    phase, wall, is_move, volumes, created, home, rollback, replaced, author, failure, from, is_of_deploy, replaces_unprepared; began
 });
 wire_enum!(OperationPhase { Filling = 0, Stopping = 1, Placing = 2, Moving = 3, Done = 4, Failed = 5 });
 wire_struct!(NewOperation => pb::NewOperation { stack, adoptions, folders, restores; operation });

@@ -28,10 +28,12 @@ pub struct Operation {
     pub author: String,
     /// Why it has failed.
     pub failure: String,
-    /// The stack whose backups a restore reads; empty = the stack's own. Since level 8, like the next field.
+    /// The stack whose backups a restore reads; empty = the stack's own. Since level 8, like the fields below.
     pub from: String,
     /// A deploy has begun this copy for its new data. No task of the stack starts until that has arrived.
     pub is_of_deploy: bool,
+    /// The copy replaces an earlier one that the stack's jobs have never prepared. That data does not stay as a kept copy.
+    pub replaces_unprepared: bool,
 }
 
 /// State of an [`Operation`].

@@ -20,7 +20,6 @@ use rswarm_types::parse::network::CONTAINER_PREFIX;
 use rswarm_types::service::Service;
 use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::NetworkAttachment;
-use rswarm_types::spec::port_access::{Clients, PortAccess, PortRule};
 use rswarm_types::spec::{EXPOSED_MAX, folder_labels};
 use rswarm_types::spec::{EndpointMode, FileRef, NetworkDriver, PublishMode, Role, ServiceSpec};
 use rswarm_types::task::Slot;
@@ -138,8 +137,11 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         stop_at: task.stop_at,
         attachments: task.attachments.clone(),
         ingress: task.ingress,
-        ports: service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
-        access: port_access(state, service.map_or(&task.spec, |s| &s.spec)),
+        ports: match state.is_unprepared(&task.spec) {
+            true => Vec::new(),
+            false => service.map_or_else(|| task.spec.endpoint.ports.clone(), |s| s.ports.clone()),
+        },
+        access: service.map_or(&task.spec, |s| &s.spec).endpoint.access.clone(),
         allow_from: service.map_or(&task.spec, |s| &s.spec).allow_from.clone(),
         egress: state.egress_of(service.map_or(&task.spec, |s| &s.spec)),
         priority: service.map_or(&task.spec, |s| &s.spec).priority,
@@ -155,15 +157,6 @@ pub fn task(state: &State, task: &Task, node: NodeId) -> Option<AssignedTask> {
         next_image: state.next_image(task).map(Box::new),
         host,
     })
-}
-
-/// Returns the clients of a service's ports. A copy has none until its jobs have completed.
-fn port_access(state: &State, spec: &ServiceSpec) -> PortAccess {
-    let mut access = spec.endpoint.access.clone();
-    if state.is_unprepared(spec) {
-        access.allow = vec![PortRule { port: 0, clients: Clients::None }];
-    }
-    access
 }
 
 /// Returns the container that a project's task continues on another node. Programs such as RabbitMQ keep their data
@@ -323,7 +316,7 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
     let vips = service.vips.iter().filter(|vip| is_near(near, vip.network));
     // A service that is being removed still has endpoints on every node, so that open connections end properly. It
     // accepts no new ones.
-    let is_open = !service.removing && !service.has_freed_ports(state.level());
+    let is_open = !service.removing && !service.has_freed_ports(state.level()) && !state.is_unprepared(&service.spec);
     let ports = service.ports.iter().filter(|port| port.mode == PublishMode::Ingress && is_open);
     let mut balance = service.spec.endpoint.balance;
     // A canary that is alone at its site would otherwise get all connections there.
@@ -336,7 +329,7 @@ pub fn service(state: &State, service: &Service, near: &[NetworkId]) -> Option<A
         vips: vips.map(|vip| (vip.network, vip.addresses)).collect(),
         aliases: joined.collect(),
         ports: ports.copied().collect(),
-        access: port_access(state, &service.spec),
+        access: service.spec.endpoint.access.clone(),
         is_stateful: service.spec.is_stateful,
         port_home: service.spec.port_home(),
         container_prefix: match service.spec.is_compose() && state.level() >= SAFE_DEFAULTS_LEVEL {

@@ -137,7 +137,7 @@ pub(super) fn awaited_jobs(state: &State, spec: &ServiceSpec) -> Option<Reason> 
     let copy = state.awaited_copy(spec)?;
     let (jobs, from) = (state.unfinished_jobs(copy).join(", "), &copy.from);
     Some(StopReason::WaitsForJobs.with(format!(
-        "waits until {jobs} has completed on the data of stack {from}; only the depends_on of a job start before it"
+        "waits until {jobs} has completed on the data of stack {from}; to start first, it needs a condition in that job's depends_on"
     )))
 }
 

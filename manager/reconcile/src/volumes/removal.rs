@@ -8,6 +8,7 @@ use rswarm_types::volume::{Phase, Step, VolumeChange, VolumeGroup};
 use rswarm_types::{GroupId, NodeId};
 
 use super::requests::may_have_old_mark;
+use super::steps;
 
 /// The next steps of a removal.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub struct Work {
     pub deletions: BTreeMap<NodeId, Deletion>,
     /// The nodes that still have volumes.
     pub nodes: BTreeSet<NodeId>,
+    /// Why a group's removal does not go on by itself.
+    pub obstacle: Option<String>,
 }
 
 /// An order for a node. It deletes the unmanaged volumes, and confirms that no container uses the managed ones.
@@ -36,7 +39,7 @@ pub fn work(state: &State, stack: &StackRecord, ids: &mut dyn FnMut() -> u128) -
     let mut groups = BTreeSet::new();
     for volume in &own {
         match state.group_of_volume(volume) {
-            Some(group) if groups.insert(group.id) => work.add_group(stack, group, &own, ids),
+            Some(group) if groups.insert(group.id) => work.add_group((state, stack), group, &own, ids),
             Some(_) => {}
             None => {
                 let places = state.locations_of(volume).filter(|one| state.may_have_created(name, volume, one.node));
@@ -58,7 +61,13 @@ pub fn work(state: &State, stack: &StackRecord, ids: &mut dyn FnMut() -> u128) -
 }
 
 impl Work {
-    fn add_group(&mut self, stack: &StackRecord, group: &VolumeGroup, own: &[&String], ids: &mut dyn FnMut() -> u128) {
+    fn add_group(
+        &mut self,
+        (state, stack): (&State, &StackRecord),
+        group: &VolumeGroup,
+        own: &[&String],
+        ids: &mut dyn FnMut() -> u128,
+    ) {
         let step = |step| VolumeChange::Step { group: group.id, after: group.entry, step };
         let (ours, others): (Vec<_>, Vec<_>) = group.volumes.iter().cloned().partition(|name| own.contains(&name));
         // Nobody would ever look at the kept copies of a preview.
@@ -66,8 +75,14 @@ impl Work {
             group.kept.iter().filter(|kept| stack.expiry.is_some() && kept.volumes.iter().all(|it| ours.contains(it)));
         let mut releases = Vec::from_iter(kept.map(|kept| VolumeChange::RemoveKept { id: kept.id }));
         releases.push(step(Step::Release { removes_data: true }));
+        let is_stuck = !group.problem.is_empty() || matches!(group.phase, Phase::Unconfirmed { .. });
+        let obstacle = is_stuck.then(|| steps::obstacle(state, group)).flatten();
+        let obstacle = obstacle.map(|why| format!("volume {}: {why}", group.name)).or(self.obstacle.clone());
         match group.owner {
-            _ if matches!(group.phase, Phase::Releasing { .. }) => self.nodes.extend(&group.holders),
+            _ if matches!(group.phase, Phase::Releasing { .. }) => {
+                self.nodes.extend(&group.holders);
+                self.obstacle = obstacle;
+            }
             _ if group.target().is_some() => {
                 self.changes.push(step(Step::Cancel { reason: format!("stack {} was removed", stack.name) }));
             }
@@ -80,6 +95,7 @@ impl Work {
             }
             Some(owner) => {
                 self.nodes.insert(owner);
+                self.obstacle = obstacle;
                 if !others.is_empty() && group.phase == Phase::Ready && group.is_marked {
                     // The volume that names a group never leaves it.
                     let volumes = if ours.contains(&group.name) { others } else { ours };

@@ -38,22 +38,27 @@ impl ControlService {
         let nodes = std::collections::BTreeSet::from_iter(running.values().flatten().map(|(_, node)| *node));
         let ask = async |node: NodeId| {
             let order = pb::UpkeepOrder { verb: Verb::CountRefusals.into(), ..Default::default() };
-            self.order_upkeep(node, order, ANSWER_TIMEOUT).await.map(|answer| answer.refusals).unwrap_or_default()
+            (node, self.order_upkeep(node, order, ANSWER_TIMEOUT).await.map(|answer| answer.refusals))
         };
         let asked = futures::stream::iter(Vec::from_iter(nodes.into_iter().map(ask))).buffer_unordered(NODES_AT_ONCE);
-        let answers: Vec<pb::Refusals> = asked.concat().await;
-        let counts =
-            BTreeMap::from_iter(answers.iter().filter_map(|own| Some((TaskId::from_pb(own.task.clone()).ok()?, own))));
+        let answers: BTreeMap<NodeId, Result<Vec<pb::Refusals>, String>> = asked.collect().await;
+        let counts = BTreeMap::from_iter(
+            answers.values().flatten().flatten().filter_map(|own| Some((TaskId::from_pb(own.task.clone()).ok()?, own))),
+        );
 
         let mut all = Vec::new();
         for (service, tasks) in running.iter().filter_map(|(id, tasks)| Some((state.service(*id)?, tasks))) {
             let (spec, counted) =
                 (&service.spec, Vec::from_iter(tasks.iter().filter_map(|(task, _)| counts.get(task))));
             let silent = tasks.len() - counted.len();
+            let failure = |(_, node): &(TaskId, NodeId)| {
+                Some(format!(" (node {}: {})", state.node_name(*node), answers.get(node)?.as_ref().err()?))
+            };
+            let why = tasks.iter().find_map(failure).unwrap_or_default();
             let explained = |key: &str, list: String, packets: u64| pb::Explanation {
                 task: spec.name.clone(),
                 summary: format!("has {key} {list}; refused packets: {packets}"),
-                details: Vec::from_iter((silent > 0).then(|| format!("tasks whose nodes have not answered: {silent}"))),
+                details: Vec::from_iter((silent > 0).then(|| format!("tasks that are not counted: {silent}{why}"))),
                 ..Default::default()
             };
             if !spec.allow_from.is_empty() {

@@ -19,13 +19,18 @@ impl ControlService {
         let stack = state.stack(&name).ok_or_else(|| refuse(Refusal::not_found("stack", &name)))?;
         let home = stack.home.and_then(|id| state.host_of(id)).map(|id| state.node_name(id)).unwrap_or_default();
         let removed = removed::of_stack(&state, stack).into_iter().map(Wire::to_pb).collect();
-        let nodes = removal::work(&state, stack, &mut || 0).nodes.into_iter();
-        let (lost, up): (Vec<_>, Vec<_>) = nodes.filter_map(|id| state.node(id)).partition(|node| node.is_lost());
+        let removal::Work { nodes, obstacle, .. } = removal::work(&state, stack, &mut || 0);
+        // Clients poll this view, and the lists of files can be long.
+        let mut record = StackRecord { tracked: Vec::new(), ..stack.clone() };
+        if let Some((removal, why)) = record.removal.as_mut().zip(obstacle) {
+            removal.problem = why;
+        }
+        let (lost, up): (Vec<_>, Vec<_>) =
+            nodes.into_iter().filter_map(|id| state.node(id)).partition(|node| node.is_lost());
         Ok(pb::StackDataView {
             deleting_nodes: up.iter().map(|node| node.display_name()).collect(),
             lost_deleting_nodes: lost.iter().map(|node| node.display_name()).collect(),
-            // Clients poll this view, and the lists of files can be long.
-            record: Some(StackRecord { tracked: Vec::new(), ..stack.clone() }.to_pb()),
+            record: Some(record.to_pb()),
             rows: stack_list::rows(&state, stack),
             home,
             removed,

@@ -75,7 +75,9 @@ impl Draft {
         let known = copy.jobs.clone();
         copy.jobs = self.state.awaited_jobs(&change.name);
         // A deploy of some services may leave out those that wait.
-        add_new(&mut copy.jobs, known.iter().filter(|name| change.lists(name)).cloned().collect());
+        let is_off =
+            |name: &str| change.services.iter().any(|new| new.spec.name == name && new.spec.tasks_at_most() == 0);
+        add_new(&mut copy.jobs, known.iter().filter(|name| change.lists(name) && !is_off(name)).cloned().collect());
         for job in self.present(&copy.jobs).into_iter().filter(|job| job.spec_version < self.index).collect::<Vec<_>>()
         {
             let is_on_its_way =
@@ -110,6 +112,15 @@ impl Draft {
         match self.state.members(stack).is_empty() {
             true => !copy.volumes.iter().any(exists),
             false => self.state.unfinished_jobs(copy).is_empty(),
+        }
+    }
+
+    /// Lets the tasks of a stack start again once no service needs the data of its failed copy.
+    pub(super) fn drop_unneeded_copy(&self, stack: &mut StackRecord) {
+        if stack.operation.as_ref().is_some_and(|own| own.is_of_deploy && !own.is_open()) {
+            let volumes = self.state.declared_volumes(&stack.name).into_iter().map(|(name, ..)| name);
+            let needed = Vec::from_iter(volumes.chain(stack.folders.iter().map(|folder| stack.volume_of(folder))));
+            stack.restoring.retain(|name| needed.contains(name));
         }
     }
 

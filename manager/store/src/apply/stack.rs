@@ -12,6 +12,7 @@ use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
 use rswarm_types::spec::STACK_LABEL;
 use rswarm_types::stack::Meaning;
+use rswarm_types::volume::OperationPhase;
 use rswarm_types::{Refusal, ServiceId};
 
 use super::Draft;
@@ -40,6 +41,11 @@ impl Draft {
         }
         let unproven = self.unproven_services(&stack.name);
         if !stack.is_run() {
+            // The deploy begins a failed copy again, or does without it.
+            let operation = self.state.stack(&stack.name).and_then(|own| own.operation.as_ref());
+            if operation.is_some_and(|own| own.is_of_deploy && own.phase == OperationPhase::Failed) {
+                self.abandon_operation(&stack.name);
+            }
             self.overrule_operation(&stack.name, "a deploy");
         }
         self.record_deploy(stack)?;

@@ -398,6 +398,7 @@ impl Draft {
             self.follow_host_paths(&name);
             let mut stack = self.own_stack(&name);
             self.derive_folders(&mut stack);
+            self.drop_unneeded_copy(&mut stack);
             stack.unprepared.take_if(|copy| self.is_prepared(&name, copy));
             let members = self.state.members(&name);
             if let Some(member) = members.first() {

@@ -177,6 +177,20 @@ impl Findings<'_> {
         }
     }
 
+    /// Checks the volumes of a stack that is being removed with them. An admin's deploy may have created any volume.
+    pub fn deleted_volumes(&mut self) {
+        let (state, stack) = (self.state, self.stack);
+        let is_allowed = |name: &String| {
+            state.allowed_for(stack).any(|own| matches!(own, Allowed::Volume { name: allowed, .. } if allowed == name))
+        };
+        let removal = state.stack(stack).and_then(|own| own.removal.as_ref());
+        for name in
+            removal.into_iter().flat_map(|own| &own.volumes).filter(|it| !has_prefix(it, stack) && !is_allowed(it))
+        {
+            self.refuse(&format!("volume {name}"), "its name lacks the stack's prefix", "ask an admin to remove it");
+        }
+    }
+
     /// Checks the settings of volumes in a deploy.
     pub fn changed_policies(&mut self, before: &State, policies: &[VolumePolicy]) {
         let (state, stack) = (self.state, self.stack);

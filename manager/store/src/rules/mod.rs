@@ -184,7 +184,10 @@ impl Deployer<'_> {
             Body::Follow(change) => self.change(Some(&change.stack), &|_| {}),
             Body::RemoveStack { name } => self.change(Some(name), &|findings| self.removals(findings)),
             Body::EditStack(edit) if edit.verb == rswarm_types::stack::StackVerb::RemoveWithVolumes => {
-                self.change(Some(&edit.stack), &|findings| self.removals(findings))
+                self.change(Some(&edit.stack), &|findings| {
+                    self.removals(findings);
+                    findings.deleted_volumes();
+                })
             }
             Body::RollBackStack(rollback) => self.change(Some(&rollback.name), &|findings| self.rollback(findings)),
             Body::EditStack(edit) if edit.verb.switches_services() => self.change(Some(&edit.stack), &|findings| {

@@ -2,12 +2,15 @@
 //! deployer cannot do, the read-only socket, and the audit log.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+mod ci;
 mod commands;
+mod copies;
 mod docker;
 mod files;
 mod grpc;
 mod previews;
 mod scopes;
+mod story;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -21,7 +21,8 @@ impl Draft {
         operation.home.map(|node| self.node(node)).transpose()?;
         self.take_folders(name, &new.folders);
         if operation.is_of_deploy {
-            self.put_stack(StackRecord { restoring: operation.volumes.clone(), ..self.own_stack(name) });
+            let restoring = new.adoptions.iter().flat_map(|own| &own.volumes).cloned().collect();
+            self.put_stack(StackRecord { restoring, ..self.own_stack(name) });
         }
         for adoption in &new.adoptions {
             self.adopt(adoption.id, &adoption.volumes, adoption.owner)?;
@@ -114,7 +115,8 @@ impl Draft {
 
     /// The one entry in which the restored data, the rollback and the new home begin to count.
     fn switch_all(&mut self, stack: &str, operation: &Operation) -> Result<(), Refusal> {
-        self.put_operation(stack, operation.clone(), OperationPhase::Placing);
+        let replaces_unprepared = !operation.from.is_empty() && self.own_stack(stack).unprepared.is_some();
+        self.put_operation(stack, Operation { replaces_unprepared, ..operation.clone() }, OperationPhase::Placing);
         if let Some(home) = operation.home {
             let home = Some(self.node(home)?.id);
             self.put_stack(StackRecord { home, ..self.own_stack(stack) });
@@ -183,10 +185,6 @@ impl Draft {
     /// earlier failure. After a failed restore, the wanted data is still missing, so that failure stays.
     pub(in crate::apply) fn overrule_operation(&mut self, stack: &str, by: &str) {
         let Some(operation) = self.state.stack(stack).and_then(|own| own.operation.clone()) else { return };
-        if operation.is_of_deploy && operation.phase == OperationPhase::Failed {
-            // The command begins the copy again, or does without it.
-            return self.put_stack(StackRecord { operation: None, restoring: Vec::new(), ..self.own_stack(stack) });
-        }
         let is_kept = !operation.is_move && operation.rollback.is_none() && self.state.level() >= SAFE_DEFAULTS_LEVEL;
         if operation.rollback.is_some() && operation.is_before_switch() {
             self.cancel_operation(stack, operation, &format!("{by} has cancelled it"));
@@ -195,7 +193,7 @@ impl Draft {
         }
     }
 
-    /// Ends and forgets the operation of a stack that is being removed.
+    /// Ends and forgets the operation of a stack that no longer wants its data.
     pub(in crate::apply) fn abandon_operation(&mut self, stack: &str) {
         if let Some(operation) = self.state.stack(stack).and_then(|own| own.operation.clone()) {
             self.cancel_operation(stack, operation, "");

@@ -7,7 +7,7 @@ use rswarm_types::limits::VOLUME_GROUPS_MAX;
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::SortExt;
 use rswarm_types::volume::{
-    BackupResult, BackupWork, CopyLabel, EntryId, FoundPath, HostData, Invariant, KeptCopy, MarkAnswer, MarkRole,
+    BackupResult, BackupWork, CopyLabel, FoundPath, HostData, Invariant, KeptCopy, MarkAnswer, MarkRole, Operation,
     Origin, PathKind, Phase, Progress, Purpose, Replica, Restore, RestoreSource, VolumeGroup, VolumeReport, Work,
 };
 use rswarm_types::{NodeId, TimestampMs};
@@ -103,7 +103,13 @@ impl Draft {
             Some(known) => {
                 KeptCopy { node, is_removing: known.is_removing, refreshed: known.refreshed, ..kept.clone() }
             }
-            None => KeptCopy { node, is_removing: false, refreshed: *refresh, ..kept.clone() },
+            None => match *refresh {
+                // The copy from before the unprepared data is the last good one.
+                Some(own) if own.replaces_unprepared => {
+                    KeptCopy { node, is_removing: true, refreshed: None, ..kept.clone() }
+                }
+                own => KeptCopy { node, is_removing: false, refreshed: own.map(|own| own.began), ..kept.clone() },
+            },
         };
         let own = Vec::from_iter(report.kept.iter().map(noted));
         group.kept.extend(old.iter().filter(|kept| kept.node != node).cloned());
@@ -144,12 +150,12 @@ impl Draft {
         }
     }
 
-    /// Returns the entry of the copy from another stack that a node is putting in place, if any.
-    fn refresh_of(&self, group: &VolumeGroup, node: NodeId) -> Option<EntryId> {
+    /// Returns the copy from another stack that a node is putting in place, if any.
+    fn refresh_of(&self, group: &VolumeGroup, node: NodeId) -> Option<&Operation> {
         let Origin::Restored { entry } = group.origin else { return None };
         let mut operations = self.state.stacks().filter_map(|stack| stack.operation.as_ref());
         let is_placing = group.owner == Some(node) && !group.is_marked;
-        (is_placing && operations.any(|own| own.began == entry && !own.from.is_empty())).then_some(entry)
+        operations.find(|own| is_placing && own.began == entry && !own.from.is_empty())
     }
 
     fn note_owner(&self, group: &mut VolumeGroup, node: NodeId, report: &VolumeReport) {
