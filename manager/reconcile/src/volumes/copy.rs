@@ -123,7 +123,7 @@ impl Copying<'_> {
             || item.folder.as_ref().is_some_and(is_written)
     }
 
-    /// A node's list may still have a volume that it has just deleted, so its answer counts.
+    /// A node reports a new or deleted volume only after a moment, so its answer counts.
     fn is_found(&self, item: &Item, facts: &Facts) -> bool {
         let name = &item.copy.volume;
         facts.seen.folders.contains_key(name)

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use rswarm_api::pb;
 use rswarm_api::pb::change_volume_request::{Action, Restore};
 use rswarm_reconcile::volumes::copy::{Copying, Facts, Item};
@@ -87,15 +87,9 @@ impl ControlService {
         let mut items = copying.items();
         items.retain(|item| copying.replaces || !copying.has_data(item));
         let names = Vec::from_iter(items.iter().map(|item| item.copy.volume.clone()));
-        let owners = names.iter().filter_map(|name| state.group_of_volume(name)?.owner);
-        let located = names.iter().flat_map(|name| state.locations_of(name)).filter_map(|one| state.host_of(one.node));
-        let nodes: BTreeSet<NodeId> = owners.chain(located).collect();
         let mut facts = Facts { occupied: self.occupied_folders(copying, &items).await?, ..Facts::default() };
-        for seen in
-            join_all(nodes.into_iter().map(|node| self.ask_nodes(state, Some(node), names.clone(), false))).await
-        {
-            seen.folders.into_iter().for_each(|(name, on)| facts.seen.folders.entry(name).or_default().extend(on));
-            facts.seen.silent.extend(seen.silent);
+        if !names.is_empty() {
+            facts.seen = self.ask_nodes(state, None, names, false).await;
         }
         let (chosen, _) = copying.choose(&facts).map_err(refuse)?;
         let by_group =

@@ -70,7 +70,9 @@ pub(in crate::control) fn check_off_managers(state: &State, stack: &str, spec: &
 
 /// Returns the volumes and folders without a backup that the stack's services begin to write. Later deployments do not repeat them.
 pub(in crate::control) fn unprotected(state: &State, change: &StackChange) -> Vec<String> {
-    if has_target(state, change) {
+    let has_end = || state.stack(&change.name).is_some_and(|stack| stack.expiry.is_some());
+    // Nobody wants to keep the data of a stack that expires.
+    if has_target(state, change) || change.expires.map_or_else(has_end, |after| !after.is_zero()) {
         return Vec::new();
     }
     let is_known = |name: &String| {
