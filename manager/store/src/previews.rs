@@ -36,7 +36,7 @@ impl State {
     }
 
     /// Returns the services of a stack for whose completion another one waits.
-    pub(crate) fn awaited_jobs(&self, stack: &str) -> Vec<String> {
+    pub fn awaited_jobs(&self, stack: &str) -> Vec<String> {
         let members = self.members(stack);
         let all = members.iter().flat_map(|own| &own.spec.depends_on);
         let names = all.filter(|on| on.condition == DependencyCondition::Completed).map(|on| &on.service);

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rswarm_types::command::NewPayload;
-use rswarm_types::payload::PayloadKind;
+use rswarm_types::payload::{PayloadKind, is_sops};
 use rswarm_types::source::{HIDDEN, SOURCE_BYTES_MAX, StackSource, hidden_keys, stands_for};
 use rswarm_types::spec::{MountKind, ServiceSpec};
 
@@ -214,6 +214,7 @@ fn is_alike(mut again: Stack, stack: &Stack) -> bool {
         let [pattern, text] = [own, real].map(|payload| String::from_utf8_lossy(&payload.content.bytes));
         own.spec == real.spec
             && (pattern.trim().split_inclusive(')').all(|part| hidden_keys(part.as_bytes()).is_some())
+                || pattern == text && is_sops(text.as_bytes())
                 || own.spec.kind == PayloadKind::Config && stands_for(&pattern, &text))
     };
     (&again.services, &again.networks, &again.volumes, again.payloads.len())

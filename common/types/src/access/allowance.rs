@@ -261,9 +261,11 @@ impl Allowed {
         matches!(self, Self::Max(..) | Self::DefaultLimit(..) | Self::Egress(_))
     }
 
-    /// Returns whether this takes the place of another allowance, because its kind has only one value.
+    /// Returns whether this takes the place of another allowance, because one of the two allows no second value.
     pub fn replaces(&self, other: &Self) -> bool {
-        matches!(self, Self::Max(..) | Self::DefaultLimit(..)) && self.kind() == other.kind()
+        let has_one_value =
+            |own: &Self| matches!(own, Self::Max(..) | Self::DefaultLimit(..) | Self::Egress(Destination::NONE));
+        self.kind() == other.kind() && (has_one_value(self) || has_one_value(other))
     }
 
     /// Returns the flag's value. The options of a volume may contain a password; see [`Self::hidden`].

@@ -9,6 +9,7 @@ use crate::constraint::Constraint;
 use crate::limits;
 use crate::parse::cron::Cron;
 use crate::parse::placement_pref::check_spread;
+use crate::spec::firewall::{Destination, NOTHING};
 use crate::spec::{
     EndpointMode, EndpointSpec, NetworkAttachment, Placement, PublishMode, ServiceMode, ServiceSpec, TaskSpec,
     UpdateOrder,
@@ -48,8 +49,15 @@ pub fn service_spec(spec: &ServiceSpec) -> Vec<Violation> {
     balance(&mut found, &spec.endpoint);
     ports(&mut found, spec, is_host_network);
     port_access(&mut found, &spec.endpoint);
-    for (field, count) in [("allow-from", spec.allow_from.len()), ("egress", spec.egress.len())] {
+    let lists = [
+        ("allow-from", spec.allow_from.len(), spec.allow_from.iter().any(|caller| caller.name == NOTHING)),
+        ("egress", spec.egress.len(), spec.egress.contains(&Destination::NONE)),
+    ];
+    for (field, count, has_none) in lists {
         let max = crate::limits::FIREWALL_ENTRIES_MAX;
+        found.check(count == 1 || !has_none, field, || {
+            format!("has {NOTHING} and other entries; remove {NOTHING}, or the others")
+        });
         found.check(count <= max, field, || format!("has {count} entries; the limit is {max}"));
     }
     super::edge::domains(&mut found, spec);

@@ -11,7 +11,7 @@ use rswarm_store::{Obstacle, ObstacleKind, State, Twin};
 use rswarm_types::message::{HELD, Reason, StopReason, WAITS_FOR_BACKUP};
 use rswarm_types::service::{Service, UpdateState};
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::ServiceSpec;
+use rswarm_types::spec::{DependencyCondition, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 use rswarm_types::volume::{OperationPhase, Origin, VolumeGroup};
@@ -136,9 +136,9 @@ fn awaited_restore(state: &State, spec: &ServiceSpec) -> Option<Reason> {
 pub(super) fn awaited_jobs(state: &State, spec: &ServiceSpec) -> Option<Reason> {
     let copy = state.awaited_copy(spec)?;
     let (jobs, from) = (state.unfinished_jobs(copy).join(", "), &copy.from);
-    Some(StopReason::WaitsForJobs.with(format!(
-        "waits until {jobs} has completed on the data of stack {from}; to start first, it needs a condition in that job's depends_on"
-    )))
+    let follows_a_job = spec.depends_on.iter().any(|on| on.condition == DependencyCondition::Completed);
+    let advice = if follows_a_job { "" } else { "; to start first, it needs a condition in that job's depends_on" };
+    Some(StopReason::WaitsForJobs.with(format!("waits until {jobs} has completed on the data of stack {from}{advice}")))
 }
 
 fn awaited_path(state: &State, spec: &ServiceSpec, node: NodeId) -> Option<Reason> {

@@ -64,6 +64,8 @@ pub(super) fn roll(p: &mut Proposal<'_>, service: &Service, slots: &mut [SlotVie
     }
     let in_progress = status.filter(|s| matches!(s.state, UpdateState::Updating | UpdateState::RollbackStarted));
     let mut rollout = Rollout::of(service);
+    let stack = service.spec.stack().filter(|_| service.spec.runs_to_an_end());
+    rollout.is_awaited = stack.is_some_and(|stack| p.state.awaited_jobs(stack).contains(&service.spec.name));
     rollout.excuse_unplaced(slots);
     // Nobody watches an automatic update.
     if service.is_auto_updated() {
@@ -112,6 +114,8 @@ pub(super) struct Rollout<'a> {
     failed: BTreeMap<Slot, TimestampMs>,
     /// Slots whose new task finds no node, although the update is not to blame. They hold up nothing.
     excused: BTreeSet<Slot>,
+    /// Other services wait until this one has completed.
+    is_awaited: bool,
 }
 
 impl<'a> Rollout<'a> {
@@ -126,6 +130,7 @@ impl<'a> Rollout<'a> {
             started: status.map(|status| status.started).unwrap_or_default(),
             failed: failures.map(|failure| (failure.slot, failure.at)).collect(),
             excused: BTreeSet::new(),
+            is_awaited: false,
         }
     }
 
@@ -356,10 +361,10 @@ impl<'a> Rollout<'a> {
             && restart::verdict(p.state, self.service, slot, view, p.now) != Verdict::Never
     }
 
-    /// Returns whether a task of a periodic service, or a compose project's one-off task, has completed successfully.
+    /// Returns whether a task of a periodic service, a project's one-off task or an awaited job has completed successfully.
     fn is_finished_run(&self, view: &TaskView<'_>) -> bool {
         let spec = &self.service.spec;
-        (spec.is_periodic() || spec.is_compose() && spec.runs_to_an_end())
+        (spec.is_periodic() || (spec.is_compose() || self.is_awaited) && spec.runs_to_an_end())
             && view.task.status.state == TaskState::Complete
     }
 

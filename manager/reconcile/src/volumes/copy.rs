@@ -69,12 +69,17 @@ impl Copying<'_> {
             labels.insert(STACK_LABEL.to_owned(), self.stack.to_owned());
             all.push(Item { copy: CopiedFrom { volume, source, labels, options }, folder });
         };
+        let record = state.stack(self.stack);
+        let is_folder =
+            |name: &String| record.is_some_and(|own| own.folders.iter().any(|it| own.volume_of(it) == *name));
         for (name, service, slot, mount) in state.declared_volumes(self.stack) {
-            if mount.is_plain_volume() && !is_project_volume(self.stack, &name) {
+            if !is_project_volume(self.stack, &name) && mount.is_plain_volume() {
                 add(name.clone(), self.source_of(&name, service, slot, mount), mount, None);
+            } else if is_project_volume(self.stack, &name) && !is_folder(&name) {
+                // A deploy from another machine keeps the project's paths in volumes.
+                add(name.clone(), self.renamed(&name), mount, None);
             }
         }
-        let record = state.stack(self.stack);
         for (record, folder) in record.iter().flat_map(|record| record.folders.iter().map(move |own| (record, own))) {
             let contains =
                 |outer: &ProjectFolder| outer.path != folder.path && Path::new(&folder.path).starts_with(&outer.path);
@@ -166,6 +171,14 @@ impl Copying<'_> {
         let (mut chosen, mut notes) = (Vec::new(), Vec::new());
         let is_first = state.data_of_stack(self.stack).is_empty();
         let mut items = self.items();
+        if let Some(live) = items.iter().find(|item| !self.replaces && item.copy.source == item.copy.volume) {
+            self.check_source()?;
+            return Err(Refusal::Conflict(format!(
+                "{} would be no copy, but the live data of stack {from}\n       \
+                 remove its name: from the file; to share it, declare it as external",
+                live.name()
+            )));
+        }
         items.retain(|item| self.replaces || !self.has_data(item));
         if self.replaces || is_first || !items.is_empty() {
             self.check_source()?;

@@ -34,6 +34,7 @@ mod stopped_service;
 mod stranded_data;
 mod taken_name;
 mod undone_by_commit;
+mod unknown_caller;
 mod unmanageable_data;
 pub(crate) mod unnamed_volume;
 mod volume_options;

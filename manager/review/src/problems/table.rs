@@ -55,6 +55,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind(Repeated(missed_volume::in_state),             Warn,   Refuse, Silent),
     kind(Repeated(split_volume::without_common_node),   Warn,   Refuse, Silent),
     kind(Changed(opened_port::in_change),               Warn,   Warn,   Silent),
+    kind(Lasting(unknown_caller::in_state),             Warn,   Warn,   Silent),
     kind(Lasting(other_data::in_state),                 Ignore, Refuse, Silent),
     kind(Lasting(second_writer::of_service),            Ignore, Refuse, Silent),
 

@@ -138,7 +138,7 @@ fn warnings(state: &State, wanted: &Change) -> Vec<String> {
     match wanted {
         Change::Allow(Allow { stack, add, .. }) => {
             let added = parsed_allowances(add).unwrap_or_default();
-            let covered = covered_stacks(state, stack).filter(|_| !added.is_empty());
+            let covered = covered_stacks(state, stack).filter(|_| added.iter().any(|own| !own.is_limit()));
             let exceeded = added.iter().filter_map(|allowed| exceeded_quota(state, stack, allowed));
             let locked =
                 lock_warning(state, stack).filter(|_| state.has_deployers(stack) || state.has_allowances(stack));

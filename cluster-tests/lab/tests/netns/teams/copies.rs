@@ -18,7 +18,7 @@ services:
        ports: ['${{PORT}}:80', {{target: 80, published: '1${{PORT}}', mode: host}}],
        deploy: {{{on_worker}, labels: {{rswarm.domain: 'p${{PORT}}.shop.test,tls=off'}}}}}}
   scrub: {{{common}, command: [sh, -c, '${{SCRUB:-sed -i s/real/fake/ /db/rows}}'], volumes: ['db:/db'], depends_on: {{db: {{condition: service_started}}}},
-       deploy: {{mode: replicated-job, restart_policy: {{condition: none}}, placement: {{constraints: [node.role==worker]}}}}}}
+       deploy: {{restart_policy: {{condition: none}}, placement: {{constraints: [node.role==worker]}}}}}}
   web: {{{common}, command: sleep 999, volumes: ['files:/files'], deploy: {{{on_worker}}},
        depends_on: {{scrub: {{condition: service_completed_successfully}}}}}}
   mailer: {{{common}, command: sleep 999, deploy: {{{on_worker}}}}}
@@ -77,6 +77,11 @@ fn a_failed_job_keeps_the_copy_closed(ci: &Ci) {
     );
     ci.says("rswarm exec shop_db.1 cat /db/rows", &["real one"]);
 
+    let named = "sed 's/files: {}/files: {name: shop_files}/' compose.yaml";
+    let live = ci
+        .run(&format!("{named} | PORT=8013 {} --data-from shop live", DEPLOY.replace("compose.yaml", "-")))
+        .unwrap_err();
+    assert!(live.contains("the live data of stack shop"), "{live}");
     let late = ci.run(&format!("PORT=8001 SCRUB=true {DEPLOY} --expires 1s shop")).unwrap_err();
     assert!(late.contains("only the deploy that creates a stack"), "{late}");
     ci.token_says(&format!("PORT=8011 {DEPLOY} --detach --expires 1s pr-1"), &[]);
@@ -106,6 +111,14 @@ fn a_project_gets_its_folder_and_is_refreshed(ci: &Ci) {
     ci.says(
         &format!("cd ../staging; rswarm up -q --pull never --data-from wiki; {read}"),
         &["volume staging_new starts empty", "./data gets the data of", "fake one\nfake one"],
+    );
+    ci.says(
+        "rswarm stack allow --data-from wiki 'pr-*'; mkdir -p ../branch/data; cp ../wiki/compose.yaml ../branch",
+        &[],
+    );
+    ci.token_says(
+        "cd ../branch; rswarm up -q --pull never -p pr-3 --data-from wiki; rswarm exec pr-3_app cat /data/rows",
+        &["fake one"],
     );
     for word in ["two", "three"] {
         let refresh = format!("{}; rswarm stack restore -q --from wiki staging; {read}", save(word));
