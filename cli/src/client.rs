@@ -136,6 +136,15 @@ impl Client {
         &self.daemon
     }
 
+    pub async fn info(&self) -> Result<pb::NodeInfo> {
+        self.node(pb::InfoRequest::default(), async |mut c, r| c.info(r).await).await
+    }
+
+    /// Like [`Self::info`], without the facts that take time to find.
+    pub async fn brief_info(&self) -> Result<pb::NodeInfo> {
+        self.node(pb::InfoRequest { is_brief: true }, async |mut c, r| c.info(r).await).await
+    }
+
     /// Returns the containers of this node.
     ///
     /// # Errors

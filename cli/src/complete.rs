@@ -257,7 +257,8 @@ impl Kind {
             Self::Config => payloads(&client, pb::PayloadKind::Config).await?,
             Self::Secret => payloads(&client, pb::PayloadKind::Secret).await?,
             Self::Container => {
-                let containers = client.list_containers(pb::ContainersRequest { all: true, size: false }).await?;
+                let containers =
+                    client.list_containers(pb::ContainersRequest { all: true, size: false, ids: Vec::new() }).await?;
                 containers.iter().flat_map(|container| container.names()).map(str::to_owned).collect()
             }
             Self::Image => {

@@ -1,7 +1,6 @@
 //! `--platform`: a node only runs and stores images for its own platform.
 
 use clap::Args;
-use rswarm_api::pb;
 
 use crate::client::Client;
 use crate::errors::{Error, Result};
@@ -21,7 +20,7 @@ impl PlatformFlag {
     /// Returns an error that names the node's platform, or the daemon's error.
     pub async fn check(&self, client: &Client) -> Result<()> {
         let Some(wanted) = self.platform.as_deref().filter(|text| !text.is_empty()) else { return Ok(()) };
-        let node = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+        let node = client.brief_info().await?;
         let own = usual(&node.architecture);
         match is_platform(wanted, own) {
             true => Ok(()),
@@ -37,7 +36,7 @@ impl PlatformFlag {
 /// # Errors
 /// Returns the daemon's error.
 pub async fn of_node(client: &Client) -> Result<String> {
-    let node = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+    let node = client.brief_info().await?;
     Ok(format!("linux/{}", usual(&node.architecture)))
 }
 

@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream};
 use rswarm_api::pb;
 use rswarm_types::node::NodeState;
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::PublishMode;
+use rswarm_types::spec::{DependencyCondition, PublishMode, ServiceSpec};
 use rswarm_types::{NodeId, TimestampMs};
 use tokio::time::Instant;
 
@@ -53,6 +53,43 @@ impl Deployed {
     }
 }
 
+/// How far the services must get before a command returns.
+#[derive(Clone, Debug, Default)]
+pub enum Until {
+    /// The containers have started, and the listed services are ready.
+    Started(Vec<String>),
+    /// A project's tasks are healthy, or have run this long if they have no check. The listed services are stable.
+    Settled(Duration, Vec<String>),
+    /// The tasks have outlasted their monitor period.
+    #[default]
+    Stable,
+}
+
+impl Until {
+    pub fn is_started(&self) -> bool {
+        matches!(self, Self::Started(_))
+    }
+
+    /// Adds the services whose health or end these services wait for.
+    pub fn for_services(mut self, specs: &[ServiceSpec]) -> Self {
+        if let Self::Started(ready) = &mut self {
+            let awaited = specs.iter().flat_map(|spec| &spec.depends_on);
+            ready
+                .extend(awaited.filter(|on| on.condition != DependencyCondition::Started).map(|on| on.service.clone()));
+        }
+        self
+    }
+
+    fn goal(&self, service: &String, is_dependency: bool) -> Goal {
+        match self {
+            Self::Started(ready) if is_dependency || ready.contains(service) => Goal::Ready,
+            Self::Started(_) => Goal::Started,
+            Self::Settled(time, monitored) if !monitored.contains(service) => Goal::Settled(*time),
+            _ => Goal::Stable,
+        }
+    }
+}
+
 /// The form in which progress is shown.
 enum Display {
     Nowhere,
@@ -60,6 +97,11 @@ enum Display {
     Terminal(Screen),
 }
 
+pub const STARTED: Until = Until::Started(Vec::new());
+/// How long `up` and a rollback watch a project's task that has no health check.
+pub const UP_WATCHES: Duration = Duration::from_secs(1);
+/// Compose's `--wait` looks at such a container once, after this time.
+pub const COMPOSE_WATCHES: Duration = Duration::from_millis(500);
 /// How often the progress on a terminal is redrawn.
 const REDRAW: Duration = Duration::from_secs(1);
 /// Maximum number of services in the message for users who wait.
@@ -126,7 +168,7 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
     }
     // Compose's commands show no bars, but still say what they wait for if that takes long.
     let brief = flags.deploy.as_ref().filter(|deploy| deploy.is_brief);
-    let has_bars = flags.only_ready.is_none() && brief.is_none();
+    let has_bars = !flags.until.is_started() && brief.is_none();
     let mut display = if has_bars { Display::of(services.len(), flags.quiet) } else { Display::Nowhere };
     let prefix = |index: usize| match brief.zip(services.get(index)) {
         Some((deploy, service)) => format!("{}: ", deploy.key(&service.name)),
@@ -189,11 +231,7 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
                     learn_names(client, &progress, &mut nodes).await;
                     if let Some(tracker) = trackers.get_mut(index) {
                         let version = services.get(index).and_then(|service| service.version);
-                        let goal = match &flags.only_ready {
-                            None => Goal::Stable,
-                            Some(ready) if index >= services.len() || ready.contains(&watched[index]) => Goal::Ready,
-                            Some(_) => Goal::Started,
-                        };
+                        let goal = flags.until.goal(&watched[index], index >= services.len());
                         tracker.get_or_insert_with(|| Tracker::after(version).until(goal)).take(progress);
                     }
                 }

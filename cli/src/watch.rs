@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep};
 use crate::errors::{Error, Result};
 use crate::patience::{waiting_for, waits_for};
 
-/// The pause between two looks doubles from the first value to the second.
-const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
+/// The shortest and the longest pause between two looks. Between them, it is a tenth of the time so far.
+const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
 
 /// The result of one look at the cluster.
 pub enum Look<T> {
@@ -33,7 +33,7 @@ pub async fn until<T>(limit: Option<Duration>, mut look: impl AsyncFnMut() -> Re
             return Ok(None);
         }
         sleep(pause).await;
-        pause = longest.min(2 * pause);
+        pause = pause.max(began.elapsed() / 10).min(longest);
     }
 }
 

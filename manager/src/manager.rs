@@ -16,7 +16,7 @@ use rswarm_raft::{
 use rswarm_types::cluster::{Cluster, GossipKeys, JoinTokens, Meta, RootCa, UnlockKey};
 use rswarm_types::command::{Body, NetworkSpecWithId};
 use rswarm_types::level::FLOOR;
-use rswarm_types::limits::{FEATURE_LEVEL, SNAPSHOT_CHUNK_BYTES};
+use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::node::{Membership, Node, NodeDescription};
 use rswarm_types::spec::{Availability, ClusterSpec, NetworkDriver, NetworkSpec, NodeSpec, Role};
 use rswarm_types::{ClusterId, MemberId, NetworkId, NodeId};
@@ -42,8 +42,10 @@ use crate::server::{CaService, DispatcherService, ManagersService};
 
 /// Time between two checks whether the Raft engine is still running.
 const LOOK: Duration = Duration::from_secs(1);
-/// Maximum size of a gRPC message: a part of a snapshot or a batch of commands, with some reserve.
-const MESSAGE_BYTES_MAX: usize = 4 * SNAPSHOT_CHUNK_BYTES;
+/// Maximum size of a message from a client or a manager. The largest ones have a deploy.
+const MESSAGE_BYTES_MAX: usize = rswarm_raft::MESSAGE_BYTES + 64 * 1_024;
+/// Maximum size of a message from a worker.
+const WORKER_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Time without data after which a connection gets a ping. Heartbeats come more often, even with 5,000 nodes, so that
 /// idle sessions need no pings.
 const PING_AFTER: Duration = Duration::from_secs(7);
@@ -243,7 +245,7 @@ impl Manager {
             .add_service(pb::ca_server::CaServer::new(CaService::new(core())).max_decoding_message_size(16 * 1_024))
             .add_service(
                 pb::dispatcher_server::DispatcherServer::new(DispatcherService::new(core(), self.peers.clone()))
-                    .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                    .max_decoding_message_size(WORKER_MESSAGE_BYTES_MAX)
                     .max_encoding_message_size(usize::MAX),
             )
             .add_service(

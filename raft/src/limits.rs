@@ -23,9 +23,8 @@ pub(crate) const FILL_BYTES: u64 = 256 << 10;
 pub(crate) const GROUP_BYTES: usize = 4 << 20;
 const _: () = assert!(GROUP_BYTES as u64 * 2 <= SEGMENT_BYTES);
 
-/// Maximum size of a command, in bytes. Allows for the largest stack that Swarm accepts, and fits into a group.
-pub const COMMAND_BYTES: usize = 2 << 20;
-const _: () = assert!(COMMAND_BYTES < GROUP_BYTES);
+/// Maximum size of a command, in bytes. A segment grows for a group that does not fit into it.
+pub const COMMAND_BYTES: usize = 16 << 20;
 
 /// Approximate maximum size of a message with log entries, in bytes. A larger entry is sent alone.
 pub(crate) const APPEND_BYTES: usize = 1 << 20;
@@ -37,7 +36,7 @@ pub(crate) const APPEND_ENTRIES: u64 = 4096;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 
 /// Maximum size of a message passed to [`crate::Transport`], in bytes. Transports must support it.
-pub const MESSAGE_BYTES: usize = 4 << 20;
+pub const MESSAGE_BYTES: usize = 18 << 20;
 const _: () = assert!(APPEND_BYTES + COMMAND_BYTES + (64 << 10) < MESSAGE_BYTES);
 
 /// Minimum bandwidth between members, in bytes per millisecond. Timeouts for long messages assume this value: 1 Mbit/s,

@@ -50,6 +50,7 @@ impl Worker {
             tasks: BTreeMap::new(),
         };
         let inner = Inner {
+            images_channel: Arc::default(),
             host: Arc::clone(&host),
             shared: Arc::clone(&shared),
             agent: agent.clone(),

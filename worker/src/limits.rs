@@ -95,7 +95,7 @@ pub const SAMPLE_PART_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of questions about the load that a session answers at once: eight from each of eight managers.
 pub const LOAD_QUESTIONS_AT_ONCE: usize = 64;
 /// Maximum number of open log streams of a node. Each one has its own connection.
-pub const STREAMS_MAX: usize = 256;
+pub const STREAMS_MAX: usize = 2_560;
 /// Maximum number of batches of log lines (about 64 KiB each) that were sent, but not yet received by the reader.
 pub const BATCHES_AHEAD: u32 = 8;
 /// Cache size of the ledger in bytes. It is small, because the ledger is read only once.
@@ -147,8 +147,8 @@ pub const NEWEST_RETRY_WITHIN: Duration = Duration::from_secs(300);
 pub const NEWEST_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Timeout for asking a registry whether it has a name that another node has given to an image.
 pub const NEWEST_REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between two checks whether the managers know a new name.
-pub const NEWEST_POLL: Duration = Duration::from_millis(10);
+/// Shortest time between two checks whether the managers know a new name. It grows to a tenth of the wait so far.
+pub const NEWEST_POLL: Duration = Duration::from_millis(1);
 /// Maximum time for a manager to accept that a service wakes up. The edge repeats its question anyway.
 pub const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of such questions that are under way.

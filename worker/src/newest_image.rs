@@ -1,6 +1,7 @@
 //! Makes an image name that no registry has mean the same on this node as in the cluster: the image that got it last.
 
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -18,7 +19,8 @@ use rswarm_types::errors::chain;
 use rswarm_types::node::Naming;
 use rswarm_types::parse::ImageName;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
 
 use crate::enter::Caller;
 use crate::limits::{NEWEST_NEXT_MANAGER, NEWEST_POLL, NEWEST_REGISTRY_TIMEOUT, NEWEST_TIMEOUT};
@@ -34,7 +36,11 @@ pub struct ClusterImages {
     pub(crate) handover: rswarm_netd::handover::Handover,
     /// The manager to ask first.
     pub(crate) connected: Option<SocketAddr>,
+    pub(crate) kept: KeptChannel,
 }
+
+/// The connection to the manager that is asked first, for the next command.
+pub(crate) type KeptChannel = Arc<Mutex<Option<(SocketAddr, Channel)>>>;
 
 /// The purpose for which a node needs an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,12 +137,12 @@ impl ClusterImages {
         for name in names.iter().filter(|name| !name.is_empty() && !name.contains('@')) {
             let failed = |why: String| NewestError::NoManager { name: name.clone(), why };
             let publishing = async {
-                let mut found = self.ask(name, "", false).await?;
+                let (began, mut found) = (Instant::now(), self.ask(name, "", false).await?);
                 let (store, own, rival) = (self.store.clone(), name.clone(), TimestampMs(found.rival_at));
                 let renamed = rswarm_runtime::blocking(move || store.name_after(&own, rival)).await;
                 renamed.map_err(ImageError::from).flatten().map_err(|error| failed(chain(&error)))?;
                 while found.own_at != self.store.own_name(name).map_or(0, |own| own.at.0) {
-                    sleep(NEWEST_POLL).await;
+                    sleep(NEWEST_POLL.max(began.elapsed() / 10)).await;
                     found = self.ask(name, "", false).await?;
                 }
                 Ok(())
@@ -228,18 +234,30 @@ impl ClusterImages {
         self.store.copy_local(pinned, naming, &others, progress).await
     }
 
+    fn kept_channel(&self, manager: SocketAddr) -> Channel {
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.take_if(|(address, _)| *address != manager);
+        kept.get_or_insert_with(|| (manager, self.credentials.channel(manager))).1.clone()
+    }
+
     /// Asks one manager after the other, without waiting long for those that do not answer.
     async fn ask(&self, image: &str, platform: &str, trusts_all: bool) -> Result<pb::NewestImageReply, NewestError> {
         let architecture = platform.split('/').nth(1).unwrap_or_default().to_owned();
         let request = pb::NewestImageRequest { image: image.to_owned(), architecture, trusts_all };
         let mut managers = self.managers.borrow().clone();
         managers.retain(|manager| Some(*manager) != self.connected);
+        // The kept connection may be dead, so its manager also gets a new one at the end.
+        let fresh = managers.into_iter().chain(self.connected).map(|manager| (manager, false));
         let mut asked = FuturesUnordered::new();
-        for (place, manager) in (0..).zip(self.connected.into_iter().chain(managers)) {
-            let (credentials, request) = (self.credentials.clone(), request.clone());
+        for (place, (manager, is_kept)) in (0..).zip(self.connected.map(|first| (first, true)).into_iter().chain(fresh))
+        {
+            let request = request.clone();
             asked.push(async move {
-                sleep(NEWEST_NEXT_MANAGER * place).await;
-                DispatcherClient::new(credentials.channel(manager)).newest_image(request).await
+                if place > 0 {
+                    sleep(NEWEST_NEXT_MANAGER * place).await;
+                }
+                let channel = if is_kept { self.kept_channel(manager) } else { self.credentials.channel(manager) };
+                DispatcherClient::new(channel).newest_image(request).await
             });
         }
         let mut why = "none of them answers".to_owned();
@@ -280,7 +298,11 @@ impl Worker {
     /// Returns the images of the cluster, or `None` if this node has no contact with a manager.
     pub fn cluster_images(&self) -> Option<ClusterImages> {
         let connected = Some(self.connected()?);
-        Some(ClusterImages { connected, ..self.inner.host.cluster_images()? })
+        Some(ClusterImages {
+            connected,
+            kept: Arc::clone(&self.inner.images_channel),
+            ..self.inner.host.cluster_images()?
+        })
     }
 }
 

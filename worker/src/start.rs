@@ -403,6 +403,7 @@ impl Worker {
         tasks.spawn(placing.clone().keep(places, agent_sender.clone(), stop.clone()).boxed());
         tasks.spawn(tell(shared.news.subscribe(), events_sender, stop.clone()).boxed());
         let inner = Inner {
+            images_channel: Arc::default(),
             host: Arc::clone(&parts.host),
             shared,
             agent: agent_sender,

@@ -40,6 +40,7 @@ pub(crate) struct Inner {
     pub networks: Option<LocalNetworks>,
     pub placing: Placing,
     pub ledger: LedgerPlace,
+    pub images_channel: crate::newest_image::KeptChannel,
     pub stop: CancellationToken,
     /// Tracks the session's task, which says goodbye to the manager before the others stop.
     pub session: TaskTracker,

@@ -232,9 +232,8 @@ pub struct WaitFlags {
     /// Maximum time to wait for the tasks, e.g. 90s or 5m [default: until they run or cannot run]
     #[arg(long, value_name = "DURATION", value_parser = seconds_or_duration)]
     pub timeout: Option<Duration>,
-    /// With this list, the command waits only until the containers have started. The listed services must be ready.
     #[arg(skip)]
-    pub only_ready: Option<Vec<String>>,
+    pub until: crate::wait::Until,
     /// The flag for `timeout` has Compose's name.
     #[arg(skip)]
     pub has_composes_limit: bool,

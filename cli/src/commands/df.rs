@@ -11,7 +11,7 @@ use crate::output::out;
 use crate::render::df::{Usage, summary, verbose};
 
 pub async fn run(client: &Client, args: &Df) -> Result<()> {
-    let request = pb::ContainersRequest { all: true, size: true };
+    let request = pb::ContainersRequest { all: true, size: true, ids: Vec::new() };
     let usage = Usage {
         containers: client.list_containers(request).await?,
         images: client.node(pb::Empty {}, async |mut c, r| c.list_images(r).await).await?.images,

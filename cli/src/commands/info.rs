@@ -18,7 +18,7 @@ pub async fn info(client: &Client, args: &Show) -> Result<()> {
         let info = whole_info(client.daemon()).await.map_err(|status| client.explain(status))?;
         return out(&inspect::text(vec![info], Some(format))?);
     }
-    let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+    let info = client.info().await?;
     out(&render::info::info_text(&info))?;
     info.warnings.iter().for_each(|warning| note(&format!("warning: {warning}\n")));
     Ok(())
@@ -27,7 +27,7 @@ pub async fn info(client: &Client, args: &Show) -> Result<()> {
 pub async fn version(host: &Host, args: &ShowVersion) -> Result<()> {
     let server = async {
         let client = Client::connect(host).await?;
-        client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await
+        client.info().await
     };
     let (server, failed): (_, Option<Error>) = match server.await {
         Ok(info) => (Some(info), None),
@@ -61,7 +61,8 @@ pub async fn containers(client: &Client, args: &Ps) -> Result<()> {
     let selection = Selection { filters: &filters, all, last, images };
     // Measuring sizes takes time, so do it only if the output contains them.
     let size = args.size || args.list.format.as_deref().is_some_and(|format| format.contains(".Size"));
-    let containers = client.list_containers(pb::ContainersRequest { all: selection.needs_stopped(), size }).await?;
+    let containers =
+        client.list_containers(pb::ContainersRequest { all: selection.needs_stopped(), size, ids: Vec::new() }).await?;
     // The default table has no platform, and saves the call.
     let platform = &if args.list.format.is_some() { crate::platform::of_node(client).await? } else { String::new() };
     let shown = render::container::Shown { platform, no_trunc: args.no_trunc, size: args.size, now: now() };

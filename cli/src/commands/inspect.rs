@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use rswarm_api::container::ContainerView;
 use rswarm_api::{Wire, pb};
+use rswarm_client::CALLS_AT_ONCE;
 use rswarm_client::lists::networks_of;
 use rswarm_types::TaskId;
 use rswarm_types::id::SHORT_ID_LENGTH;
@@ -71,8 +73,9 @@ fn wanted(kind: Option<&str>) -> Result<Vec<Kind>> {
 pub async fn run(client: &Client, args: Inspect) -> Result<()> {
     let kinds = wanted(args.kind.as_deref())?;
     let (mut found, mut missing) = (Vec::new(), Vec::new());
-    for name in &args.names {
-        match find(client, name, &kinds).await {
+    let mut answers = stream::iter(&args.names).map(|name| find(client, name, &kinds)).buffered(CALLS_AT_ONCE);
+    while let Some(answer) = answers.next().await {
+        match answer {
             Ok(json) => found.push(json),
             Err(error) => missing.push(error),
         }
@@ -85,11 +88,21 @@ pub async fn run(client: &Client, args: Inspect) -> Result<()> {
 
 /// Adds Docker's size fields to containers: the data that a container has written, and the same plus its image.
 async fn with_sizes(client: &Client, found: Vec<Json>) -> Result<Vec<Json>> {
-    let request = pb::ContainersRequest { all: true, size: true };
+    let id = |json: &Json| match json {
+        Json::Object(object) => {
+            if let Some(Json::Text(id)) = object.get("Id") {
+                id.clone()
+            } else {
+                String::new()
+            }
+        }
+        _ => String::new(),
+    };
+    let request = pb::ContainersRequest { all: true, size: true, ids: found.iter().map(id).collect() };
     let containers = client.list_containers(request).await?;
     let sized = |json: Json| {
-        let Json::Object(object) = &json else { return json };
-        let is_it = |container: &&ContainerView| object.get("Id") == Some(&Json::from(container.id.to_string()));
+        let own = id(&json);
+        let is_it = |container: &&ContainerView| container.id.to_string() == own;
         let Some(container) = containers.iter().find(is_it) else { return json };
         let sizes = Object::new().with("SizeRw", container.size_written).with("SizeRootFs", container.size_whole);
         json.and(sizes.into())

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, stream};
+use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
 use rswarm_api::pb::upkeep_order::Verb;
+use rswarm_client::CALLS_AT_ONCE;
 use rswarm_client::selection::may_prune;
 use rswarm_types::TimestampMs;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
@@ -27,6 +29,24 @@ use crate::view::NodeView;
 struct Gone {
     names: Vec<String>,
     bytes: u64,
+}
+
+impl Gone {
+    /// Runs removals, which return a name and a size. Ignores objects that no longer exist or are now in use.
+    async fn of(removals: impl Iterator<Item: Future<Output = Result<(String, u64)>>>) -> Result<Self> {
+        let (mut gone, mut removals) = (Self::default(), stream::iter(removals).buffered(CALLS_AT_ONCE));
+        while let Some(removed) = removals.next().await {
+            match removed {
+                Ok((name, bytes)) => {
+                    gone.names.push(name);
+                    gone.bytes += bytes;
+                }
+                Err(Error::Conflict(_) | Error::NotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(gone)
+    }
 }
 
 /// Selects the objects to remove.
@@ -64,15 +84,6 @@ fn total(bytes: u64) -> Result<()> {
     line(&format!("Total reclaimed space: {}", size(bytes)))
 }
 
-/// Ignores objects that no longer exist or are now in use.
-fn ignore_missing<T>(removed: Result<T>) -> Result<Option<T>> {
-    match removed {
-        Ok(answer) => Ok(Some(answer)),
-        Err(Error::Conflict(_) | Error::NotFound(_)) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
 pub async fn containers(client: &Client, args: Containers) -> Result<()> {
     let chosen = Chosen::read(&args.prune)?;
     if !may_go_on(&args.prune, " all stopped containers.")? {
@@ -84,17 +95,14 @@ pub async fn containers(client: &Client, args: Containers) -> Result<()> {
 }
 
 async fn remove_containers(client: &Client, chosen: &Chosen) -> Result<Gone> {
-    let containers = client.list_containers(pb::ContainersRequest { all: true, size: true }).await?;
+    let containers = client.list_containers(pb::ContainersRequest { all: true, size: true, ids: Vec::new() }).await?;
     let until = chosen.until.map(|until_ns| TimestampMs(until_ns.div_ceil(1_000_000)));
-    let mut gone = Gone::default();
-    for container in containers.iter().filter(|container| may_prune(container, &chosen.filters, until)) {
+    let remove = async |container: &ContainerView| {
         let request = pb::RemoveContainerRequest { name: container.id.to_string(), force: false, volumes: false };
-        if ignore_missing(client.node(request, async |mut c, r| c.remove_container(r).await).await)?.is_some() {
-            gone.names.push(container.id.to_string());
-            gone.bytes += container.size_written;
-        }
-    }
-    Ok(gone)
+        let removed = client.node(request, async |mut c, r| c.remove_container(r).await).await;
+        removed.map(|_| (container.id.to_string(), container.size_written))
+    };
+    Gone::of(containers.iter().filter(|container| may_prune(container, &chosen.filters, until)).map(remove)).await
 }
 
 pub async fn images(client: &Client, args: Images) -> Result<()> {
@@ -154,7 +162,6 @@ pub async fn volumes(client: &Client, args: Volumes) -> Result<()> {
 async fn remove_volumes(client: &Client, chosen: &Chosen, is_all: bool) -> Result<Gone> {
     let mut volumes = client.node(pb::Empty {}, async |mut c, r| c.measure_volumes(r).await).await?.volumes;
     let used = volume::used(client).await?;
-    let mut gone = Gone::default();
     // Keep the volumes of plugins, because containers on other nodes may use them.
     let is_free = |volume: &pb::Volume| {
         volume.driver == LOCAL_DRIVER
@@ -166,14 +173,12 @@ async fn remove_volumes(client: &Client, chosen: &Chosen, is_all: bool) -> Resul
     if !needed.is_empty() {
         note(&format!("Kept, since services name them: {}\n", needed.join(", ")));
     }
-    for volume in volumes.into_iter().filter(|volume| !needed.contains(&volume.name)) {
+    let remove = async |volume: pb::Volume| {
         let request = pb::RemoveVolumeRequest { name: volume.name.clone(), force: false };
-        if ignore_missing(client.node(request, async |mut c, r| c.remove_volume(r).await).await)?.is_some() {
-            gone.names.push(volume.name);
-            gone.bytes += volume.size.unwrap_or_default();
-        }
-    }
-    Ok(gone)
+        let removed = client.node(request, async |mut c, r| c.remove_volume(r).await).await;
+        removed.map(|_| (volume.name, volume.size.unwrap_or_default()))
+    };
+    Gone::of(volumes.into_iter().filter(|volume| !needed.contains(&volume.name)).map(remove)).await
 }
 
 pub async fn everything(client: &Client, args: Everything) -> Result<()> {

@@ -7,7 +7,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rswarm_api::pb;
 use rswarm_dashboard::Dashboard;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
@@ -30,7 +29,7 @@ const BROWSER_START: Duration = Duration::from_secs(60);
 pub async fn run(client: &Client, args: &Ui) -> Result<()> {
     let wanted = args.listen.as_deref().map(address).transpose()?;
     // SSH asks its questions now, and a wrong token or host fails here instead of in the browser.
-    client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+    client.brief_info().await?;
     let listener = listen(wanted).await?;
     let address = listener.local_addr().map_err(failed)?;
     let dashboard = Dashboard::local(client.daemon().clone(), address).map_err(failed)?;

@@ -12,7 +12,7 @@ use rswarm_types::message::StopReason;
 use rswarm_types::service::{Service, UpdateState, UpdateStatus};
 use rswarm_types::slot_condition::{Condition, Now, SlotCondition, slot_condition};
 use rswarm_types::sort::CollectExt;
-use rswarm_types::spec::{Dependency, ServiceMode, ServiceSpec};
+use rswarm_types::spec::{Dependency, FailureAction, ServiceMode, ServiceSpec};
 use rswarm_types::task::{Slot, Task};
 use rswarm_types::task_state::{DesiredState, TaskState};
 
@@ -99,6 +99,8 @@ pub enum Goal {
     Started,
     /// Each slot's task is healthy, or has completed.
     Ready,
+    /// The tasks without a health check have also run this long. Only for a project's service that asks for no more.
+    Settled(Duration),
     /// The tasks have also outlasted the monitor period.
     #[default]
     Stable,
@@ -294,7 +296,7 @@ impl Tracker {
             self.stable_since = None;
             return (frame, self.missing(view, &slots, since, now));
         }
-        if self.goal != Goal::Stable && self.undone.is_none() {
+        if matches!(self.goal, Goal::Started | Goal::Ready) && self.undone.is_none() {
             return (frame, Verdict::Converged);
         }
         if let Some((canary, trial)) = view.service.trial()
@@ -314,10 +316,17 @@ impl Tracker {
         let since = *self.stable_since.get_or_insert_with(|| if is_first && !is_placed_anew { came_up() } else { now });
         // After a scale to 0, the next command may need the data, so a task that still runs gets the monitor period too.
         let is_empty = total == 0 && self.present.tasks.iter().all(|task| task.status.state != TaskState::Running);
-        let watched_until = since.after(if is_empty { Duration::ZERO } else { self.monitor(&view.service.spec) });
+        let is_proven = |slot: &SlotView<'_>| slot.task.status.is_checked || slot.condition == Condition::Done;
+        let brief = self.brief_watch(&view.service.spec).filter(|_| total > 0);
+        let watched_until = since.after(match brief {
+            _ if is_empty => Duration::ZERO,
+            Some(_) if !is_placed_anew && slots.values().all(is_proven) => Duration::ZERO,
+            Some(time) => time,
+            None => self.monitor(&view.service.spec),
+        });
         // Canaries without a time limit wait for a person, so the command ends as soon as they are stable.
         let awaits_promotion = view.service.canary().is_some();
-        let until = match is_being_updated(&view.service) && !awaits_promotion {
+        let until = match is_being_updated(&view.service) && !awaits_promotion && brief.is_none() {
             true => watched_until.max(first_look).after(WORD_WITHIN),
             false => watched_until,
         };
@@ -375,6 +384,15 @@ impl Tracker {
             }
             (verdict, _) => verdict.unwrap_or(Verdict::Wait(None)),
         }
+    }
+
+    /// Returns the time for [`Goal::Settled`], unless the managers' verdict on the update matters.
+    fn brief_watch(&self, spec: &ServiceSpec) -> Option<Duration> {
+        let Goal::Settled(time) = self.goal else { return None };
+        let is_judged =
+            spec.canary.is_some() || spec.update.is_some_and(|own| own.failure_action == FailureAction::Rollback);
+        let is_plain = spec.is_compose() && self.monitor(spec) == Duration::from_millis(UPDATE_MONITOR_MS);
+        (is_plain && !is_judged && self.undone.is_none()).then_some(time)
     }
 
     /// Returns how long the tasks must run before they count as stable.

@@ -700,3 +700,23 @@ fn terminal_progress_is_redrawn_in_place() {
     assert_eq!(first, format!("\x1b[Joverall progress: 0 out of 1 tasks\n1/1: ready     {arrow}\n     why\n"));
     assert!(screen.draw(&[(String::new(), frame)], 100, false).starts_with("\x1b[3A\x1b[J"));
 }
+
+#[test]
+fn a_project_is_watched_briefly_unless_its_checks_have_passed_or_its_file_asks_for_more() {
+    let seconds = |is_checked: bool, edit: fn(&mut ServiceSpec)| {
+        let mut progress = edited(message(1, ANY, Some((0, "")), &[(1, 1, RUNNING, 1, 7, "")]), |spec| {
+            spec.labels.insert(rswarm_types::spec::COMPOSE_LABEL.into(), "home".into());
+            edit(spec);
+        });
+        progress.tasks[0].status.is_checked = is_checked;
+        let mut tracker = Tracker::default().until(Goal::Settled(Duration::from_secs(1)));
+        tracker.take(progress);
+        (0..60).find(|second| tracker.look(&NodeNames::new(), TimestampMs(second * 1_000)).1 == Verdict::Converged)
+    };
+    assert_eq!([seconds(true, |_| {}), seconds(false, |_| {})], [Some(0), Some(1)]);
+    assert!(seconds(true, |spec| spec.labels.clear()) >= Some(5));
+    assert!(seconds(true, |spec| spec.update.get_or_insert_default().monitor = Duration::from_secs(20)) >= Some(20));
+    assert!(
+        seconds(true, |spec| spec.update.get_or_insert_default().failure_action = FailureAction::Rollback) >= Some(5)
+    );
+}

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
+use rswarm_client::selection::users;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
-use rswarm_types::sort::CollectExt;
 
 use super::{build_cache, image_name};
 use crate::errors::Result;
@@ -59,21 +59,6 @@ impl Sum {
 }
 
 impl Usage {
-    fn containers_of(&self, image: &pb::Image) -> usize {
-        let names: BTreeSet<String> = image.tags.iter().map(|tag| image_name(tag)).collect_tree();
-        let digests =
-            |name: &str| image.digests.iter().any(|digest| name.ends_with(digest.rsplit('@').next().unwrap_or(digest)));
-        let is_its = |container: &&ContainerView| {
-            let name = image_name(&container.image);
-            let last = name.rsplit('/').next().unwrap_or(&name);
-            let tagged = if last.contains(':') { name.clone() } else { format!("{name}:latest") };
-            names.contains(&tagged)
-                || (container.image.contains('@') && digests(&container.image))
-                || image.id == container.image
-        };
-        self.containers.iter().filter(is_its).count()
-    }
-
     fn local_volumes(&self) -> impl Iterator<Item = &pb::Volume> {
         self.volumes.iter().filter(|volume| volume.driver == LOCAL_DRIVER)
     }
@@ -84,7 +69,8 @@ impl Usage {
 /// # Errors
 /// Returns an error if the template is invalid or does not fit.
 pub fn summary(usage: &Usage, format: Option<&str>) -> Result<String> {
-    let images = Sum::of(usage.images.iter().map(|image| (image.size, usage.containers_of(image) > 0)));
+    let users = users(&usage.containers);
+    let images = Sum::of(usage.images.iter().map(|image| (image.size, users(image) > 0)));
     let containers =
         Sum::of(usage.containers.iter().map(|container| (container.size_written, container.state.is_alive())));
     let is_used = |volume: &pb::Volume| usage.used.contains(&volume.name);
@@ -117,6 +103,7 @@ pub fn summary(usage: &Usage, format: Option<&str>) -> Result<String> {
 /// # Errors
 /// Never fails, because the templates are part of the program.
 pub fn verbose(usage: &Usage) -> Result<String> {
+    let users = users(&usage.containers);
     let images = Listing {
         headers: &[("Name", "IMAGE"), ("ID", "IMAGE ID"), ("Size", "SIZE"), ("Containers", "CONTAINERS")],
         table: "{{.Name}}\t{{.ID}}\t{{.Size}}\t{{.Containers}}",
@@ -130,7 +117,7 @@ pub fn verbose(usage: &Usage) -> Result<String> {
                     .with("Name", image.tags.first().map_or("<none>", String::as_str))
                     .with("ID", id.get(..12).unwrap_or(id))
                     .with("Size", size(image.size))
-                    .with("Containers", usage.containers_of(image).to_string())
+                    .with("Containers", users(image).to_string())
             })
             .collect(),
     };

@@ -4105,6 +4105,8 @@ pub struct TaskStatus {
     pub disk_mounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "8002")]
     pub is_only_created: bool,
+    #[prost(bool, tag = "8003")]
+    pub is_checked: bool,
 }
 /// Since 0.6.0. The result for the image of a task's successor, or the reason why the task lacks its own.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13452,6 +13454,12 @@ pub struct StackDataRow {
     #[prost(bool, tag = "8003")]
     pub is_lacking: bool,
 }
+/// Since 0.8.0. is_brief: without the numbers of objects, the warnings, the operating system, the network and the leader.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InfoRequest {
+    #[prost(bool, tag = "8000")]
+    pub is_brief: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeInfo {
     #[prost(string, tag = "1")]
@@ -13740,12 +13748,15 @@ pub struct LeaveRequest {
     #[prost(bool, tag = "1")]
     pub force: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// ids: since 0.8.0; if there are any, only these containers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContainersRequest {
     #[prost(bool, tag = "1")]
     pub all: bool,
     #[prost(bool, tag = "2")]
     pub size: bool,
+    #[prost(string, repeated, tag = "8000")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Container {
@@ -14274,11 +14285,17 @@ pub struct Image {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Since 0.8.0, and only in a list. The size of the layers that other images have too.
+    #[prost(uint64, tag = "8000")]
+    pub shared_size: u64,
 }
+/// size: since 0.8.0; the size of all layers, in which a shared one counts once.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImageList {
     #[prost(message, repeated, tag = "1")]
     pub images: ::prost::alloc::vec::Vec<Image>,
+    #[prost(uint64, tag = "8000")]
+    pub size: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveImageRequest {
@@ -16372,11 +16389,11 @@ pub mod node_api_client {
         }
         pub fn info(
             &mut self,
-            request: impl tonic::IntoRequest<super::Empty>,
+            request: impl tonic::IntoRequest<super::InfoRequest>,
         ) -> Reply<'static, super::NodeInfo> {
             fn call(
                 caller: &Caller<Channel>,
-                request: tonic::Request<super::Empty>,
+                request: tonic::Request<super::InfoRequest>,
             ) -> Reply<'static, super::NodeInfo> {
                 caller.unary("/rswarm.v1.NodeApi/Info", request)
             }
@@ -17114,7 +17131,7 @@ pub mod node_api_server {
     pub trait NodeApi: Send + Sync + 'static {
         fn info(
             &self,
-            request: tonic::Request<super::Empty>,
+            request: tonic::Request<super::InfoRequest>,
         ) -> Reply<'_, super::NodeInfo>;
         fn init(
             &self,
@@ -17726,6 +17743,7 @@ crate::grpc::coded!(ImageProgress);
 crate::grpc::coded!(ImportPart);
 crate::grpc::coded!(IncidentList);
 crate::grpc::coded!(IncidentsRequest);
+crate::grpc::coded!(InfoRequest);
 crate::grpc::coded!(InitReply);
 crate::grpc::coded!(InitRequest);
 crate::grpc::coded!(IssueCertificateReply);

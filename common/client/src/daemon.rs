@@ -157,7 +157,15 @@ impl Daemon {
     /// # Errors
     /// If the daemon does not answer.
     pub async fn info(&self) -> Result<pb::NodeInfo, Status> {
-        self.node(pb::Empty {}, |mut c, r| async move { c.info(r).await }).await
+        self.node(pb::InfoRequest::default(), |mut c, r| async move { c.info(r).await }).await
+    }
+
+    /// Like [`Self::info`], without the facts that take time to find.
+    ///
+    /// # Errors
+    /// Returns the daemon's error.
+    pub async fn brief_info(&self) -> Result<pb::NodeInfo, Status> {
+        self.node(pb::InfoRequest { is_brief: true }, |mut c, r| async move { c.info(r).await }).await
     }
 }
 

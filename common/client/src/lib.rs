@@ -53,3 +53,6 @@ pub use id::{new_request_id, new_service_name};
 pub use keys::{Keys, NoKeys};
 pub use retry::{Attempts, Next, STALE_TRIES};
 pub use rswarm_types::shell;
+
+/// Number of objects that one command handles at the same time, as Docker's client does. They share the disk's flushes.
+pub const CALLS_AT_ONCE: usize = 50;

@@ -122,6 +122,13 @@ pub fn may_prune(container: &ContainerView, filters: &Filters, until: Option<Tim
         && filters.allows_prune(&container.labels)
 }
 
+/// Returns a function that counts the containers of an image.
+pub fn users(containers: &[ContainerView]) -> impl Fn(&pb::Image) -> usize {
+    let mut counts = std::collections::BTreeMap::new();
+    containers.iter().for_each(|container| *counts.entry(&container.image_id).or_insert(0) += 1);
+    move |image| counts.get(&image.id).copied().unwrap_or(0)
+}
+
 /// Finds an image by its name with or without a tag, by a digest, or by the beginning of its id.
 pub fn find_image<'a>(images: &'a [pb::Image], name: &str) -> Option<&'a pb::Image> {
     let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));

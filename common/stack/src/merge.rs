@@ -1,10 +1,12 @@
 //! Merges several files, with the Compose Specification's rules for each key. Later files override earlier ones.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use rswarm_types::parse::port::parse_host_address;
 use rswarm_types::parse::{parse_compose_volume, parse_publish};
 
+use crate::convert::PORTS_MAX;
 use crate::tree::{Entry, Node, Position, Value};
 
 /// Merges a file with a later one.
@@ -222,9 +224,10 @@ fn is_same(a: &Node, b: &Node) -> bool {
 }
 
 /// Appends a list. Removes the earlier items that have the same identity as a later one.
-fn override_items<T: PartialEq>(base: Node, over: Node, identity: impl Fn(&Node) -> Vec<T>) -> Node {
-    let taken: Vec<T> = over.items().iter().flat_map(&identity).collect();
-    let keep = |item: &Node| !identity(item).iter().any(|id| taken.contains(id));
+fn override_items<T: Ord>(base: Node, over: Node, identity: impl Fn(&Node) -> Vec<T>) -> Node {
+    // The conversion refuses more ports than this.
+    let taken: BTreeSet<T> = over.items().iter().flat_map(&identity).take(PORTS_MAX).collect();
+    let keep = |item: &Node| taken.is_empty() || !identity(item).iter().any(|id| taken.contains(id));
     let base = match base.value {
         Value::List(items) => Node { place: base.place, value: Value::List(items.into_iter().filter(keep).collect()) },
         _ => base,

@@ -43,6 +43,8 @@ pub struct OutlinedService {
     pub hook_owner: Option<String>,
     /// `attach: false` hides the service's logs in `up`.
     pub is_attached: bool,
+    /// The files set the monitor period of updates.
+    pub has_monitor: bool,
 }
 
 /// Reads the outline of a project.
@@ -76,6 +78,10 @@ pub fn outline(input: &Input<'_>) -> Result<Outline, Vec<StackError>> {
             .and_then(|_| Some(owner_of_hook(&entry.key)?.to_owned())),
         built_names: built_image_names(input.name, &entry.key),
         is_attached: is_off(entry, "attach") != Some(true),
+        has_monitor: ["deploy", "update_config", "monitor"]
+            .iter()
+            .try_fold(&entry.value, |node, key| node.get(key))
+            .is_some(),
     };
     let volume = |entry: &Entry| {
         let (key, is_external) = (entry.key.clone(), is_off(entry, "external") == Some(false));

@@ -59,6 +59,8 @@ pub struct Report<'a> {
     pub deprecated: BTreeSet<(&'static str, &'static str)>,
     /// What is left of [`COPIED_BYTES_MAX`].
     pub budget: Budget,
+    /// Number of published ports so far.
+    pub ports: usize,
     /// Whether the error for an exceeded budget has been reported.
     is_too_large: bool,
 }
@@ -89,6 +91,7 @@ impl<'a> Report<'a> {
             for_compose: BTreeSet::new(),
             deprecated: BTreeSet::new(),
             budget: Budget::new(COPIED_BYTES_MAX),
+            ports: 0,
             is_too_large: false,
         }
     }

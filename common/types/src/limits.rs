@@ -78,6 +78,13 @@ pub const TICK_PERIOD_MS: u64 = 10_000;
 pub const BATCH_CHANGES_MAX: usize = 200;
 /// Maximum size of one Raft entry, in bytes (SwarmKit's limit).
 pub const BATCH_BYTES_MAX: usize = 1_536 * 1_024;
+
+/// Returns the maximum number of services, networks, secrets and configs in a deploy, and its maximum size in bytes.
+#[must_use]
+pub const fn deploy_limits(level: u32) -> (usize, usize) {
+    if level >= crate::level::SAFE_DEFAULTS_LEVEL { (2_500, 15 << 20) } else { (BATCH_CHANGES_MAX, BATCH_BYTES_MAX) }
+}
+
 /// Number of images that a node lists in its description, in addition to those that services need. Each one takes about
 /// 200 bytes in the replicated state. Managers ask a node with a full list about its other images.
 pub const HELD_IMAGES_MAX: usize = 100;

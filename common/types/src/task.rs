@@ -79,6 +79,8 @@ pub struct TaskStatus {
     pub disk_mounts: Vec<String>,
     /// The task has ended with a container that has never started. Since level 8.
     pub is_only_created: bool,
+    /// A health check has passed before the task counted as running. Since level 8.
+    pub is_checked: bool,
 }
 
 /// A command for a project's container that its service must follow.

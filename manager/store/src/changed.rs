@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rswarm_types::{GroupId, NetworkId, NodeId, ServiceId, TaskId};
+use rswarm_types::{GroupId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
 use crate::State;
 
@@ -18,8 +18,7 @@ pub struct Changed {
     pub task_services: BTreeSet<ServiceId>,
     /// Nodes of [`Self::tasks`].
     pub task_nodes: BTreeSet<NodeId>,
-    /// Whether a secret or config was created, changed or removed.
-    pub payloads: bool,
+    pub payloads: BTreeSet<PayloadId>,
     /// Whether a certificate or a key of the edge was created, changed or removed.
     pub certificates: bool,
     /// Whether one of [`Self::services`] has or had labels for the edge, or was created or removed while another one
@@ -47,7 +46,7 @@ impl Changed {
             tasks: state.tasks().map(|t| t.id).collect(),
             task_services: state.tasks().map(|t| t.service).collect(),
             task_nodes: state.tasks().filter_map(|t| t.node).collect(),
-            payloads: true,
+            payloads: state.payloads().map(|payload| payload.id).collect(),
             certificates: true,
             routes: true,
             groups: state.volume_groups().map(|group| group.id).collect(),
@@ -64,7 +63,7 @@ impl Changed {
             && self.networks.is_empty()
             && self.services.is_empty()
             && self.tasks.is_empty()
-            && !self.payloads
+            && self.payloads.is_empty()
             && !self.certificates
             && self.groups.is_empty()
             && !self.concerns_volume_settings()
@@ -78,7 +77,7 @@ impl Changed {
 
     /// Returns whether the routes or certificates of the edge may have changed.
     pub fn concerns_edge(&self) -> bool {
-        self.cluster || self.payloads || self.certificates || self.routes
+        self.cluster || !self.payloads.is_empty() || self.certificates || self.routes
     }
 
     /// Adds the changes of another entry.
@@ -90,7 +89,7 @@ impl Changed {
         self.tasks.extend(&other.tasks);
         self.task_services.extend(&other.task_services);
         self.task_nodes.extend(&other.task_nodes);
-        self.payloads |= other.payloads;
+        self.payloads.extend(&other.payloads);
         self.certificates |= other.certificates;
         self.routes |= other.routes;
         self.groups.extend(&other.groups);

@@ -64,7 +64,8 @@ async fn run(context: &Context, socket: &mut Socket) -> Option<()> {
             }
             changed = changes.changed() => {
                 changed.ok()?;
-                due = due.min(built_at + CHANGE_GAP);
+                // A page that is still empty gets its first data at once.
+                due = due.min(if sent["frame"].is_null() { built_at } else { built_at + CHANGE_GAP });
             }
             Some((_, message)) = followed.next() => socket.send(message).await?,
             () = sleep_until(due), if url.is_some() => {

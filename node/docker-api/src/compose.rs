@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn a_task_on_another_node_has_the_same_state_and_health_in_a_list_and_in_inspect() {
         let container = describe_task(TaskId(1), &pb::ProjectTask { is_running: true, ..Default::default() });
-        let listed = docker_json::container_listed(&container, &[]).compact();
+        let listed = docker_json::container_listed(&container).compact();
         assert!(listed.contains(r#""State":"running""#) && listed.contains(r#""Health":{"Status":"none""#), "{listed}");
         let details = containers::remote_details(&container, ServiceSpec::default());
         assert_eq!((details.state.as_str(), details.health.as_str()), ("running", "none"));

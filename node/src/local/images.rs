@@ -1,6 +1,6 @@
 //! Calls that pull, push, load and list images.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -129,6 +129,7 @@ pub(super) fn listed(image: ImageSummary) -> pb::Image {
         digests: image.repo_digests,
         created_at: image.created.as_deref().map(crate::local::info::unix_ms).unwrap_or_default(),
         size: image.size,
+        shared_size: image.shared_size,
         ..Default::default()
     }
 }
@@ -381,14 +382,14 @@ impl LocalApi {
     pub(super) async fn image_list(&self, _: pb::Empty) -> Result<pb::ImageList, Status> {
         let store = self.daemon.images.clone();
         // The labels are in the config of each image.
-        let images = rswarm_runtime::blocking(move || {
+        let list = rswarm_runtime::blocking(move || {
             let with_labels = |image: ImageSummary| {
                 let labels = store.get(&image.id.to_string()).map(|known| known.config.labels).unwrap_or_default();
                 pb::Image { labels, ..listed(image) }
             };
-            store.list().into_iter().map(with_labels).collect()
+            pb::ImageList { images: store.list().into_iter().map(with_labels).collect(), size: store.size() }
         });
-        Ok(pb::ImageList { images: images.await.map_err(|error| Status::internal(error.to_string()))? })
+        list.await.map_err(|error| Status::internal(error.to_string()))
     }
 
     pub(super) async fn drop_image(&self, request: pb::RemoveImageRequest) -> Result<pb::RemoveImageReply, Status> {
@@ -425,8 +426,9 @@ impl LocalApi {
             Some(worker) => worker.containers().await,
             None => Vec::new(),
         };
-        let images = |container| self.image_of(container).into_iter().chain(self.mounted_images(container));
-        Ok(containers.iter().flat_map(images).collect())
+        let one_of_each = BTreeMap::from_iter(containers.iter().map(|own| ((&own.image_id, &own.image), own)));
+        let own = one_of_each.into_values().filter_map(|container| self.image_of(container));
+        Ok(own.chain(containers.iter().flat_map(|container| self.mounted_images(container))).collect())
     }
 
     /// Returns the images that a container has mounted, even if their names have moved, and those of its next start.

@@ -24,9 +24,13 @@ pub(super) fn unix_ms(text: &str) -> u64 {
 }
 
 impl LocalApi {
-    pub(super) async fn node_info(&self, _: pb::Empty) -> Result<pb::NodeInfo, Status> {
-        let mut info = self.facts().await;
+    pub(super) async fn node_info(&self, request: pb::InfoRequest) -> Result<pb::NodeInfo, Status> {
         let view = self.daemon.membership.view();
+        let mut info = self.facts(&view);
+        if request.is_brief {
+            return Ok(info);
+        }
+        self.add_details(&view, &mut info).await;
         // A node that is joining does not know the other managers yet.
         if let Some(manager) = view.manager().filter(|_| info.joining.is_empty() && info.swarm_state != "error")
             && let Some(why) = manager.core().consensus.absence().await
@@ -44,40 +48,12 @@ impl LocalApi {
         (found.len(), found.iter().filter(|container| container.state.has_process()).count())
     }
 
-    async fn facts(&self) -> pb::NodeInfo {
-        let daemon = &self.daemon;
-        let settings = &daemon.settings;
-        let view = daemon.membership.view();
-        let (containers, running) = self.count_containers().await;
-        let mut info = pb::NodeInfo {
-            version: crate::VERSION.into(),
-            hostname: describe::hostname(),
-            swarm_state: state_without_roles(&view).into(),
-            swarm_error: view.trouble.clone().unwrap_or_default(),
-            data_dir: daemon.data.path().display().to_string(),
-            runtime: settings.runtime.as_ref().map_or_else(|| "embedded".into(), |p| p.display().to_string()),
-            cgroup_version: describe::cgroup_version().into(),
-            cpus: rswarm_worker::cpus(),
-            memory: describe::memory(),
-            kernel: describe::kernel(),
-            operating_system: describe::operating_system(),
-            architecture: std::env::consts::ARCH.into(),
-            containers: u32::try_from(containers).unwrap_or(u32::MAX),
-            containers_running: u32::try_from(running).unwrap_or(u32::MAX),
-            images: u32::try_from(daemon.images.list().len()).unwrap_or(u32::MAX),
-            labels: settings.labels.clone(),
-            cgroup_parent: settings.cgroup_parent.clone(),
-            insecure_registries: settings.insecure_registries.clone(),
-            default_capabilities: settings.default_capabilities.names().into_iter().map(str::to_owned).collect(),
-            no_new_privileges: settings.no_new_privileges,
-            ignores_memory_reservation: daemon.runtime.ignores_memory_reservation(),
-            remaps_users: settings.userns_remap.is_some(),
-            network: rswarm_worker::host_network().unwrap_or_default().to_pb(),
-            log_driver: settings.log_driver.name.clone(),
-            joining: daemon.membership.joining.waits_for(),
-            engine: daemon.data.engine_id(daemon.environment.random()),
-            ..Default::default()
-        };
+    async fn add_details(&self, view: &View, info: &mut pb::NodeInfo) {
+        let (daemon, (containers, running)) = (&self.daemon, self.count_containers().await);
+        [info.containers, info.containers_running, info.images] =
+            [containers, running, daemon.images.count()].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        info.operating_system = describe::operating_system();
+        info.network = rswarm_worker::host_network().unwrap_or_default().to_pb();
         info.warnings.extend(rswarm_runtime::apparmor_warning());
         let strays = daemon.runtime.strays();
         if !strays.is_empty() {
@@ -86,6 +62,43 @@ impl LocalApi {
                 strays.join(", ")
             ));
         }
+        if let Some(manager) = view.manager() {
+            let core = manager.core();
+            add_manager_facts(info, &core.consensus.local());
+            let status = core.consensus.engine().status();
+            info.leader = status.leader.map(|(_, address)| address).unwrap_or_default();
+            info.raft_term = status.term;
+            info.election = format!("heartbeat {HEARTBEAT_MS} ms, election {ELECTION_MIN_MS}-{ELECTION_MAX_MS} ms");
+        }
+    }
+
+    fn facts(&self, view: &View) -> pb::NodeInfo {
+        let daemon = &self.daemon;
+        let settings = &daemon.settings;
+        let mut info = pb::NodeInfo {
+            version: crate::VERSION.into(),
+            hostname: describe::hostname(),
+            swarm_state: state_without_roles(view).into(),
+            swarm_error: view.trouble.clone().unwrap_or_default(),
+            data_dir: daemon.data.path().display().to_string(),
+            runtime: settings.runtime.as_ref().map_or_else(|| "embedded".into(), |p| p.display().to_string()),
+            cgroup_version: describe::cgroup_version().into(),
+            cpus: rswarm_worker::cpus(),
+            memory: describe::memory(),
+            kernel: describe::kernel(),
+            architecture: std::env::consts::ARCH.into(),
+            labels: settings.labels.clone(),
+            cgroup_parent: settings.cgroup_parent.clone(),
+            insecure_registries: settings.insecure_registries.clone(),
+            default_capabilities: settings.default_capabilities.names().into_iter().map(str::to_owned).collect(),
+            no_new_privileges: settings.no_new_privileges,
+            ignores_memory_reservation: daemon.runtime.ignores_memory_reservation(),
+            remaps_users: settings.userns_remap.is_some(),
+            log_driver: settings.log_driver.name.clone(),
+            joining: daemon.membership.joining.waits_for(),
+            engine: daemon.data.engine_id(daemon.environment.random()),
+            ..Default::default()
+        };
         let Some(member) = &view.member else {
             if !info.joining.is_empty() {
                 info.swarm_state = "pending".into();
@@ -103,15 +116,7 @@ impl LocalApi {
         let expires = i64::try_from(member.credentials.validity().to.0 / 1_000).ok();
         info.cert_expires =
             expires.and_then(|at| jiff::Timestamp::from_second(at).ok()).map(|at| at.to_string()).unwrap_or_default();
-        if let Some(manager) = view.manager() {
-            let core = manager.core();
-            add_manager_facts(&mut info, &core.consensus.local());
-            let status = core.consensus.engine().status();
-            info.leader = status.leader.map(|(_, address)| address).unwrap_or_default();
-            info.raft_term = status.term;
-            info.election = format!("heartbeat {HEARTBEAT_MS} ms, election {ELECTION_MIN_MS}-{ELECTION_MAX_MS} ms");
-        }
-        if let Some(error) = member_trouble(&view, member) {
+        if let Some(error) = member_trouble(view, member) {
             info.swarm_state = "error".into();
             info.swarm_error = error;
         }
@@ -143,14 +148,17 @@ impl LocalApi {
         let Some(worker) = self.worker_of_containers().await? else { return Ok(pb::ContainerList::default()) };
         let mut containers = worker.containers().await;
         containers.retain(|container| request.all || container.state.is_alive());
+        containers.retain(|container| request.ids.is_empty() || request.ids.contains(&container.id.to_string()));
         self.complete_views(&worker, &mut containers).await;
         if request.size {
             let daemon = Arc::clone(&self.daemon);
             let measure = move || {
+                let mut images = BTreeMap::new();
                 for container in &mut containers {
                     let folder = daemon.data.join("containers").join(container.task.to_string());
                     let written = bytes_below(&folder.join("upper")) + bytes_below(&folder.join("logs"));
-                    let image = daemon.images.get(&container.image).map_or(0, |image| image.size);
+                    let of_image = |id: &String| daemon.images.get(id).map_or(0, |image| image.size);
+                    let image = *images.entry(container.image_id.clone()).or_insert_with_key(of_image);
                     (container.size_written, container.size_whole) = (written, written + image);
                 }
                 containers

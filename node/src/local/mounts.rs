@@ -1,6 +1,6 @@
 //! Lists the mounts of containers, with their paths on this node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_api::container::{ContainerView, MountPoint};
 use rswarm_image::ImageConfig;
@@ -16,11 +16,15 @@ pub(super) type Volumes = BTreeMap<String, Volume>;
 impl LocalApi {
     /// Returns the volumes of this node, or nothing if none of these containers mounts a volume.
     pub(super) async fn volumes_of(&self, views: &[ContainerView]) -> Volumes {
-        if !views.iter().flat_map(|view| &view.mounts).any(|point| point.mount.kind == MountKind::Volume) {
-            return Volumes::new();
-        }
+        let mounts = views.iter().flat_map(|view| &view.mounts).filter(|point| point.mount.kind == MountKind::Volume);
+        let names = BTreeSet::from_iter(mounts.map(|point| &point.mount.source));
         // Ignore errors, because the rest of the container's description is still useful.
-        let all = self.daemon.volumes.list().await.unwrap_or_default();
+        let mut all = Vec::from_iter(names.iter().filter_map(|name| self.daemon.volumes.stored(name).ok()));
+        if all.iter().any(|volume| !volume.wish.driver.is_empty())
+            || all.len() < names.len() && !self.daemon.volumes.plugins().is_empty()
+        {
+            all = self.daemon.volumes.list().await.unwrap_or_default();
+        }
         all.into_iter().map(|volume| (volume.name.clone(), volume)).collect()
     }
 

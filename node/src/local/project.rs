@@ -34,7 +34,10 @@ impl LocalApi {
         let pb::ProjectOrder { project, events, is_brief } = order;
         let is_own = move |labels: &BTreeMap<String, String>| labels.get(STACK_LABEL) == Some(&project);
         let Some(period) = events else {
-            let all = self.container_list(pb::ContainersRequest { all: true, size: false }).await?.containers;
+            let all = self
+                .container_list(pb::ContainersRequest { all: true, size: false, ids: Vec::new() })
+                .await?
+                .containers;
             let own = all.into_iter().filter(move |container| is_own(&container.labels));
             let shown = own.map(move |container| if is_brief { brief_container(container) } else { container });
             return Ok(stream::iter(shown).map(|container| Ok(container.encode_length_delimited_to_vec())).boxed());

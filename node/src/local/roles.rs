@@ -170,7 +170,7 @@ fn shown_volume(rights: &Rights, mut volume: pb::Volume) -> Option<pb::Volume> {
 }
 
 impl LocalApi {
-    pub(super) async fn info_for(&self, _: &Visitor, request: pb::Empty) -> Result<pb::NodeInfo, Status> {
+    pub(super) async fn info_for(&self, _: &Visitor, request: pb::InfoRequest) -> Result<pb::NodeInfo, Status> {
         self.node_info(request).await
     }
 
@@ -301,7 +301,8 @@ impl LocalApi {
     pub(super) async fn images_for(&self, visitor: &Visitor, request: pb::Empty) -> Result<pb::ImageList, Status> {
         let mut list = self.image_list(request).await?;
         if !visitor.rights.is_admin() {
-            let all = self.containers_for(visitor, pb::ContainersRequest { all: true, size: false }).await?;
+            let all =
+                self.containers_for(visitor, pb::ContainersRequest { all: true, size: false, ids: Vec::new() }).await?;
             let names: BTreeSet<String> = all.containers.into_iter().map(|one| one.image).collect_tree();
             let used = names.iter().filter_map(|name| self.daemon.images.get(name));
             let used: BTreeSet<String> = used.map(|image| image.id.to_string()).collect_tree();

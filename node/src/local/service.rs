@@ -151,7 +151,7 @@ forward! {
     }
     // These methods get the caller, and decide themselves.
     checked_by_method {
-        info(pb::Empty) -> pb::NodeInfo = info_for;
+        info(pb::InfoRequest) -> pb::NodeInfo = info_for;
         save_backup(pb::Empty) -> BackupStream = save_backup;
         containers(pb::ContainersRequest) -> pb::ContainerList = containers_for;
         run_container(pb::RunContainerRequest) -> RunStream = run_for;

@@ -25,7 +25,11 @@ pub async fn perform(api: &super::LocalApi, own: &Daemon, order: pb::UpkeepOrder
     };
     match verb {
         Verb::List => {
-            let all = node.containers(pb::ContainersRequest { all: true, size: false }).await?.into_inner().containers;
+            let all = node
+                .containers(pb::ContainersRequest { all: true, size: false, ids: Vec::new() })
+                .await?
+                .into_inner()
+                .containers;
             answer.used_images = all.iter().map(|container| container.image_id.clone()).collect();
             answer.containers = all.into_iter().filter(|container| container.service.is_empty()).collect();
             answer.images = node.list_images(pb::Empty {}).await?.into_inner().images;

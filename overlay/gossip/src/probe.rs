@@ -161,6 +161,7 @@ impl Gossip {
     fn take_ack(&mut self, sender: NodeId, number: u32, now: Duration) {
         if self.probes.get(&number).is_some_and(|probe| probe.target == sender) {
             self.probes.remove(&number);
+            self.timers.cancel(Timer::Ping(number));
             self.health.improve();
         }
         if let Some(relay) = self.relays.get(&number).copied().filter(|relay| relay.target == sender) {

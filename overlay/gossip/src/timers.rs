@@ -1,4 +1,4 @@
-//! Timers, which cannot be cancelled. A timer that is no longer needed has no effect when it expires.
+//! Timers. A timer that is no longer needed has no effect when it expires.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -31,6 +31,11 @@ impl Timers {
     pub fn add(&mut self, at: Duration, timer: Timer) {
         self.added += 1;
         self.heap.push(Reverse((at, self.added, timer)));
+    }
+
+    /// Spares an idle node the wake-up for a timer without effect.
+    pub fn cancel(&mut self, timer: Timer) {
+        self.heap.retain(|Reverse((.., own))| *own != timer);
     }
 
     pub fn next(&self) -> Option<Duration> {

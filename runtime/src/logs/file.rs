@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use flate2::read::GzDecoder;
 use flate2::{Compression, GzBuilder};
 
-use super::FILES_MAX;
+use super::{FILES_MAX, HEADER_BYTES_MAX, Parsed, Record};
 
 /// Number of bytes that remain in the original file after it has been compressed.
 const MARK_BYTES: usize = 19;
@@ -80,10 +80,24 @@ impl LogFile {
         mark(&self.file)?.parse().ok()
     }
 
-    /// Returns to the beginning of the file.
-    pub fn rewind(&mut self) -> io::Result<()> {
-        (self.at, self.packed) = (0, None);
-        self.file.seek(SeekFrom::Start(0)).map(|_| ())
+    /// Returns the position from which this many bytes are left. A compressed file can only be read from its beginning.
+    pub fn before_end(&self, bytes: u64) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len().saturating_sub(bytes))
+    }
+
+    pub fn seek(&mut self, at: u64) -> io::Result<()> {
+        (self.at, self.packed) = (at, None);
+        self.file.seek(SeekFrom::Start(at)).map(|_| ())
+    }
+
+    /// Returns the size of the log before the current position, if that is behind the file's header.
+    pub fn passed(&self) -> Option<u64> {
+        let mut header = [0; HEADER_BYTES_MAX];
+        let length = self.file.read_at(&mut header, 0).ok()?;
+        match Record::parse(&header[..length]) {
+            Parsed::Start { before, .. } if self.at > 0 => Some(before.saturating_add(self.at)),
+            _ => None,
+        }
     }
 
     /// Returns whether the file is shorter than the current position, because a log with a single file restarts in

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::{Stream, stream as streams};
+use tokio::sync::Notify;
 
-use super::{LogFile, LogLine, READ_BYTES, Reader, count_lines, places};
+use super::{LogFile, LogLine, READ_BYTES, Reader, places, seek_last_lines, writes};
 
 /// Maximum pause of a follower before it checks for new lines.
 const FOLLOW_PERIOD: Duration = Duration::from_millis(100);
@@ -43,6 +44,21 @@ pub struct LogSource {
     pub until_ns: Option<u64>,
 }
 
+/// When a stream delivers the lines that are written after its start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Follow {
+    Never,
+    /// After a short pause, which collects them for a log server.
+    InBatches,
+    AtOnce,
+}
+
+impl Follow {
+    pub(crate) fn at_once_if(follows: bool) -> Self {
+        if follows { Self::AtOnce } else { Self::Never }
+    }
+}
+
 /// A message from the merged logs.
 #[derive(Debug)]
 pub enum LogNews {
@@ -58,11 +74,11 @@ pub enum LogNews {
 /// container that writes a log has ended.
 pub(crate) fn stream(
     sources: Vec<(LogSource, PathBuf)>,
-    follow: bool,
+    follow: Follow,
     has_ended: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> impl Stream<Item = LogNews> + Send + 'static {
     let merge = Merge::new(sources, follow, Arc::new(has_ended));
-    let state = (Some(merge), VecDeque::new(), !follow);
+    let state = (Some(merge), VecDeque::new(), follow == Follow::Never);
     streams::unfold(state, |(mut merge, mut ready, mut is_current)| async move {
         loop {
             if let Some(news) = ready.pop_front() {
@@ -82,7 +98,7 @@ pub(crate) fn stream(
                 } else if reading.waiting.is_empty() {
                     return None;
                 } else {
-                    tokio::time::sleep(reading.rest()).await;
+                    reading.pause().await;
                 }
             }
             merge = Some(reading);
@@ -92,7 +108,7 @@ pub(crate) fn stream(
 
 /// Reads the log in a folder up to its current end. Blocks the thread.
 pub fn read_log(source: LogSource, logs: PathBuf) -> Vec<LogNews> {
-    let mut merge = Merge::new(vec![(source, logs)], false, Arc::new(|_: &str| true));
+    let mut merge = Merge::new(vec![(source, logs)], Follow::Never, Arc::new(|_: &str| true));
     std::iter::repeat_with(|| merge.next()).take_while(|news| !news.is_empty()).flatten().collect()
 }
 
@@ -109,17 +125,19 @@ struct Merge {
     rest: Duration,
     rested: Instant,
     came: usize,
+    /// Ends a pause, for [`Follow::AtOnce`].
+    written: Option<Arc<Notify>>,
 }
 
 impl Merge {
-    fn new(sources: Vec<(LogSource, PathBuf)>, follow: bool, has_ended: HasEnded) -> Self {
+    fn new(sources: Vec<(LogSource, PathBuf)>, follow: Follow, has_ended: HasEnded) -> Self {
         let step = (MEMORY_BYTES / sources.len().max(1) as u64).clamp(STEP_BYTES_MIN, READ_BYTES);
         let waiting = (0..sources.len()).collect();
         let sources = sources.into_iter().map(|(wanted, logs)| Source {
             wanted,
             logs,
             step,
-            follow,
+            follow: follow != Follow::Never,
             has_ended: Arc::clone(&has_ended),
             reader: None,
             skip: 0,
@@ -127,7 +145,24 @@ impl Merge {
             is_over: false,
         });
         let (heads, rested) = (BinaryHeap::new(), Instant::now());
-        Self { sources: sources.collect(), heads, waiting, looked: None, rest: FOLLOW_PERIOD, rested, came: 0 }
+        let written = (follow == Follow::AtOnce).then(Arc::default);
+        Self { sources: sources.collect(), heads, waiting, looked: None, rest: FOLLOW_PERIOD, rested, came: 0, written }
+    }
+
+    async fn pause(&mut self) {
+        let (rest, began) = (self.rest(), tokio::time::Instant::now());
+        let Some(written) = &self.written else { return tokio::time::sleep(rest).await };
+        if tokio::time::timeout(rest, written.notified()).await.is_ok() {
+            // If the log was closed, the end of its container becomes known in a moment.
+            self.rest = LOOK_COST;
+            if self.waiting.len() > 1 {
+                tokio::time::sleep_until(began + self.look_cost()).await;
+            }
+        }
+    }
+
+    fn look_cost(&self) -> Duration {
+        LOOK_COST * u32::try_from(self.waiting.len()).unwrap_or(u32::MAX)
     }
 
     /// Returns how long a follower pauses after it has read everything.
@@ -137,7 +172,7 @@ impl Merge {
             0 => self.rest * 2,
             came => Duration::from_nanos(u64::try_from(since * REST_BYTES / came as u128).unwrap_or(u64::MAX)),
         };
-        let shortest = LOOK_COST * u32::try_from(self.waiting.len()).unwrap_or(u32::MAX);
+        let shortest = self.look_cost();
         self.rest = rest.clamp(shortest, FOLLOW_PERIOD.max(shortest));
         self.rest
     }
@@ -147,6 +182,7 @@ impl Merge {
         let (mut news, mut lines, mut bytes) = (VecDeque::new(), Vec::new(), 0);
         if self.heads.is_empty() || self.looked.is_none_or(|looked| looked.elapsed() >= self.rest) {
             for n in std::mem::take(&mut self.waiting) {
+                self.written.iter().for_each(|written| writes::notify_of_next(&self.sources[n].logs, written));
                 self.refill(n, &mut news);
             }
             self.looked = Some(Instant::now());
@@ -264,9 +300,8 @@ impl Source {
             }
             match self.wanted.tail {
                 None => bytes += file.length()?,
-                Some(_) => {
-                    let (more, length) = count_lines(&mut file, i == 0)?;
-                    file.rewind()?;
+                Some(tail) => {
+                    let (more, length) = seek_last_lines(&mut file, i == 0, tail - lines)?;
                     lines += more;
                     bytes += length;
                 }
@@ -304,7 +339,7 @@ mod tests {
     }
 
     async fn times(sources: Vec<(LogSource, PathBuf)>) -> Vec<(usize, u64)> {
-        let news: Vec<LogNews> = stream(sources, false, |_| true).collect().await;
+        let news: Vec<LogNews> = stream(sources, Follow::Never, |_| true).collect().await;
         let lines = news.into_iter().flat_map(|news| if let LogNews::Lines(lines) = news { lines } else { Vec::new() });
         lines.map(|(n, line)| (n, line.at_ns)).collect()
     }
@@ -331,7 +366,7 @@ mod tests {
         for (until, expected) in [(5, vec![3, 5]), (now, vec![3, 5, 8]), (8, vec![3, 5, 8]), (1, vec![])] {
             write(dir.path(), 0, [3, 5, 8].into_iter());
             let source = LogSource { until_ns: Some(until), ..LogSource::default() };
-            let news: Vec<_> = stream(vec![(source, dir.path().to_owned())], true, |_| false).collect().await;
+            let news: Vec<_> = stream(vec![(source, dir.path().to_owned())], Follow::AtOnce, |_| false).collect().await;
             let lines = news.into_iter().flat_map(|news| match news {
                 LogNews::Lines(lines) => lines,
                 LogNews::Current | LogNews::Unreadable(..) => Vec::new(),
@@ -371,5 +406,30 @@ mod tests {
         let read = |since_ns| read_log(LogSource { since_ns, ..LogSource::default() }, logs.path().to_owned());
         assert!(matches!(&read(20)[..], [LogNews::Lines(lines)] if lines.len() == 3));
         assert!(matches!(&read(10)[..], [LogNews::Unreadable(..)]));
+    }
+
+    #[tokio::test]
+    async fn a_tail_reads_only_the_end_of_a_long_file() {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), 0, 1..=30_000);
+        let mut file = LogFile::open(dir.path(), 0).unwrap().unwrap();
+        assert!(seek_last_lines(&mut file, true, 100).unwrap().1 <= READ_BYTES);
+        for tail in [0, 100, 2_500, 29_999, 40_000] {
+            let source = LogSource { tail: Some(tail), ..LogSource::default() };
+            let lines = times(vec![(source, dir.path().to_owned())]).await;
+            assert!(lines.iter().map(|(_, at)| *at).eq(30_000_u64.saturating_sub(tail) + 1..=30_000), "{tail}");
+        }
+    }
+
+    #[tokio::test]
+    async fn each_write_wakes_the_followers_that_have_asked() {
+        let dir = tempfile::tempdir().unwrap();
+        let followers: [Arc<Notify>; 2] = Default::default();
+        for _ in 0..3 {
+            followers.iter().for_each(|follower| writes::notify_of_next(dir.path(), follower));
+            write(dir.path(), 0, 1..2);
+            let woken = futures::future::join_all(followers.iter().map(|follower| follower.notified()));
+            tokio::time::timeout(Duration::from_secs(60), woken).await.unwrap();
+        }
     }
 }

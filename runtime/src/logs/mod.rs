@@ -12,6 +12,7 @@ mod archive;
 mod file;
 mod forward;
 mod merge;
+mod writes;
 
 use std::collections::VecDeque;
 use std::fs;
@@ -27,7 +28,7 @@ pub use archive::{KeptLog, LogOwner};
 use file::LogFile;
 pub(crate) use file::pack;
 pub(crate) use forward::forward;
-pub(crate) use merge::stream;
+pub(crate) use merge::{Follow, stream};
 pub use merge::{LogNews, LogSource, read_log};
 
 /// Number of bytes to read at once, which limits memory use.
@@ -35,6 +36,8 @@ const READ_BYTES: u64 = 64 * 1_024;
 /// Maximum length of a line. Longer lines are split.
 const LINE_BYTES_MAX: usize = 1_024 * 1_024;
 const HEADER_BYTES_MAX: usize = 48;
+/// Size from which the search for the last lines starts, for each of them.
+const RECORD_BYTES_USUAL: u64 = 128;
 /// Maximum number of files to look for; higher than the number of files that a plan can request.
 const FILES_MAX: u32 = 1_001;
 
@@ -103,7 +106,7 @@ impl Reader {
     /// Creates a reader for up to `left` bytes, starting at `file` or, without it, at the oldest file.
     fn new(logs: PathBuf, file: Option<LogFile>, step: u64, left: u64) -> Self {
         // If the log is still empty, nothing has been deleted yet.
-        let (begun, ready, passed) = ([None, None], VecDeque::new(), file.is_none().then_some(0));
+        let (begun, ready, passed) = ([None, None], VecDeque::new(), file.as_ref().map_or(Some(0), LogFile::passed));
         Self { logs, file, pending: Vec::new(), parsed: 0, begun, ready, passed, step, left }
     }
 
@@ -194,7 +197,7 @@ impl Reader {
         let place = places(&self.logs).find(|(_, inode)| *inode == own).map(|(place, _)| place);
         let next = match place {
             Some(0) if file.has_begun_anew()? => {
-                file.rewind()?;
+                file.seek(0)?;
                 self.pending.clear();
                 self.passed = None;
                 return Ok(file.length()? > 0);
@@ -230,13 +233,29 @@ pub(crate) fn lines_up_to(logs: &Path, limit: u64) -> io::Result<u64> {
             break;
         }
         if let Some(mut file) = LogFile::open(logs, place)? {
-            lines += count_lines(&mut file, n == 0)?.0;
+            lines += seek_last_lines(&mut file, n == 0, limit - lines)?.0;
         }
     }
     Ok(lines.min(limit))
 }
 
-/// Counts the lines that end in a file, and returns their number and the size of the parsed records.
+/// Goes to a position from which a file has more than `wanted` whole lines, or else to its beginning. Returns what
+/// [`count_lines`] finds from there.
+fn seek_last_lines(file: &mut LogFile, is_newest: bool, wanted: u64) -> io::Result<(u64, u64)> {
+    let mut window = wanted.saturating_mul(RECORD_BYTES_USUAL).max(READ_BYTES);
+    loop {
+        let start = file.before_end(window)?;
+        file.seek(start)?;
+        let (lines, bytes) = count_lines(file, is_newest)?;
+        // The first line of each output may lack its beginning.
+        if start == 0 || lines > wanted.saturating_add(2) {
+            return file.seek(start).map(|()| (lines, bytes));
+        }
+        window = window.saturating_mul(4);
+    }
+}
+
+/// Counts the lines that end in the rest of a file, and returns their number and the size of the parsed records.
 ///
 /// If `is_newest`, this includes incomplete lines.
 fn count_lines(file: &mut LogFile, is_newest: bool) -> io::Result<(u64, u64)> {
@@ -384,7 +403,8 @@ mod tests {
     async fn texts(logs: &Path, query: LogQuery) -> Vec<String> {
         let LogQuery { tail, since_ns, follow } = query;
         let source = LogSource { tail, since_ns, ..LogSource::default() };
-        let news: Vec<LogNews> = stream(vec![(source, logs.to_owned())], follow, |_| true).collect().await;
+        let news: Vec<LogNews> =
+            stream(vec![(source, logs.to_owned())], Follow::at_once_if(follow), |_| true).collect().await;
         let lines = news.into_iter().flat_map(|news| match news {
             LogNews::Lines(lines) => lines,
             LogNews::Current => Vec::new(),

@@ -82,7 +82,7 @@ impl Inner {
                 let open = |source: LogSource| {
                     let source = LogSource { id: id.clone(), ..source };
                     let has_ended = move |id: &str| !matches!(ends.state_of(id), Some(ContainerState::Running { .. }));
-                    logs::stream(vec![(source, logs.clone())], true, has_ended)
+                    logs::stream(vec![(source, logs.clone())], logs::Follow::InBatches, has_ended)
                 };
                 let wants = || !own.is_leaving.is_cancelled() && asked.state_of(&id).is_some();
                 logs::forward(&plan, logs.clone(), open, wants, &inner.stop).await;

@@ -622,7 +622,7 @@ impl Runtime {
             let logs = self.inner.log_folder(&source.id);
             (source, logs)
         };
-        logs::stream(sources.into_iter().map(place).collect(), follow, has_ended).boxed()
+        logs::stream(sources.into_iter().map(place).collect(), logs::Follow::at_once_if(follow), has_ended).boxed()
     }
 
     /// Returns the containers that mount a volume. Earlier runs and replaced containers hold none.

@@ -6,6 +6,7 @@
 mod container;
 mod interrupt;
 pub(crate) mod live;
+mod new_repository;
 mod output;
 mod program;
 mod repository;

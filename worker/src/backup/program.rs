@@ -137,6 +137,7 @@ impl Restic {
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert(access.target_url.clone(), Instant::now());
         }
+        let folder = target.as_ref().map(|target| (target.join(&access.path), access.password.clone()));
         let mut mounts = vec![(self.folder.clone(), false)];
         mounts.extend(target.map(|path| (path, false)));
         let dir = match files {
@@ -163,7 +164,7 @@ impl Restic {
             }
             Program::Image(image) => Runner::Container(Arc::new(self.containers.start(image, mounts, binds).await?)),
         };
-        Ok(Repository::new(runner, env, dir.to_owned()))
+        Ok(Repository::new(runner, env, dir.to_owned(), folder))
     }
 }
 

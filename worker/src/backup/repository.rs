@@ -4,10 +4,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rswarm_api::pb;
+use rswarm_runtime::blocking;
 use rswarm_types::limits::BACKUP_RUN_MS;
 use rswarm_types::volume::{EntryId, Retention};
 use rswarm_types::{Bytes, GroupId, TimestampMs};
 
+use super::new_repository;
 use super::output::{self, CHANGED_TAG, CLUSTER_TAG, GROUP_TAG, ORDER_TAG, Output, ResticError, USAGE_TAG, VOLUME_TAG};
 use super::program::{Call, Runner, Watch};
 
@@ -18,6 +20,8 @@ const GROUP_BY: &str = "--group-by=host";
 const RETRY_LOCK: &str = "--retry-lock=5m";
 /// Maximum time for the first contact with a repository.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which a first command may be one that restic retries.
+const CONTACT_AFTER: Duration = Duration::from_secs(2);
 /// Number of failed requests that end the first contact. restic itself retries for 15 minutes, even after a refusal.
 const CONTACT_RETRIES: usize = 3;
 /// Time after which the lock of a killed restic has expired.
@@ -34,6 +38,8 @@ pub struct Repository {
     runner: Runner,
     env: Vec<String>,
     dir: PathBuf,
+    /// The path and the password, if the target is a folder.
+    folder: Option<(PathBuf, String)>,
     /// Further arguments of `restic backup` and of `restic forget`.
     tags: Vec<String>,
     scope: Vec<String>,
@@ -51,8 +57,8 @@ pub struct Stored {
 }
 
 impl Repository {
-    pub(super) fn new(runner: Runner, env: Vec<String>, dir: PathBuf) -> Self {
-        Self { runner, env, dir, tags: Vec::new(), scope: Vec::new(), reads_live: false, excluded: Vec::new() }
+    pub(super) fn new(runner: Runner, env: Vec<String>, dir: PathBuf, folder: Option<(PathBuf, String)>) -> Self {
+        Self { runner, env, dir, folder, tags: Vec::new(), scope: Vec::new(), reads_live: false, excluded: Vec::new() }
     }
 
     /// Names the origin of the next snapshot. The retention then removes only snapshots of this cluster and group, and
@@ -92,7 +98,26 @@ impl Repository {
     /// # Errors
     /// Returns an error if it exists, or if the target cannot be written.
     pub async fn create(&self) -> Result<(), ResticError> {
-        self.briefly(&["init"]).await
+        let Some((folder, password)) = self.folder.clone() else { return self.briefly(&["init"]).await };
+        let created = blocking(move || (!folder.exists()).then(|| new_repository::create(&folder, &password))).await;
+        match created.map_err(|error| ResticError::Failed(error.to_string()))? {
+            Some(created) => {
+                created.map_err(|error| ResticError::Failed(format!("cannot create the repository: {error}")))
+            }
+            None => self.briefly(&["init"]).await,
+        }
+    }
+
+    /// Runs a reading command in place of [`Self::contact`]. It fails as soon as that would, and otherwise saves its time.
+    ///
+    /// # Errors
+    /// Returns the error of either.
+    pub async fn first<T>(&self, command: impl Future<Output = Result<T, ResticError>>) -> Result<T, ResticError> {
+        let mut command = std::pin::pin!(command);
+        match tokio::time::timeout(CONTACT_AFTER, &mut command).await {
+            Ok(ended) => ended,
+            Err(_) => tokio::try_join!(self.contact(), command).map(|((), answer)| answer),
+        }
     }
 
     /// Stores a snapshot of paths that are relative to the folder of [`super::Files`]. The caller must check that they
@@ -444,7 +469,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("tied"), "echo $3 >> calls; [ $3 != forget ] || exit 11").unwrap();
         let runner = Runner::Host { exe: "/bin/sh".into(), restic: "restic".into(), binds: Vec::new() };
-        let repository = Repository::new(runner, Vec::new(), dir.path().to_owned());
+        let repository = Repository::new(runner, Vec::new(), dir.path().to_owned(), None);
         repository.forget(Retention { last: 1, ..Retention::default() }, None, &[]).await.unwrap();
         assert!(std::fs::read_to_string(dir.path().join("calls")).unwrap().contains("forget"));
     }
@@ -463,7 +488,7 @@ mod tests {
         );
         std::fs::write(dir.path().join("tied"), script).unwrap();
         let runner = Runner::Host { exe: "/bin/sh".into(), restic: "restic".into(), binds: Vec::new() };
-        let repository = Repository::new(runner, Vec::new(), dir.path().to_owned());
+        let repository = Repository::new(runner, Vec::new(), dir.path().to_owned(), None);
         let list = repository.list_readable().await.unwrap();
         assert_eq!(Vec::from_iter(list.backups.iter().map(|backup| &backup.id)), [&good]);
         assert!(list.unreadable.contains("bbbbbbbb") && list.unreadable.contains("cccccccc"), "{}", list.unreadable);
@@ -484,7 +509,7 @@ mod tests {
             );
             std::fs::write(dir.path().join("tied"), script).unwrap();
             let runner = Runner::Host { exe: "/bin/sh".into(), restic: "restic".into(), binds: Vec::new() };
-            let repository = Repository::new(runner, Vec::new(), dir.path().to_owned());
+            let repository = Repository::new(runner, Vec::new(), dir.path().to_owned(), None);
             let error = repository.store(&[], &[], TimestampMs(0), &|_, _| {}).await.unwrap_err();
             let error = repository.reclaim_after(error).await.to_string();
             assert!(error.contains(cause), "{error}");

@@ -183,14 +183,15 @@ pub async fn restore(
     };
     let old_name = |name: &String| renamed.iter().find(|(_, new)| new == name).map_or(name, |(old, _)| old).clone();
     let sources: Vec<String> = volumes.iter().map(old_name).collect();
-    repository.contact().await.map_err(|error| match error {
+    let explain = |error| match error {
         ResticError::Missing => format!("the backup target has no backups of {}", sources.join(", ")),
         other => other.to_string(),
-    })?;
+    };
     let id = match id {
         Some(id) => id.clone(),
-        None => choose(&repository.list().await.map_err(|error| error.to_string())?, &sources, at)?.id.clone(),
+        None => choose(&repository.first(repository.list()).await.map_err(explain)?, &sources, at)?.id.clone(),
     };
+    let whole = repository.first(repository.usage(&id)).await.map_err(explain)?;
     // restic restores a folder's own owner and mode only under its old name. The empty folder may be a subvolume, so
     // it is renamed and not replaced.
     for (old, new) in renamed.clone() {
@@ -203,7 +204,7 @@ pub async fn restore(
     }
     let expected: Vec<_> = only.iter().zip(&paths).map(|(name, path)| (name.clone(), into.join(path))).collect();
     paths.extend(sources.iter().map(|name| format!("metadata/{name}")));
-    let _room = take_room(repository, &id, (&paths, is_part), into).await?;
+    let _room = take_room(repository, (&id, whole), (&paths, is_part), into).await?;
     repository.restore(&id, &paths, progress).await.map_err(|error| error.to_string())?;
     // restic also succeeds if a path matches nothing.
     for (name, path) in expected {
@@ -225,7 +226,7 @@ pub async fn restore(
 /// Fails unless these paths of a snapshot fit into a folder. A full disk would harm the services that still run.
 async fn take_room(
     repository: &Repository,
-    id: &str,
+    (id, whole): (&str, u64),
     (paths, is_part): (&[String], bool),
     into: &Path,
 ) -> Result<Room, String> {
@@ -233,7 +234,6 @@ async fn take_room(
         let into = into.to_owned();
         on_disk(move || Room::take(&into, bytes))
     };
-    let whole = repository.usage(id).await.map_err(|error| error.to_string())?;
     if !is_part && let Ok(room) = take(whole).await {
         return Ok(room);
     }

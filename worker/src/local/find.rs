@@ -58,8 +58,9 @@ impl Worker {
         let text = long.as_deref().unwrap_or(given);
         let name = text.trim_start_matches('/');
         let standings = self.standings();
+        let whole = text.parse().ok().filter(|id: &TaskId| id.to_string() == text);
         let mut records = standings.values().map(|standing| &standing.record);
-        if let Some(record) = records.find(|record| record.id.to_string() == text || record.name() == name) {
+        if let Some(record) = records.find(|record| Some(record.id) == whole || record.name() == name) {
             return Ok(Matches::Whole(record.id));
         }
         // The name of a task's container ends with its id.
@@ -81,7 +82,7 @@ impl Worker {
             meant.into_values().map(|view| view.task).collect::<Vec<_>>()
         };
         let named = runs.iter().find(|view| view.name == name).map(|view| view.task);
-        if let Some(id) = named.or_else(|| by_id(&|id| id.to_string() == text).pop()) {
+        if let Some(id) = named.or_else(|| by_id(&|id| Some(id) == whole).pop()) {
             return Ok(Matches::Whole(id));
         }
         let views = without_earlier_runs(runs.clone());

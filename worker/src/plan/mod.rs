@@ -505,6 +505,7 @@ fn running(task: &AssignedTask, local: &Local, pid: u32, moment: Moment<'_>, out
             error: if local.revivals > 0 { status.error.clone() } else { String::new() },
             pid,
             host_ports: local.host_ports.clone(),
+            is_checked: local.wellness == Wellness::Healthy,
             ..status.clone()
         };
         outlook.steps.push(Step::Report(task.id, Box::new(status)));

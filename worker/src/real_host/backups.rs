@@ -157,9 +157,11 @@ fn reporter(progress: &watch::Sender<Progress>) -> impl Fn(Bytes, Bytes) + Send 
 
 async fn carry_out(repository: &Repository, order: &pb::RepositoryOrder) -> Result<pb::StoredBackupList, ResticError> {
     let (mut list, action) = (pb::StoredBackupList::default(), order.action());
-    match repository.contact().await {
-        Err(ResticError::Missing) if action == Action::OpenOrCreate => repository.create().await?,
-        contact => contact?,
+    if action != Action::List {
+        match repository.contact().await {
+            Err(ResticError::Missing) if action == Action::OpenOrCreate => repository.create().await?,
+            contact => contact?,
+        }
     }
     if action == Action::Verify {
         match repository.verify(order.is_read_only).await {
@@ -168,11 +170,12 @@ async fn carry_out(repository: &Repository, order: &pb::RepositoryOrder) -> Resu
         }
     }
     if matches!(action, Action::List | Action::Verify) {
-        let listed =
-            repository.list_readable().await.and_then(|found| match found.unreadable.is_empty() || order.allows_gaps {
+        let listed = repository.first(repository.list_readable()).await.and_then(|found| {
+            match found.unreadable.is_empty() || order.allows_gaps {
                 true => Ok(found),
                 false => Err(ResticError::Failed(found.unreadable)),
-            });
+            }
+        });
         match listed {
             Ok(found) => (list.backups, list.unreadable) = (found.backups, found.unreadable),
             // The damage explains why the list cannot be read.

@@ -695,7 +695,7 @@ impl Host for RealHost {
     fn cluster_images(&self) -> Option<crate::ClusterImages> {
         let (credentials, managers) = (self.credentials.clone()?, self.managers.get()?.clone());
         let (store, handover) = (self.images.clone(), self.handover.clone());
-        Some(crate::ClusterImages { store, credentials, managers, handover, connected: None })
+        Some(crate::ClusterImages { store, credentials, managers, handover, connected: None, kept: Arc::default() })
     }
 
     fn know_managers(&self, managers: watch::Receiver<Vec<SocketAddr>>) {

@@ -12,7 +12,7 @@ use crate::patience::waits_for;
 use crate::secret;
 
 pub async fn unlock(client: &Client, _: Unlock) -> Result<()> {
-    let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+    let info = client.info().await?;
     match info.swarm_state.as_str() {
         "locked" => {}
         "inactive" => return Err(Error::NoManager("this node is not part of a swarm".into())),

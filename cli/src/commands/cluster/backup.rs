@@ -103,7 +103,7 @@ pub async fn restore(client: &Client, args: Restore) -> Result<()> {
         data_path_address: args.addresses.data_path_addr,
         force: args.force,
     };
-    let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+    let info = client.info().await?;
     let Some(file) = &args.file else {
         return match info.swarm_state == "inactive" {
             true => restore_from(client, request, args.target).await,

@@ -125,7 +125,7 @@ pub async fn join(client: &Client, args: Join) -> Result<()> {
             () = sleep(LOOK) => {}
         }
         // Ignore errors: the join does not need these progress messages.
-        let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await.unwrap_or_default();
+        let info = client.info().await.unwrap_or_default();
         if !info.joining.is_empty() && info.joining != told {
             note(&format!("waiting for {}\n", info.joining));
             told = info.joining;
@@ -140,7 +140,7 @@ pub async fn join(client: &Client, args: Join) -> Result<()> {
     }
     line(&format!("This node joined a swarm as a {role}."))?;
     if role == Role::Manager {
-        let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await.unwrap_or_default();
+        let info = client.info().await.unwrap_or_default();
         if info.manager_count == 2 {
             note(&format!("{OF_TWO_MANAGERS}\n"));
         }
@@ -164,7 +164,7 @@ pub async fn join_token(client: &Client, args: JoinToken) -> Result<()> {
     if args.rotate {
         note(&format!("Successfully rotated {role} join token.\n\n"));
     }
-    let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+    let info = client.info().await?;
     let address = match (info.is_manager, info.managers.first()) {
         (false, Some(manager)) => manager.clone(),
         _ => info.advertise_address,

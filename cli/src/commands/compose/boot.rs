@@ -35,9 +35,7 @@ pub async fn connect(host: &Host) -> Result<Client> {
     let limit = if has_systemd { BOOTS_WITHIN } else { WITHOUT_SYSTEMD };
     let Some(client) = watch::until(Some(limit), opened).await? else { return first };
     let answered = async || {
-        let is_member = async || {
-            Result::Ok(client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.swarm_state != "inactive")
-        };
+        let is_member = async || Result::Ok(client.brief_info().await?.swarm_state != "inactive");
         Ok(match client.read(pb::Empty {}, async |mut c, r| c.get_caller(r).await).await {
             Err(Error::NoManager(_)) if is_member().await.unwrap_or(true) => {
                 Look::Pending("the node finds its manager".into())

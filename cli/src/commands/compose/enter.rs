@@ -1,6 +1,6 @@
 //! The commands `exec`, `attach`, `cp`, `export` and `commit`, which name services instead of containers.
 
-use rswarm_api::{Wire as _, pb};
+use rswarm_api::Wire as _;
 use rswarm_client::lists::nodes_of;
 
 use super::containers;
@@ -62,7 +62,7 @@ async fn with_files(client: &Client, project: &Project, Replica { service, index
     let all = containers::of_key(client, project, service, *index).await?;
     let found = all.iter().find(|container| container.task.is_some() && !container.service.spec.is_one_off());
     let container = found.ok_or_else(|| no_container(service))?;
-    let here = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.node;
+    let here = client.brief_info().await?.node;
     if let Some(node) = container.task.as_ref().and_then(|task| task.node).filter(|node| node.to_pb() != here) {
         let nodes = some_nodes(client, nodes_of(container.task.as_slice())).await?;
         let name = node_names(&nodes).remove(&node).unwrap_or_default();

@@ -114,7 +114,7 @@ async fn listed_by_nodes(
     let list = async |view: &NodeView| {
         let found = match others.contains(&view.node.id) {
             true => nodes::containers(client, view.node.id, &project.name).await,
-            false => client.list_containers(pb::ContainersRequest { all: true, size: false }).await,
+            false => client.list_containers(pb::ContainersRequest { all: true, size: false, ids: Vec::new() }).await,
         };
         let found = found.unwrap_or_else(|error| {
             let why = if view.node.is_lost() { "is down".to_owned() } else { format!("does not answer ({error})") };

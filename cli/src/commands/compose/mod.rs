@@ -28,7 +28,7 @@ pub use images::{image_of, images_of};
 pub use one_off::run_in_stack;
 pub use project::Project;
 pub use remove::{down, remove_owners_of_unnamed_volumes, remove_quietly, remove_volumes};
-pub use run_state::{awaited_by, start, stop, stop_services, switch};
+pub use run_state::{start, stop, stop_services, switch};
 pub use up::deploy;
 
 use rswarm_types::parse::parse_go_bool;

@@ -16,7 +16,7 @@ use crate::errors::{Error, Result};
 
 /// Returns the nodes of these containers, except the one that answers this client.
 pub async fn others(client: &Client, containers: &[Container]) -> Result<BTreeSet<NodeId>> {
-    let here = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.node;
+    let here = client.brief_info().await?.node;
     Ok(containers.iter().filter_map(|own| own.task.as_ref()?.node).filter(|node| node.to_pb() != here).collect())
 }
 

@@ -165,7 +165,7 @@ async fn is_running(client: &Client, project: &Project, service: &ServiceSpec) -
 async fn follow(client: &Client, id: ServiceId, job: &ServiceSpec, args: &Run) -> Result<()> {
     let removal = [(id, job.name.clone())];
     let awaited = [Awaited { id: id.to_string(), name: job.name.clone(), version: None }];
-    let flags = WaitFlags { only_ready: Some(Vec::new()), ..WaitFlags::default() };
+    let flags = WaitFlags { until: wait::STARTED, ..WaitFlags::default() };
     let mut signals = Signals::ends()?;
     let started = tokio::select! {
         biased;

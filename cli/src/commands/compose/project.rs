@@ -19,6 +19,7 @@ use crate::commands::stack::deploy::{Builds, Deployment, typed_options};
 use crate::commands::stack::up;
 use crate::commands::{services_of_stack, stack};
 use crate::errors::{Error, Result};
+use crate::wait::Until;
 
 pub struct Project {
     pub name: String,
@@ -260,11 +261,17 @@ impl Project {
             () => Builds::Missing,
         };
         let (folder, style) = (files.folder.clone(), Style::of_deploy(&self.progress(progress), wait.quiet)?);
+        let monitored = files.outline.services.iter().filter(|own| own.has_monitor).map(|own| own.name.clone());
+        let until = match wait.until {
+            _ if flags.rollback_on_failure => Until::Stable,
+            Until::Settled(time, _) => Until::Settled(time, monitored.collect()),
+            until => until,
+        };
         Ok(Deployment {
             builds,
             to_volume: flags.flags.to_volume.clone(),
             renews_unnamed_volumes: flags.renew_anon_volumes,
-            ..Deployment::new(options, folder, style, WaitFlags { has_composes_limit: true, ..wait })
+            ..Deployment::new(options, folder, style, WaitFlags { has_composes_limit: true, until, ..wait })
         })
     }
 }

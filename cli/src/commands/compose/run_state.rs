@@ -29,7 +29,7 @@ use crate::enter::ContainerCall;
 use crate::errors::{Error, Result};
 use crate::output::{is_for_person, note};
 use crate::view::Progress;
-use crate::wait::{self, Awaited};
+use crate::wait::{self, Awaited, STARTED, Until};
 use crate::watch::within;
 
 /// Numbers on Linux, whatever the client's system is.
@@ -61,8 +61,11 @@ pub async fn start(client: &Client, project: &Project, args: &Start) -> Result<(
     let services: Vec<&Service> = all.iter().filter(|service| names.contains(&service.spec.name)).collect();
     switch(client, project, StackVerb::Start, &services, &StopOrder::default()).await?;
     // The commands for ordinary stacks wait until their services are stable.
-    let is_stable = args.wait || services.iter().any(|service| !service.spec.is_compose());
-    until_started(client, &services, is_stable, wait::compose_limit(args.wait_timeout)).await?;
+    let until = match args.wait || services.iter().any(|service| !service.spec.is_compose()) {
+        true => Until::Settled(wait::COMPOSE_WATCHES, Vec::new()),
+        false => STARTED,
+    };
+    until_started(client, &services, until, wait::compose_limit(args.wait_timeout)).await?;
     tell("Started", &services);
     Ok(())
 }
@@ -84,7 +87,7 @@ pub async fn restart(client: &Client, project: &Project, args: &Restart) -> Resu
     let (verb, order, files) = (StackVerb::Restart, args.stop.timeout.order(), files.unwrap_or_default());
     let hooks = StopHooks::of(client, project, &services).await?;
     send(client, project, &services, origin, StackEdit { verb, order, files, ..StackEdit::default() }).await?;
-    within(args.stop.limit.wait_timeout, until_started(client, &services, false, None)).await?;
+    within(args.stop.limit.wait_timeout, until_started(client, &services, STARTED, None)).await?;
     tell("Restarted", &services);
     hooks.check(client, project).await
 }
@@ -280,21 +283,15 @@ pub async fn until_stopped(client: &Client, services: &[&Service]) -> Result<()>
     Error::gather(failed)
 }
 
-/// Waits until the services' containers have started, or until they are stable.
+/// Waits for services that the command has not changed.
 pub async fn until_started(
     client: &Client,
     services: &[&Service],
-    is_stable: bool,
+    until: Until,
     timeout: Option<Duration>,
 ) -> Result<()> {
     let awaited = |own: &&Service| Awaited { id: own.id.to_string(), name: own.spec.name.clone(), version: None };
     let specs: Vec<ServiceSpec> = services.iter().map(|service| ServiceSpec::clone(&service.spec)).collect();
-    let flags = WaitFlags { timeout, only_ready: (!is_stable).then(|| awaited_by(&specs)), ..WaitFlags::default() };
+    let flags = WaitFlags { timeout, until: until.for_services(&specs), ..WaitFlags::default() };
     wait::converge(client, &services.iter().map(awaited).collect::<Vec<_>>(), &flags).await
-}
-
-/// Returns the services whose health or end these services wait for.
-pub fn awaited_by(specs: &[ServiceSpec]) -> Vec<String> {
-    let dependencies = specs.iter().flat_map(|spec| &spec.depends_on);
-    dependencies.filter(|on| on.condition != DependencyCondition::Started).map(|on| on.service.clone()).collect()
 }

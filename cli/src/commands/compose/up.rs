@@ -26,6 +26,7 @@ use crate::enter::Signals;
 use crate::errors::{Error, Result};
 use crate::output::{line, note};
 use crate::patience::{hush, waiting_for};
+use crate::wait::{COMPOSE_WATCHES, STARTED, Until};
 use crate::watch::{self, Look};
 
 /// Time in which the managers create the successor of a task that has ended.
@@ -41,7 +42,7 @@ pub async fn deploy(client: &Client, project: &Project, flags: &DeployFlags, dep
     let existing = selected(project, &all, flags)?;
     let existing = if deployment.options.starting == Starting::None { Vec::new() } else { existing };
     switch(client, project, StackVerb::Start, &existing, &Default::default()).await?;
-    let (is_stable, wait) = (!deployment.is_start_enough, deployment.wait.clone());
+    let wait = deployment.wait.clone();
     let (removes_orphans, is_dry_run) = (deployment.options.prune, deployment.is_dry_run);
     deployment.run(client).await?;
     if removes_orphans && !is_dry_run {
@@ -54,7 +55,7 @@ pub async fn deploy(client: &Client, project: &Project, flags: &DeployFlags, dep
     if wait.detach {
         return Ok(());
     }
-    until_started(client, &existing, is_stable, wait.timeout).await?;
+    until_started(client, &existing, wait.until, wait.timeout).await?;
     if is_dry_run { Ok(()) } else { until_scaled_down(client, project, &flags.scale).await }
 }
 
@@ -94,13 +95,13 @@ pub async fn scale(client: &Client, project: &Project, args: &Scale, progress: P
     let (scale, consent) = (args.services.clone(), args.consent.clone());
     let flags = DeployFlags { scale, consent, no_deps: args.no_deps, services, ..DeployFlags::default() };
     if project.has_files() {
-        let deployment = project.deployment(&flags, &progress, WaitFlags::default())?;
-        return deploy(client, project, &flags, Deployment { is_start_enough: true, ..deployment }).await;
+        let deployment = project.deployment(&flags, &progress, WaitFlags { until: STARTED, ..WaitFlags::default() })?;
+        return deploy(client, project, &flags, deployment).await;
     }
     let all = project.services(client).await?;
     let services = selected(project, &all, &DeployFlags { no_deps: true, ..flags.clone() })?;
     set_replicas(client, &services, &flags.scale).await?;
-    until_started(client, &services, false, None).await?;
+    until_started(client, &services, STARTED, None).await?;
     until_scaled_down(client, project, &flags.scale).await
 }
 
@@ -145,11 +146,10 @@ pub async fn up(client: &Client, project: &Project, args: &Up, progress: Progres
     let wait = WaitFlags {
         detach: is_attached,
         timeout: crate::wait::compose_limit(args.wait_timeout),
+        until: if args.wait { Until::Settled(COMPOSE_WATCHES, Vec::new()) } else { STARTED },
         ..WaitFlags::default()
     };
-    let is_start_enough = !args.wait && !flags.rollback_on_failure;
-    let mut deployment =
-        Deployment { is_start_enough, is_dry_run: dry_run, ..deployment(project, &args.create, progress, wait)? };
+    let mut deployment = Deployment { is_dry_run: dry_run, ..deployment(project, &args.create, progress, wait)? };
     deployment.options.prune = project.removes_orphans(flags.remove_orphans);
     deployment.options.stop_grace = args.timeout.grace();
     if !is_attached {
@@ -253,7 +253,7 @@ impl Session<'_> {
     async fn until_running(&self) -> Result<()> {
         // A container that fails is a result for these flags, and no error of the start.
         if !self.aborts() {
-            until_started(self.client, &self.services, false, crate::wait::compose_limit(self.args.wait_timeout))
+            until_started(self.client, &self.services, STARTED, crate::wait::compose_limit(self.args.wait_timeout))
                 .await?;
         }
         hush();

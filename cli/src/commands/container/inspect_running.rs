@@ -43,7 +43,7 @@ pub async fn top(client: &Client, args: Top) -> Result<()> {
 }
 
 pub async fn stats(client: &Client, args: Stats) -> Result<()> {
-    let known = client.list_containers(pb::ContainersRequest { all: true, size: false }).await?;
+    let known = client.list_containers(pb::ContainersRequest { all: true, size: false, ids: Vec::new() }).await?;
     let names: Vec<String> = if args.containers.is_empty() {
         let shown = known.iter().filter(|container| args.all || container.state.has_process());
         shown.map(|container| container.id.to_string()).collect()
@@ -65,7 +65,7 @@ pub async fn stats(client: &Client, args: Stats) -> Result<()> {
 
 /// Shows the usage of containers. Each one that runs comes with a name by which the cluster finds it.
 pub async fn watch_usage(client: &Client, containers: Vec<(Watched, Option<String>)>, args: &Stats) -> Result<()> {
-    let host_memory = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.memory;
+    let host_memory = client.brief_info().await?.memory;
     let (mut watched, mut samples) = (Vec::new(), SelectAll::new());
     for (place, (container, running)) in containers.into_iter().enumerate() {
         if let Some(name) = running {
@@ -179,7 +179,10 @@ pub async fn unpause(client: &Client, args: Names) -> Result<()> {
 
 async fn set_paused(client: &Client, args: &Names, is_paused: bool) -> Result<()> {
     let order = pb::PauseOrder { wakes: !is_paused };
-    each(client, &args.containers, TASKS, async |name| ask(client, name, What::Pause(order)).await.map(drop)).await
+    each(client, (&args.containers, rswarm_client::CALLS_AT_ONCE), TASKS, async |name| {
+        ask(client, name, What::Pause(order)).await.map(drop)
+    })
+    .await
 }
 
 pub async fn rename(client: &Client, args: Rename) -> Result<()> {
@@ -191,5 +194,5 @@ pub async fn update(client: &Client, args: Update) -> Result<()> {
     let change = container_update(&args)?;
     super::warn_of_reservation(client, change.memory_reservation.unwrap_or_default()).await?;
     let update = async |name: &str| ask(client, name, What::Update(change.clone())).await.map(drop);
-    each(client, &args.containers, TASKS, update).await
+    each(client, (&args.containers, 1), TASKS, update).await
 }

@@ -9,9 +9,11 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use rswarm_api::pb::AttachOrder;
 use rswarm_api::pb::enter_order::What;
 use rswarm_api::{Reason, Wire, pb};
+use rswarm_client::CALLS_AT_ONCE;
 use rswarm_types::log::details_text;
 use rswarm_types::parse::parse_publish;
 use rswarm_types::session::LogLine;
@@ -139,7 +141,7 @@ fn request_of(run: &RunSpec, args: &Run) -> pb::RunContainerRequest {
 
 /// Warns if the user reserves memory on a node whose kernel ignores that.
 pub(super) async fn warn_of_reservation(client: &Client, bytes: u64) -> Result<()> {
-    if bytes > 0 && client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.ignores_memory_reservation {
+    if bytes > 0 && client.brief_info().await?.ignores_memory_reservation {
         note(
             "warning: --memory-reservation has no effect, because this node lacks the memory controller of cgroup version 2\n",
         );
@@ -155,7 +157,7 @@ async fn begin(
     quiet: bool,
 ) -> Result<Streaming<pb::RunProgress>> {
     if run.host.keeps_out_of_memory {
-        let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+        let info = client.brief_info().await?;
         if info.cgroup_version != "1" {
             note("warning: --oom-kill-disable has no effect, because this node uses cgroup version 2\n");
         }
@@ -324,14 +326,15 @@ fn show(output: pb::StreamData, style: &LogStyle) -> Result<()> {
 /// `instead`, see [`not_here`].
 pub(super) async fn each(
     client: &Client,
-    names: &[String],
+    (names, at_once): (&[String], usize),
     instead: &str,
     act: impl AsyncFn(&str) -> Result<()>,
 ) -> Result<()> {
-    let mut failed = Vec::new();
-    for name in names {
-        match not_here(client, name, instead, act(name).await).await {
-            Ok(()) => line(name)?,
+    let one = async |name: &String| not_here(client, name, instead, act(name).await).await.map(|()| name.clone());
+    let (mut failed, mut answers) = (Vec::new(), stream::iter(names).map(one).buffered(at_once));
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(name) => line(&name)?,
             Err(error) => failed.push(error),
         }
     }
@@ -344,7 +347,7 @@ pub async fn start(client: &Client, args: Start) -> Result<()> {
         client.node(request, async |mut c, r| c.start_container(r).await).await.map(drop)
     };
     if !args.attach && !args.interactive {
-        return each(client, &args.containers, START, async |name: &str| start(name, false).await).await;
+        return each(client, (&args.containers, 1), START, async |name: &str| start(name, false).await).await;
     }
     let [name] = args.containers.as_slice() else {
         return Err(Error::Usage("only one container can be started and attached to at once".into()));
@@ -388,7 +391,7 @@ pub async fn stop(client: &Client, args: Stop) -> Result<()> {
             .await
             .map(drop)
     };
-    each(client, &args.containers, STOP, stop).await
+    each(client, (&args.containers, CALLS_AT_ONCE), STOP, stop).await
 }
 
 pub async fn restart(client: &Client, args: Stop) -> Result<()> {
@@ -400,7 +403,7 @@ pub async fn restart(client: &Client, args: Stop) -> Result<()> {
             .await
             .map(drop)
     };
-    each(client, &args.containers, "rswarm service update --force NAME", restart).await
+    each(client, (&args.containers, 1), "rswarm service update --force NAME", restart).await
 }
 
 pub async fn kill(client: &Client, args: Kill) -> Result<()> {
@@ -408,15 +411,19 @@ pub async fn kill(client: &Client, args: Kill) -> Result<()> {
         let request = pb::KillContainerRequest { name: name.to_owned(), signal: args.signal.clone() };
         client.node(request, async |mut c, r| c.kill_container(r).await).await.map(drop)
     };
-    each(client, &args.containers, STOP, kill).await
+    each(client, (&args.containers, CALLS_AT_ONCE), STOP, kill).await
 }
 
 pub async fn rm(client: &Client, args: Rm) -> Result<()> {
-    let mut failed = Vec::new();
-    for name in &args.containers {
+    let remove = async |name: &String| {
         let request = pb::RemoveContainerRequest { name: name.clone(), force: args.force, volumes: args.volumes };
-        let client = &client.waiting_for(format!("{name} is being removed"));
-        match client.node(request, async |mut c, r| c.remove_container(r).await).await {
+        let client = client.waiting_for(format!("{name} is being removed"));
+        client.node(request, async |mut c, r| c.remove_container(r).await).await
+    };
+    let (mut failed, names) = (Vec::new(), || stream::iter(&args.containers));
+    let mut answers = names().zip(names().map(remove).buffered(CALLS_AT_ONCE));
+    while let Some((name, answer)) = answers.next().await {
+        match answer {
             Ok(_) => line(name)?,
             Err(error) if args.force && is_missing(&error) => {}
             Err(error) => {

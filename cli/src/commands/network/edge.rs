@@ -135,7 +135,7 @@ pub async fn converge(client: &Client, services: &[Awaited], specs: &[ServiceSpe
     let any_labels = EdgeSpec { reads_traefik_labels: true, ..EdgeSpec::default() };
     let routed: Vec<&ServiceSpec> = specs.iter().filter(|s| rswarm_types::edge::has_routes(s, &any_labels)).collect();
     let has_converged = converge_tasks(client, services, flags).await?;
-    if !has_converged || routed.is_empty() || flags.only_ready.is_some() {
+    if !has_converged || routed.is_empty() || flags.until.is_started() {
         return Ok(has_converged);
     }
     let own: Vec<String> = routed.iter().flat_map(|s| domain::of_labels(&s.labels)).map(|d| d.to_string()).collect();

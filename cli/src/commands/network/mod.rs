@@ -121,7 +121,7 @@ async fn inspect(client: &Client, args: Inspect) -> Result<()> {
 
 /// Returns a network with its containers. With `is_verbose`, its services are included.
 pub async fn shown(client: &Client, found: &Found, is_verbose: bool) -> Result<Json> {
-    let containers = client.list_containers(pb::ContainersRequest { all: false, size: false }).await?;
+    let containers = client.list_containers(pb::ContainersRequest { all: false, size: false, ids: Vec::new() }).await?;
     Ok(match found {
         Found::Local(local) => docker_json::local_network(local, &containers),
         Found::Cluster(network) => {

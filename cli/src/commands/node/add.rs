@@ -69,7 +69,7 @@ impl Known {
             Error::NoManager(why) => Error::NoManager(format!("{why}\n       {TO_CREATE}")),
             other => other,
         })?;
-        if client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?.swarm_state == "inactive" {
+        if client.info().await?.swarm_state == "inactive" {
             return Err(Error::NoManager(format!("this node is not part of a swarm\n       {TO_CREATE}")));
         }
         Self::read(client).await
@@ -226,7 +226,7 @@ async fn existing_cluster(machine: Machine) -> Result<Known> {
     let name = machine.name.clone();
     let client = machine.into_client().await?;
     let reading = async {
-        let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+        let info = client.info().await?;
         match (info.is_manager, info.swarm_state.as_str()) {
             (true, _) => Known::read(client).await,
             (_, "locked") => Err(Error::Failed("it is locked\n       run there: rswarm unlock".into())),

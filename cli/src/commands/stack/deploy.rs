@@ -52,8 +52,6 @@ pub struct Deployment {
     pub renews_unnamed_volumes: bool,
     pub is_dry_run: bool,
     pub wait: WaitFlags,
-    /// The command waits only until the containers have started.
-    pub is_start_enough: bool,
 }
 
 impl Deployment {
@@ -68,7 +66,6 @@ impl Deployment {
             renews_unnamed_volumes: false,
             is_dry_run: false,
             wait,
-            is_start_enough: false,
         }
     }
 
@@ -120,8 +117,8 @@ impl Deployment {
         let prepared = prepare::folder(client, &self).await?;
         let in_project = |path: &PathBuf| Path::new(".").join(path.strip_prefix(self.path()).unwrap_or(path));
         let folders: Vec<PathBuf> = self.to_volume.iter().map(in_project).collect();
-        if self.is_start_enough {
-            self.wait.only_ready = Some(compose::awaited_by(&specs_of(&prepared.change)?));
+        if self.wait.until.is_started() {
+            self.wait.until = self.wait.until.for_services(&specs_of(&prepared.change)?);
         }
         let mut renewed = if self.renews_unnamed_volumes { specs_of(&prepared.change)? } else { Vec::new() };
         renewed.retain(|spec| self.options.selection.as_ref().is_none_or(|selection| selection.names(spec)));

@@ -23,7 +23,7 @@ use crate::output::{line, note, out};
 use crate::questions::{ask_about_plan, unless_refused};
 use crate::render;
 use crate::visible::one_line;
-use crate::wait::{Awaited, Deployed, converge, converge_tasks};
+use crate::wait::{Awaited, Deployed, UP_WATCHES, Until, converge, converge_tasks};
 use crate::watch::{self, Look};
 
 pub async fn history(client: &Client, args: History) -> Result<()> {
@@ -38,7 +38,8 @@ pub async fn history(client: &Client, args: History) -> Result<()> {
     out(&render::stack_history::listing(&deploys, is_whole, now()).show(&args.list)?)
 }
 
-pub async fn rollback(client: &Client, args: Rollback) -> Result<()> {
+pub async fn rollback(client: &Client, mut args: Rollback) -> Result<()> {
+    args.wait.until = Until::Settled(UP_WATCHES, Vec::new());
     let mut skipped_volumes = args.skip_volume.clone();
     let mut restores = match args.with_data {
         true => Some(restore::of_deploy(client, &args.stack, args.to, &mut skipped_volumes).await?),

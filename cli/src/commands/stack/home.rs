@@ -26,7 +26,7 @@ pub async fn local_node(client: &Client) -> Result<Option<pb::NodeInfo>> {
     if client.daemon().is_limited() || !local_daemon::IS_INCLUDED {
         return Ok(None);
     }
-    let info = client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await?;
+    let info = client.brief_info().await?;
     // A client in a container, or behind a forwarded socket, does not see the node's folders.
     let is_same = info.hostname == rustix::system::uname().nodename().to_string_lossy()
         || is_served_by_rswarm(socket).await && Path::new(&info.data_dir).exists();
@@ -39,7 +39,7 @@ async fn check_standalone(client: &Client, stack: &String) -> Result<()> {
         return Ok(());
     }
     // A stopped container counts too, because its restart policy may start it at the next boot.
-    let containers = client.list_containers(pb::ContainersRequest { all: true, size: false }).await?;
+    let containers = client.list_containers(pb::ContainersRequest { all: true, size: false, ids: Vec::new() }).await?;
     match containers
         .iter()
         .find(|container| container.service.is_empty() && container.labels.get(PROJECT_LABEL) == Some(stack))

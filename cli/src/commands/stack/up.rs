@@ -13,6 +13,7 @@ use crate::client::Client;
 use crate::commands::compose;
 use crate::errors::{Error, Result};
 use crate::output::note;
+use crate::wait::{UP_WATCHES, Until};
 
 /// Names of a project's file and of its override file, in Compose's order.
 pub const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
@@ -23,7 +24,8 @@ pub async fn up(client: &Client, args: Up) -> Result<()> {
     args.later.refuse()?;
     let project = compose::Project::open(&args.project, &args.deploy.services)?;
     let timeout = crate::wait::compose_limit(args.wait_timeout);
-    let wait = WaitFlags { detach: args.no_wait, quiet: args.quiet, timeout, ..WaitFlags::default() };
+    let until = Until::Settled(UP_WATCHES, Vec::new());
+    let wait = WaitFlags { detach: args.no_wait, quiet: args.quiet, timeout, until, ..WaitFlags::default() };
     let flags = &args.deploy;
     let is_whole = flags.services.is_empty() && flags.scale.is_empty() && !flags.no_recreate;
     let mut deployment = project.deployment(flags, &args.progress, wait)?;

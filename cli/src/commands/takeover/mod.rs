@@ -420,7 +420,7 @@ async fn go_back(client: &Client, records: &mut Records, args: &Takeover) -> Res
 }
 
 async fn node_info(client: &Client) -> Result<pb::NodeInfo> {
-    client.node(pb::Empty {}, async |mut c, r| c.info(r).await).await
+    client.info().await
 }
 
 fn is_in_cluster(node: &pb::NodeInfo) -> bool {

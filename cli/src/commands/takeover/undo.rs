@@ -149,7 +149,7 @@ async fn remove_services(client: &Client, record: &Record) -> Result<()> {
     let rest = members(client, record).await?.into_iter().map(|view| (view.service.id, view.service.spec.name.clone()));
     compose::remove_quietly(client, &Vec::from_iter(rest)).await?;
     let is_idle = async || {
-        let request = pb::ContainersRequest { all: false, size: false };
+        let request = pb::ContainersRequest { all: false, size: false, ids: Vec::new() };
         let Ok(containers) = client.list_containers(request).await else { return false };
         !containers.iter().any(|container| {
             let stack = container.labels.get(rswarm_types::spec::STACK_LABEL);

@@ -131,7 +131,7 @@ async fn check_volumes(client: &Client, record: &Record, has_chosen: bool) -> Re
 /// Returns the problems of volumes that the record's services do not have to themselves, or that Docker lacks.
 async fn check_users(client: &Client, record: &Record, is_forced: bool) -> Result<Vec<String>> {
     let is_copied = |name: &str| record.volumes.iter().any(|volume| volume.name == name);
-    let request = pb::ContainersRequest { all: false, size: false };
+    let request = pb::ContainersRequest { all: false, size: false, ids: Vec::new() };
     let containers = client.list_containers(request).await?;
     let standalone =
         containers.iter().filter(|container| container.service.is_empty() && container.mount_sources().any(is_copied));

@@ -83,7 +83,7 @@ async fn ls(client: &Client, args: Ls) -> Result<()> {
 
 /// Returns the names of the volumes that this node's containers use, including stopped containers.
 pub async fn used(client: &Client) -> Result<BTreeSet<String>> {
-    let request = pb::ContainersRequest { all: true, size: false };
+    let request = pb::ContainersRequest { all: true, size: false, ids: Vec::new() };
     Ok(client
         .list_containers(request)
         .await?

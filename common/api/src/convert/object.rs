@@ -147,7 +147,8 @@ impl crate::Wire for RunState {
 
 wire_struct!(TaskStatus => pb::TaskStatus {
     state, message, error, exit_code, pid, at, applied, host_ports, sandbox_gone, lacks_space, image_port,
-    image_volumes, fetch, error_kind, container, switched, shared_mounts, disk_mounts, is_only_created
+    image_volumes, fetch, error_kind, container, switched, shared_mounts, disk_mounts, is_only_created,
+    is_checked
 });
 wire_struct!(Attachment => pb::Attachment { network, addresses, aliases });
 

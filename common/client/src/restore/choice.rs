@@ -6,17 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rswarm_api::pb::change_volume_request as request;
 use rswarm_api::{pb, status};
+use rswarm_types::NodeId;
 use rswarm_types::history::StackRollback;
-use rswarm_types::limits::{COPY_RESERVE_PERCENT, NEW_VOLUME_MS};
+use rswarm_types::limits::COPY_RESERVE_PERCENT;
 use rswarm_types::node::Node;
 use rswarm_types::spec::ServiceSpec;
 use rswarm_types::stack::{SavePoint, SavedGroup};
-use rswarm_types::volume::Origin;
-use rswarm_types::{NodeId, TimestampMs};
 use tonic::Status;
 
 use super::Answers;
-use crate::human::{listed_second, size};
+use crate::human::size;
 use crate::stack_data::StackData;
 use crate::view::NodeView;
 use crate::{Daemon, reference};
@@ -43,7 +42,7 @@ impl Restores {
     /// Chooses the latest backups that are not newer than a wall time.
     ///
     /// # Errors
-    /// If the stack has no such backups, or if the latest ones probably lack the wanted data.
+    /// If the stack has no such backups.
     pub async fn at(daemon: &Daemon, data: StackData, at: Option<u64>, notes: &mut Vec<String>) -> Result<Self> {
         let stack = &data.record.name;
         let checked = check_not_returning(daemon, &data, at.is_some(), notes).await;
@@ -57,9 +56,6 @@ impl Restores {
                 )));
             }
             data.check_protected()?;
-        }
-        if at.is_none() {
-            check_not_replaced(daemon, &data).await?;
         }
         if at.is_none() && data.predates_its_images() {
             notes.push("warning: the latest backups are from before the last change of an image, so its migrations must run again".into());
@@ -202,46 +198,6 @@ async fn check_not_returning(daemon: &Daemon, data: &StackData, has_time: bool, 
     refuse_all(&errors)
 }
 
-/// Fails if the latest backups are the first ones of a volume whose predecessor the cluster does not know. They usually
-/// lack the wanted data. The managers check the removals that they have on record.
-async fn check_not_replaced(daemon: &Daemon, data: &StackData) -> Result<()> {
-    let mut errors = Vec::new();
-
-    for pb::StackDataRow { name, volume, .. } in data.protected() {
-        if data.record.last_backups.iter().any(|last| last.volumes.contains(volume)) {
-            continue;
-        }
-        let group = daemon.cluster_volume(volume).await?.group.unwrap_or_default();
-        let saved = group.backup.last_success.as_ref().map(|last| last.entry);
-        // The data of such a group continues that of the earlier backups.
-        if group.former.is_some() || matches!(group.origin, Origin::Restored { entry } if saved > Some(entry)) {
-            continue;
-        }
-        let all = backups_of(daemon, volume, "").await?;
-        let Some((earlier, latest)) = before_replacement(&all) else { continue };
-        let [old, new] = [earlier, latest]
-            .map(|backup| format!("{} from {}", size(backup.size), listed_second(TimestampMs(backup.at))));
-        let whose = if earlier.is_foreign { "another cluster" } else { "an earlier volume of that name" };
-        errors.push(format!(
-            "the backups of {name} have only just begun, and the target also has those of {whose}\n       \
-             for the earlier data, {old}: rswarm volume restore --snapshot {} {volume}\n       \
-             for the new data, {new}, add: --at 0s",
-            earlier.id
-        ));
-    }
-    refuse_all(&errors)
-}
-
-/// Returns the last backup of a volume's predecessor and the latest backup, if the volume is new. `all` ends with the
-/// latest backup.
-fn before_replacement(all: &[pb::StoredBackup]) -> Option<(&pb::StoredBackup, &pb::StoredBackup)> {
-    let latest = all.last().filter(|latest| !latest.is_foreign)?;
-    let first = all.iter().find(|backup| backup.group == latest.group)?;
-    let earlier = all.iter().rfind(|backup| backup.group != latest.group)?;
-    let is_predecessor = !earlier.group.is_empty() && earlier.repository == latest.repository && earlier.at <= first.at;
-    (is_predecessor && latest.at.saturating_sub(first.at) < NEW_VOLUME_MS).then_some((earlier, latest))
-}
-
 /// Returns the bytes that a restore writes; 0 = unknown.
 async fn size_of_backup(daemon: &Daemon, volume: &str, wanted: &request::Restore) -> Result<u64> {
     let all = backups_of(daemon, volume, &wanted.target).await?;
@@ -322,18 +278,5 @@ mod tests {
     fn data_is_restored_only_into_the_space_beyond_the_reserve() {
         let room = |disk_size, disk_free| room_for_copies(&pb::NodeLoad { disk_size, disk_free, ..Default::default() });
         assert_eq!([room(300, 117), room(300, 10), room(0, 0)], [Some(102), Some(0), None]);
-    }
-
-    #[test]
-    fn the_first_backups_of_a_new_volume_do_not_hide_those_of_its_predecessor() {
-        let earlier = |all: &[(&str, u64)]| {
-            let backup =
-                |&(group, at): &(&str, u64)| pb::StoredBackup { group: group.into(), at, ..Default::default() };
-            let all: Vec<_> = all.iter().map(backup).collect();
-            before_replacement(&all).map(|(earlier, _)| earlier.at)
-        };
-        assert_eq!(earlier(&[("old", 1), ("old", 2), ("new", 3), ("new", 4)]), Some(2));
-        assert_eq!(earlier(&[("old", 1), ("new", 3), ("new", 3 + NEW_VOLUME_MS)]), None);
-        assert_eq!([earlier(&[("new", 3), ("new", 4)]), earlier(&[("", 1), ("new", 3)])], [None, None]);
     }
 }

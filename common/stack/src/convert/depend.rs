@@ -1,6 +1,8 @@
 //! Reads the long syntax of `depends_on`, which makes a service wait for others. The short syntax, a list of names, has
 //! no effect on a cluster without `--compose`, as with Docker.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use rswarm_types::spec::{Dependency, DependencyCondition, RestartCondition, ServiceMode, ServiceSpec};
 
 use super::Context;
@@ -33,9 +35,10 @@ pub fn connect(context: &Context<'_>, services: &Node, specs: &mut [ServiceSpec]
             spec.depends_on.extend(dependencies);
         }
     }
+    let by_name = BTreeMap::from_iter(specs.iter().map(|spec| (spec.name.as_str(), spec)));
     for entry in services.entries() {
         let name = context.service_name(&entry.key);
-        if let Some(mut circle) = circle(specs, &mut vec![&name]) {
+        if let Some(mut circle) = circle(&by_name, &mut vec![&name], &mut BTreeSet::new()) {
             circle.push(&name);
             let place = entry.value.key_place("depends_on").unwrap_or(entry.place);
             report.error(place, format!("services.{}.depends_on contains a cycle: {}", entry.key, circle.join(", ")));
@@ -109,16 +112,20 @@ fn one_shot(service: &Entry) -> Option<RestartCondition> {
 
 /// Returns the services of a dependency cycle from the last service in `way` back to the first one, if there is such a
 /// cycle.
-fn circle<'s>(specs: &'s [ServiceSpec], way: &mut Vec<&'s str>) -> Option<Vec<&'s str>> {
-    let spec = specs.iter().find(|spec| Some(&spec.name.as_str()) == way.last())?;
+fn circle<'s>(
+    specs: &BTreeMap<&str, &'s ServiceSpec>,
+    way: &mut Vec<&'s str>,
+    seen: &mut BTreeSet<&'s str>,
+) -> Option<Vec<&'s str>> {
+    let spec = specs.get(way.last()?)?;
     for dependency in &spec.depends_on {
         let name = dependency.service.as_str();
         if way.first() == Some(&name) {
             return Some(way.clone());
         }
-        if !way.contains(&name) {
+        if seen.insert(name) {
             way.push(name);
-            if let Some(found) = circle(specs, way) {
+            if let Some(found) = circle(specs, way, seen) {
                 return Some(found);
             }
             way.pop();

@@ -1,5 +1,6 @@
 //! Converts the merged tree of a stack to specs.
 
+pub use ports::PORTS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 

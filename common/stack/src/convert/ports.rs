@@ -15,11 +15,24 @@ use crate::tree::{Entry, Node, Value};
 /// `name` and `app_protocol` have no effect on rswarm.
 const PORT_KEYS: [&str; 7] = ["app_protocol", "host_ip", "mode", "name", "protocol", "published", "target"];
 
+/// Maximum number of ports of a stack. A short range stands for many.
+pub const PORTS_MAX: usize = 200_000;
+
 /// Reads `ports`. Sorts them by published port, as Docker does.
 pub fn ports(path: &str, node: &Node, origins: &mut Origins, report: &mut Report<'_>) -> Vec<PortConfig> {
     let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for item in report.list(path, node) {
+        if report.ports > PORTS_MAX {
+            break;
+        }
         let mut more = item_of(path, item, report);
+        report.ports += more.len();
+        if report.ports > PORTS_MAX {
+            report.error(
+                item.place,
+                format!("{path}: the stack publishes more than {PORTS_MAX} ports; shorten its ranges"),
+            );
+        }
         more.retain(|port| !report.is_compose || seen.insert(format!("{port} {}", port.mode)));
         for port in &more {
             // The space prevents an error about 80:80 from being attributed to 8080:80.

@@ -424,3 +424,16 @@ fn windows_files_are_read_and_other_code_pages_are_reported() {
     let errors = load(&input(&files, &env, &no_files)).unwrap_err();
     assert_eq!(joined(&errors), "a.yml:2:8: line 2 is not UTF-8; save the file as UTF-8");
 }
+
+#[test]
+fn many_dependencies_are_read_and_too_many_ports_are_refused() {
+    let service = |n: usize| {
+        let earlier = (n.saturating_sub(3)..n).map(|other| format!("s{other}: {{condition: service_started}}"));
+        format!("  s{n}: {{image: a, depends_on: {{{}}}}}\n", Vec::from_iter(earlier).join(", "))
+    };
+    let text = format!("services:\n{}", String::from_iter((0..80).map(service)));
+    assert_eq!(load_texts(&[&text], &env(&[])).unwrap().services.len(), 80);
+    let ranges = Vec::from_iter((1..200).map(|n| format!("'127.0.0.{n}:1-65535:1-65535'"))).join(", ");
+    let text = format!("services: {{web: {{image: a, ports: [{ranges}]}}}}");
+    assert!(complaints(&[&text]).join("").contains("more than 200000 ports"));
+}

@@ -4,7 +4,7 @@ use rswarm_api::pb::StoredBackup;
 use rswarm_store::State;
 use rswarm_types::limits::NEW_VOLUME_MS;
 use rswarm_types::stack::SavedGroup;
-use rswarm_types::volume::EntryId;
+use rswarm_types::volume::{EntryId, Origin};
 use rswarm_types::{Bytes, Refusal, TimestampMs};
 
 use super::requests::time;
@@ -30,6 +30,39 @@ pub fn check(state: &State, volume: &String, all: &[StoredBackup], latest: &Stor
         Bytes(latest.size),
         time(TimestampMs(latest.at)),
     )))
+}
+
+/// Like [`check`], for a predecessor of which the cluster has no record. Only the restore of a whole stack asks.
+pub fn check_unrecorded(state: &State, volume: &String, all: &[StoredBackup]) -> Result<(), Refusal> {
+    let Some((group, (earlier, latest))) = state.group_of_volume(volume).zip(before_replacement(all)) else {
+        return Ok(());
+    };
+    let is_recorded = state.stacks().flat_map(|stack| &stack.last_backups).any(|last| last.volumes.contains(volume));
+    let saved = group.backup.last_success.as_ref().map(|last| last.entry);
+    // The data of such a group continues that of the earlier backups.
+    let continues = group.former.is_some() || matches!(group.origin, Origin::Restored { entry } if saved > Some(entry));
+    if is_recorded || continues {
+        return Ok(());
+    }
+    let [old, new] =
+        [earlier, latest].map(|backup| format!("{} from {}", Bytes(backup.size), time(TimestampMs(backup.at))));
+    let whose = if earlier.is_foreign { "another cluster" } else { "an earlier volume of that name" };
+    Err(Refusal::Conflict(format!(
+        "the backups of {volume} have only just begun, and the target also has those of {whose}\n       \
+         for the earlier data, {old}: rswarm volume restore --snapshot {} {volume}\n       \
+         for the new data, {new}, add: --at 0s",
+        earlier.id
+    )))
+}
+
+/// Returns the last backup of a volume's predecessor and the latest backup, if the volume is new. `all` ends with the
+/// latest backup.
+fn before_replacement(all: &[StoredBackup]) -> Option<(&StoredBackup, &StoredBackup)> {
+    let latest = all.last().filter(|latest| !latest.is_foreign)?;
+    let first = all.iter().find(|backup| backup.group == latest.group)?;
+    let earlier = all.iter().rfind(|backup| backup.group != latest.group)?;
+    let is_predecessor = !earlier.group.is_empty() && earlier.repository == latest.repository && earlier.at <= first.at;
+    (is_predecessor && latest.at.saturating_sub(first.at) < NEW_VOLUME_MS).then_some((earlier, latest))
 }
 
 /// Returns whether the `latest` backup is among the first ones of a volume that was removed after the backup `last`.
@@ -84,5 +117,17 @@ mod tests {
         assert!(!is_suspect(&[2, 3, 3 + NEW_VOLUME_MS], None));
         assert!(is_suspect(&[2, 3], Some(4)));
         assert!(!is_suspect(&[2, 3, 5], Some(4)));
+    }
+
+    #[test]
+    fn the_first_backups_of_a_new_volume_do_not_hide_those_of_its_predecessor() {
+        let earlier = |all: &[(&str, u64)]| {
+            let backup = |&(group, at): &(&str, u64)| StoredBackup { group: group.into(), at, ..Default::default() };
+            let all: Vec<_> = all.iter().map(backup).collect();
+            before_replacement(&all).map(|(earlier, _)| earlier.at)
+        };
+        assert_eq!(earlier(&[("old", 1), ("old", 2), ("new", 3), ("new", 4)]), Some(2));
+        assert_eq!(earlier(&[("old", 1), ("new", 3), ("new", 3 + NEW_VOLUME_MS)]), None);
+        assert_eq!([earlier(&[("new", 3), ("new", 4)]), earlier(&[("", 1), ("new", 3)])], [None, None]);
     }
 }

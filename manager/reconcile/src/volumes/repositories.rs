@@ -115,7 +115,7 @@ fn credentials(state: &State, name: &str) -> Result<Vec<String>, String> {
     if name.is_empty() {
         return Ok(Vec::new());
     }
-    let secret = state.payloads().find(|payload| payload.spec.kind == PayloadKind::Secret && payload.spec.name == name);
+    let secret = state.find_payload(PayloadKind::Secret, name).ok().filter(|secret| secret.spec.name == name);
     let version = secret.and_then(|secret| secret.versions.last());
     let version = version.ok_or_else(|| format!("secret \"{name}\" does not exist"))?;
     validate::backup_credentials(&version.content.bytes).map_err(|why| format!("secret \"{name}\": {why}"))

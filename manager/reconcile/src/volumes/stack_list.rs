@@ -1,6 +1,7 @@
 //! Lists the data of a stack: where it is, whether it has a backup, and whether it can move. Pure.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -39,11 +40,11 @@ pub fn rows(state: &State, stack: &StackRecord) -> Vec<pb::StackDataRow> {
     );
     let paths = state.data_of_stack(&stack.name).into_iter().flat_map(|data| &data.paths);
     let survey = Survey::around(&state, paths.flat_map(|path| state.volumes_behind(path)).collect());
-    let list = List { state: &state, survey, stack };
-    let mut rows: Vec<pb::StackDataRow> = Vec::new();
+    let list = List { state: &state, survey, stack, anchors: RefCell::default() };
+    let (mut rows, mut listed) = (Vec::new(), BTreeSet::new());
     for data in state.data_of_stack(&stack.name) {
         for row in data.paths.iter().flat_map(|path| list.of_path(data, path)) {
-            if rows.iter().all(|known| (&known.name, &known.volume) != (&row.name, &row.volume)) {
+            if listed.insert((row.name.clone(), row.volume.clone())) {
                 rows.push(row);
             }
         }
@@ -58,6 +59,8 @@ struct List<'a> {
     state: &'a State,
     survey: Survey<'a>,
     stack: &'a StackRecord,
+    /// The result of [`List::anchor`] for each volume whose group is known.
+    anchors: RefCell<BTreeMap<String, Option<String>>>,
 }
 
 impl List<'_> {
@@ -212,7 +215,7 @@ impl List<'_> {
 
     fn of_volume(&self, data: &ServiceData, path: &DataPath, volume: String) -> pb::StackDataRow {
         let (state, group) = (self.state, self.state.group_of_volume(&volume));
-        let together = self.survey.group(&volume).map(|(volumes, _)| volumes);
+        let together = self.anchor_of_group(&volume);
         let is_used = !usage::services(state, std::slice::from_ref(&volume)).is_empty();
         let no_backup = match (group, &together) {
             _ if state.belongs_elsewhere(&volume, &self.stack.name) => {
@@ -229,7 +232,7 @@ impl List<'_> {
         let is_lacking = together.as_ref().err() == Some(&no_backup) && self.expects(&volume);
         let no_move = match together {
             Ok(_) if !is_used && group.is_none() && !path.mount.is_named_volume() => "no service uses it".to_owned(),
-            Ok(volumes) => self.anchor(&volumes).unwrap_or_default(),
+            Ok(anchor) => anchor.unwrap_or_default(),
             Err(why) => why,
         };
         let node = match group {
@@ -267,6 +270,17 @@ impl List<'_> {
             volume,
             ..row
         }
+    }
+
+    /// Like [`Self::anchor`], for the volumes that belong with this one. Fails if they can form no group.
+    fn anchor_of_group(&self, volume: &str) -> Result<Option<String>, String> {
+        if let Some(known) = self.anchors.borrow().get(volume) {
+            return Ok(known.clone());
+        }
+        let (volumes, _) = self.survey.group(volume)?;
+        let anchor = self.anchor(&volumes);
+        self.anchors.borrow_mut().extend(volumes.into_iter().map(|name| (name, anchor.clone())));
+        Ok(anchor)
     }
 
     /// Returns why the services of these volumes cannot leave their node.
@@ -307,7 +321,8 @@ mod tests {
         let folders = vec![folder("./db", true), folder("./db/dumps", false), folder("./photos", false)];
         let stack = StackRecord { name: "gallery".into(), folders, ..StackRecord::default() };
         let state = State::default();
-        let listed = List { state: &state, survey: Survey::of(&state), stack: &stack }.only_read();
+        let listed =
+            List { state: &state, survey: Survey::of(&state), stack: &stack, anchors: RefCell::default() }.only_read();
         let listed: Vec<_> = listed.iter().map(|row| (row.name.as_str(), row.no_backup.is_empty())).collect();
         assert_eq!(listed, [("./photos", false)]);
     }

@@ -160,6 +160,7 @@ impl<'a> Survey<'a> {
         let old_tasks = state.tasks().filter(|task| task.is_live() && has_other_mounts(state, task));
         let mut due: Vec<&Arc<Service>> = old_tasks.filter_map(|task| state.service(task.service)).collect();
         let (mut services, mut volumes) = (BTreeSet::new(), BTreeSet::new());
+        let (mut seen_uses, mut seen_groups) = (BTreeSet::new(), BTreeSet::new());
         while let Some(name) = open.pop() {
             if !volumes.insert(name.clone()) {
                 continue;
@@ -167,8 +168,9 @@ impl<'a> Survey<'a> {
             due.extend(state.services_near(&[&name]));
             due.drain(..).filter(|service| services.insert(service.id)).for_each(|service| survey.add_service(service));
             let uses = survey.volumes.get(&name).into_iter().flat_map(|known| &known.uses);
-            open.extend(uses.flat_map(|at| &survey.uses[*at].linked).cloned());
-            open.extend(state.group_of_volume(&name).into_iter().flat_map(|group| &group.volumes).cloned());
+            open.extend(uses.filter(|at| seen_uses.insert(**at)).flat_map(|at| &survey.uses[*at].linked).cloned());
+            let group = state.group_of_volume(&name).filter(|group| seen_groups.insert(group.id));
+            open.extend(group.into_iter().flat_map(|group| &group.volumes).cloned());
         }
         survey
     }
@@ -250,22 +252,25 @@ impl<'a> Survey<'a> {
             return Err(why);
         }
         let (mut names, mut nodes) = (BTreeSet::<String>::new(), BTreeSet::<NodeId>::new());
-        let (mut open, mut is_managed) = (vec![name.to_owned()], false);
+        let (mut open, mut seen_uses, mut seen_groups) = (vec![name.to_owned()], BTreeSet::new(), BTreeSet::new());
         while let Some(next) = open.pop() {
             if !names.insert(next.clone()) {
                 continue;
             }
             let known = self.volumes.get(&next);
             match self.state.group_of_volume(&next) {
+                Some(group) if !seen_groups.insert(group.id) => {}
                 Some(group) => {
-                    is_managed = true;
                     nodes.extend(group.owner);
                     open.extend(group.volumes.iter().cloned());
                 }
                 None => nodes.extend(known.into_iter().flat_map(Known::places).copied()),
             }
-            let uses = known.into_iter().flat_map(|known| &known.uses).map(|at| &self.uses[*at]);
-            let others = uses.filter(|one| one.linked.contains(&next)).flat_map(|one| &one.linked);
+            let uses = known.into_iter().flat_map(|known| &known.uses);
+            let uses = uses.filter(|at| {
+                !seen_uses.contains(*at) && self.uses[**at].linked.contains(&next) && seen_uses.insert(**at)
+            });
+            let others = uses.flat_map(|at| &self.uses[*at].linked);
             open.extend(others.filter(|other| !names.contains(*other) && self.refusal(other).is_none()).cloned());
         }
         let names: Vec<String> = names.into_iter().collect();
@@ -273,7 +278,7 @@ impl<'a> Survey<'a> {
             let (names, nodes) = (names.join(", "), self.list(&nodes));
             return Err(format!("volumes {names} share a task, but are on different nodes ({nodes})"));
         }
-        if !is_managed && self.state.volume_groups().nth(VOLUME_GROUPS_MAX - 1).is_some() {
+        if seen_groups.is_empty() && self.state.volume_groups().nth(VOLUME_GROUPS_MAX - 1).is_some() {
             return Err(format!("the cluster already manages the maximum of {VOLUME_GROUPS_MAX} groups of volumes"));
         }
         Ok((names, nodes.first().copied()))

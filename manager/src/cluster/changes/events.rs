@@ -1,17 +1,16 @@
 //! Derives events, in the format of Docker's events API, from the changes of a log entry. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use rswarm_api::pb::Event;
 use rswarm_store::{Changed, State, rules};
+use rswarm_types::TimestampMs;
 use rswarm_types::command::{Body, Change};
 use rswarm_types::network::Network;
 use rswarm_types::node::Node;
 use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
-use rswarm_types::sort::CollectExt;
 use rswarm_types::spec::ServiceMode;
-use rswarm_types::{PayloadId, TimestampMs};
 
 const NS_PER_MS: u64 = 1_000_000;
 
@@ -63,15 +62,12 @@ pub fn happened(old: &State, new: &State, changed: &Changed, wall: TimestampMs) 
         let stack = new.as_deref().or(old.as_deref()).and_then(rules::stack_of_service);
         tell("service", id.to_string(), stack, of(old.as_deref(), new.as_deref(), name, service_changes));
     }
-    if changed.payloads {
-        let ids: BTreeSet<PayloadId> = old.payloads().chain(new.payloads()).map(|payload| payload.id).collect_tree();
-        for id in ids {
-            let (old, new) = (old.payload(id).map(AsRef::as_ref), new.payload(id).map(AsRef::as_ref));
-            let Some(kind) = new.or(old).map(|payload| payload.spec.kind) else { continue };
-            let name = |payload: &Payload| payload.spec.name.clone();
-            let stack = new.or(old).and_then(rules::stack_of_payload);
-            tell(&kind.to_string(), id.to_string(), stack, of(old, new, name, payload_changes));
-        }
+    for &id in &changed.payloads {
+        let (old, new) = (old.payload(id).map(AsRef::as_ref), new.payload(id).map(AsRef::as_ref));
+        let Some(kind) = new.or(old).map(|payload| payload.spec.kind) else { continue };
+        let name = |payload: &Payload| payload.spec.name.clone();
+        let stack = new.or(old).and_then(rules::stack_of_payload);
+        tell(&kind.to_string(), id.to_string(), stack, of(old, new, name, payload_changes));
     }
     for target in new.backup_targets().filter(|_| changed.policies) {
         let ended = crate::cluster::changes::volumes::of_target(old, target);

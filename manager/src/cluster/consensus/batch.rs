@@ -19,7 +19,7 @@ use crate::cluster::consensus::{Consensus, PATIENCE, ProposeError, STOPS};
 pub const BODIES_MAX: usize = 256;
 /// Maximum size of the bodies in one entry, in bytes: about 2,000 statuses. Other writes wait while it is applied.
 const BYTES_MAX: usize = 128 << 10;
-const _: () = assert!(2 * BYTES_MAX <= rswarm_raft::COMMAND_BYTES);
+const _: () = assert!(2 * BYTES_MAX <= super::ENTRY_BYTES_MAX);
 /// Time for which a busy manager collects bodies (SwarmKit's period).
 const PERIOD: Duration = Duration::from_millis(100);
 /// Number of nodes with bodies in one period at which a manager is busy. Smaller clusters never wait.

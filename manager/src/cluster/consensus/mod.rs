@@ -663,6 +663,9 @@ impl Consensus {
     }
 }
 
+/// Maximum size of a command, in bytes. From feature level 8 on, a deploy can be larger.
+const ENTRY_BYTES_MAX: usize = 2 << 20;
+
 type InFlight = BoxFuture<'static, ()>;
 
 /// Adds the cluster time to commands, and passes them to the engine one after another. Times therefore increase in log
@@ -685,7 +688,16 @@ async fn stamp(inner: Arc<Inner>, mut queue: mpsc::Receiver<Queued>, stop: Cance
         }
         command.at = inner.clock().read(led_by, applied);
         command.wall = inner.environment.wall();
-        let mut proposal = RAFT_TRANSACTION.time(inner.engine.propose(encode(&command))).boxed();
+        let entry = encode(&command);
+        let is_deploy = || {
+            matches!(command.body, Body::DeployStack(_))
+                && inner.current.borrow().state.level() >= level::SAFE_DEFAULTS_LEVEL
+        };
+        if entry.len() > ENTRY_BYTES_MAX && !is_deploy() {
+            let _ = answer.send(Err(RaftProposeError::TooLarge { bytes: entry.len(), limit: ENTRY_BYTES_MAX }));
+            continue;
+        }
+        let mut proposal = RAFT_TRANSACTION.time(inner.engine.propose(entry)).boxed();
         let now = (&mut proposal).now_or_never();
         let finish = move |outcome: Result<(LogPosition, Bytes), RaftProposeError>| {
             // Sending fails if the caller is gone. The result is then not needed.

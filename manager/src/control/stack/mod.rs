@@ -21,7 +21,8 @@ use rswarm_api::{Wire, pb, status};
 use rswarm_store::{State, rules};
 use rswarm_types::access::AccessRole;
 use rswarm_types::command::{Answer, Body, StackChange};
-use rswarm_types::limits::{BATCH_BYTES_MAX, BATCH_CHANGES_MAX};
+use rswarm_types::level::SAFE_DEFAULTS_LEVEL;
+use rswarm_types::limits::{BATCH_BYTES_MAX, deploy_limits};
 use rswarm_types::payload::PayloadSpec;
 use rswarm_types::source::SOURCE_BYTES_MAX;
 use rswarm_types::spec::{PortConfig, PublishMode, STACK_LABEL, SubnetSpec};
@@ -61,7 +62,7 @@ impl ControlService {
 
     /// Reads a deploy, limits it to the caller's rights, and waits for the objects that it needs.
     async fn receive(&self, permit: &Permit, request: pb::StackChange) -> Result<StackChange, Status> {
-        let mut change = read(request)?;
+        let mut change = read(request, self.core.consensus.local().state.level())?;
         self.confine_stack(permit, &mut change).await?;
         self.decrypt_deploy(&mut change).await?;
         if let Some(project) = &mut change.project {
@@ -178,13 +179,13 @@ fn subnets(change: &StackChange) -> Vec<SubnetSpec> {
 }
 
 /// Reads a request, and checks everything that does not depend on the state.
-fn read(mut request: pb::StackChange) -> Result<StackChange, Status> {
+fn read(mut request: pb::StackChange, level: u32) -> Result<StackChange, Status> {
     // A stack that fits into a log entry only without its files is deployed without them.
     let (size, own) = (request.size(), request.source.as_ref().map(prost::Message::encoded_len));
-    request.source.take_if(|_| size > BATCH_BYTES_MAX || own > Some(2 * SOURCE_BYTES_MAX));
+    request.source.take_if(|_| size > deploy_limits(level).1 || own > Some(2 * SOURCE_BYTES_MAX));
     request.copy = None;
     let change: StackChange = Wire::from_pb(request).map_err(status::from_wire)?;
-    check_bound(&change)?;
+    check_bound(&change, level)?;
     let is_project = change.services.iter().any(|own| own.spec.is_compose());
     let check = if is_project { validate::project_payload } else { validate::payload };
     let of_payloads = change.payloads.iter().flat_map(|p| check(&p.spec, &p.content));
@@ -283,15 +284,21 @@ fn resolve(
     volumes::check(state, change).map_err(refuse)
 }
 
-fn check_bound(change: &StackChange) -> Result<(), Status> {
-    let objects = change.networks.len() + change.services.len() + change.payloads.len();
-    let bytes = change.to_pb().size();
-    if objects > BATCH_CHANGES_MAX || bytes > BATCH_BYTES_MAX {
+fn check_bound(change: &StackChange, level: u32) -> Result<(), Status> {
+    let (networks, services, payloads) = (change.networks.len(), change.services.len(), change.payloads.len());
+    let (bytes, (objects_max, bytes_max)) = (change.to_pb().size(), deploy_limits(level));
+    if networks + services + payloads > objects_max || bytes > bytes_max {
+        let fix = if level < SAFE_DEFAULTS_LEVEL { "upgrade all nodes" } else { "split it into several stacks" };
         let text = format!(
-            "the stack has {objects} objects in {bytes} bytes; the limit is \
-             {BATCH_CHANGES_MAX} objects in {BATCH_BYTES_MAX} bytes; split it into several stacks"
+            "has {services} services, {networks} networks, and {payloads} secrets, configs and mounted files, in {bytes} bytes; \
+             the limit is {objects_max} such objects in {bytes_max} bytes; {fix}"
         );
         return Err(refuse(Refusal::invalid("stack", text)));
+    }
+    // Each service is one record of a snapshot.
+    if let Some(large) = change.services.iter().find(|own| own.spec.to_pb().size() > BATCH_BYTES_MAX) {
+        let text = format!("has more than {BATCH_BYTES_MAX} bytes of settings; put large values into configs");
+        return Err(refuse(Refusal::invalid(format!("service {}", large.spec.name), text)));
     }
     Ok(())
 }

@@ -212,6 +212,9 @@ impl ControlService {
         let means_latest = wanted.at.is_none() && wanted.snapshot.is_empty();
         if means_latest && wanted.new_name.is_empty() && !wanted.only_if_missing {
             replaced::check(state, name, &list.backups, chosen).map_err(refuse)?;
+            if wanted.keeps_node {
+                replaced::check_unrecorded(state, name, &list.backups).map_err(refuse)?;
+            }
         }
         let is_newer =
             |other: &&pb::StoredBackup| means_latest && other.cluster != chosen.cluster && other.at > chosen.at;

@@ -121,14 +121,15 @@ impl Rows {
                 network.map(|network| Content::Network(Box::new(permit.shown_network(network).to_pb()))),
             );
         }
-        if changed.payloads || changed.access {
-            for old in before.iter().flat_map(|it| it.payloads()).filter(|old| state.payload(old.id).is_none()) {
-                self.set(Key::Payload(old.id), None);
-            }
-            for payload in state.payloads() {
-                let shown = permit.sees_payload(state, payload).then(|| payloads::shown(permit, payload, false));
-                self.set(Key::Payload(payload.id), shown.map(|shown| Content::Payload(Box::new(shown))));
-            }
+        if changed.access {
+            changed.payloads.extend(before.iter().chain([state]).flat_map(State::payloads).map(|it| it.id));
+        }
+        for &id in &changed.payloads {
+            let payload = state.payload(id).filter(|it| permit.sees_payload(state, it));
+            self.set(
+                Key::Payload(id),
+                payload.map(|it| Content::Payload(Box::new(payloads::shown(permit, it, false)))),
+            );
         }
     }
 

@@ -410,7 +410,7 @@ impl Draft {
     }
 
     fn put_payload(&mut self, payload: Payload) {
-        self.changed.payloads = true;
+        self.changed.payloads.insert(payload.id);
         self.state.put_payload(payload);
     }
 

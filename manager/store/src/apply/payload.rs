@@ -277,7 +277,7 @@ impl Draft {
             self.check_edge_secret(&payload.spec.name)?;
             self.check_target_secret(&payload.spec.name)?;
         }
-        self.changed.payloads = true;
+        self.changed.payloads.insert(id);
         self.state.remove_payload(id);
         Ok(())
     }

@@ -71,6 +71,7 @@ impl Draft {
         let reported = &TaskStatus {
             shared_mounts: of_spec(&mounts.shared_mounts),
             disk_mounts: of_spec(&mounts.disk_mounts),
+            is_checked: reported.is_checked && self.state.level() >= SAFE_DEFAULTS_LEVEL,
             switched: task.status.switched,
             container,
             error_kind,

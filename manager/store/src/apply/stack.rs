@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rswarm_types::command::{Answer, Fate, StackChange, StackOutcome, StackService};
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::level::stored::ROLLBACK_LEVEL;
-use rswarm_types::limits::BATCH_CHANGES_MAX;
+use rswarm_types::limits::deploy_limits;
 use rswarm_types::network::Network;
 use rswarm_types::payload::Payload;
 use rswarm_types::service::Service;
@@ -27,9 +27,10 @@ impl Draft {
     pub(super) fn deploy_stack(&mut self, stack: &StackChange) -> Result<Answer, Refusal> {
         self.check_basis(&stack.name, &stack.basis)?;
         let changes = stack.networks.len() + stack.services.len() + stack.payloads.len();
-        if changes > BATCH_CHANGES_MAX {
+        let (max, _) = deploy_limits(self.state.level());
+        if changes > max {
             return Err(Refusal::Exhausted(format!(
-                "stack \"{}\" has {changes} services, networks, secrets and configs: one deploy takes at most {BATCH_CHANGES_MAX}",
+                "stack \"{}\" has {changes} services, networks, secrets and configs: one deploy takes at most {max}",
                 stack.name,
             )));
         }

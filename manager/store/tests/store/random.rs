@@ -344,7 +344,7 @@ fn check_changed(old: &State, new: &State, changed: &Changed) -> Result<(), Test
     prop_assert!(differing(&services(old), &services(new)).iter().all(|id| changed.services.contains(id)));
     prop_assert!(differing(&networks(old), &networks(new)).iter().all(|id| changed.networks.contains(id)));
     prop_assert!(differing(&nodes(old), &nodes(new)).iter().all(|id| changed.nodes.contains(id)));
-    prop_assert!(changed.payloads || differing(&payloads(old), &payloads(new)).is_empty());
+    prop_assert!(differing(&payloads(old), &payloads(new)).iter().all(|id| changed.payloads.contains(id)));
     Ok(())
 }
 

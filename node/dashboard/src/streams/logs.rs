@@ -123,7 +123,7 @@ impl Following {
             self.readers.spawn(tell_incidents(shared.clone()));
         }
         // Most logs arrive within this time, so that the tab does not first say that there are no lines.
-        sleep(CHANGE_GAP).await;
+        let _ = tokio::time::timeout(CHANGE_GAP, shared.news.notified()).await;
         Ok(())
     }
 

@@ -1,16 +1,15 @@
 //! Docker's `ContainerSummary` object for lists of containers.
 
 use rswarm_api::container::ContainerView;
-use rswarm_api::pb;
 use rswarm_types::spec::{PortConfig, PublishMode};
 
+use super::image_name;
 use super::mount_point::{is_listed, mount_point};
 use super::standalone::{endpoint, nowhere};
-use super::{find_image, image_name};
 use crate::json::{Json, Object, list};
 
-/// Returns a container in Docker's format. `images` are those of its node.
-pub fn container_listed(container: &ContainerView, images: &[pb::Image]) -> Json {
+/// Returns a container in Docker's format.
+pub fn container_listed(container: &ContainerView) -> Json {
     let attachment =
         |name: &String| container.attachments.iter().find(|joined| joined.name == *name).map_or_else(nowhere, endpoint);
     let networks = container.networks.iter().fold(Object::new(), |all, name| all.with(name.clone(), attachment(name)));
@@ -22,7 +21,7 @@ pub fn container_listed(container: &ContainerView, images: &[pb::Image]) -> Json
         .with("Id", container.id.container_id())
         .with("Names", list(container.names(), |name| format!("/{name}")))
         .with("Image", image_name(&container.image))
-        .with("ImageID", find_image(images, &container.image).map_or("", |image| image.id.as_str()))
+        .with("ImageID", &container.image_id)
         .with("Command", &container.command)
         .with("Created", container.created_at.0 / 1_000)
         .with("Ports", list(&container.ports, |config| port(config, !container.compose_name.is_empty())))

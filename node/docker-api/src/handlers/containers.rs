@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use http::StatusCode;
 use rswarm_api::container::{ContainerState, ContainerView};
 use rswarm_api::pb::run_progress::Progress;
 use rswarm_api::{Reason, Wire, pb};
 use rswarm_client::human::now;
-use rswarm_client::reference;
-use rswarm_client::selection::{CONTAINER_FILTERS, Selection, may_prune};
+use rswarm_client::selection::{CONTAINER_FILTERS, Selection, find_image, may_prune};
+use rswarm_client::{CALLS_AT_ONCE, reference};
 use rswarm_types::conflict::NameInUse;
 use rswarm_types::host_access::HostAccess;
 use rswarm_types::parse::network::CONTAINER_PREFIX;
@@ -150,17 +151,22 @@ fn image_of(details: &pb::ContainerDetails) -> String {
 }
 
 pub async fn all(engine: &Engine, size: bool) -> Result<Vec<ContainerView>, ApiError> {
-    Ok(engine.daemon.list_containers(pb::ContainersRequest { all: true, size }).await?)
+    Ok(engine.daemon.list_containers(pb::ContainersRequest { all: true, size, ids: Vec::new() }).await?)
 }
 
 pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let mut filters = parse_filters(asked.option("filters"), &CONTAINER_FILTERS)?;
     let mut containers = all(engine, asked.is("size")).await?;
     let marked = compose::add_tasks(engine, &mut filters, &mut containers).await?;
-    let images = images::all(engine).await?;
+    // The managers know only the names of the images of other nodes' tasks.
+    let needs_images = filters.has("ancestor") || containers.iter().any(|container| container.image_id.is_empty());
+    let images = if needs_images { images::all(engine).await? } else { Vec::new() };
+    for container in containers.iter_mut().filter(|container| container.image_id.is_empty()) {
+        container.image_id = find_image(&images, &container.image).map(|image| image.id.clone()).unwrap_or_default();
+    }
     let last = asked.option("limit").parse::<usize>().ok().filter(|limit| *limit > 0);
     let selection = Selection { filters: &filters, all: asked.is("all"), last, images: &images };
-    let show = |container: &ContainerView| match container_listed(container, &images) {
+    let show = |container: &ContainerView| match container_listed(container) {
         shown if marked.contains(&container.id) => shown.changing(&["Id"], |_| compose::marked_id(container.id)),
         shown => shown,
     };
@@ -189,7 +195,8 @@ pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Res
     if !asked.is("size") {
         return Ok(ok(shown));
     }
-    let sized = all(engine, true).await?.into_iter().find(|container| container.id.to_string() == id);
+    let sized =
+        engine.daemon.list_containers(pb::ContainersRequest { all: true, size: true, ids: vec![id] }).await?.pop();
     let (written, whole) = sized.map_or((0, 0), |container| (container.size_written, container.size_whole));
     Ok(ok(shown.and(Object::new().with("SizeRw", written).with("SizeRootFs", whole).into())))
 }
@@ -241,7 +248,7 @@ pub async fn create(engine: &Engine, mut asked: Request) -> Result<Response, Api
         Some(Progress::Made(made)) => made.id,
         _ => return Err(ApiError::internal("the daemon did not return the id of the new container")),
     };
-    if host.keeps_out_of_memory && engine.daemon.info().await.is_ok_and(|info| info.cgroup_version != "1") {
+    if host.keeps_out_of_memory && engine.daemon.brief_info().await.is_ok_and(|info| info.cgroup_version != "1") {
         warnings.push(Json::from("Your kernel does not support OomKillDisable. OomKillDisable discarded."));
     }
     Ok(json(
@@ -252,7 +259,7 @@ pub async fn create(engine: &Engine, mut asked: Request) -> Result<Response, Api
 
 /// Returns a warning if the client reserves memory on a node whose kernel ignores that.
 async fn reservation_warnings(engine: &Engine, bytes: u64) -> Vec<Json> {
-    let is_ignored = bytes > 0 && engine.daemon.info().await.is_ok_and(|info| info.ignores_memory_reservation);
+    let is_ignored = bytes > 0 && engine.daemon.brief_info().await.is_ok_and(|info| info.ignores_memory_reservation);
     let text = "--memory-reservation has no effect, because this node lacks the memory controller of cgroup version 2";
     is_ignored.then(|| Json::from(text)).into_iter().collect()
 }
@@ -496,17 +503,17 @@ async fn remove_link(engine: &Engine, name: &str) -> Result<Response, ApiError> 
 pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiError> {
     let filters = parse_filters(asked.option("filters"), &["label", "label!", "until"])?;
     let until = super::until(&filters)?.map(TimestampMs);
-    let (mut gone, mut freed) = (Vec::new(), 0);
-    for container in all(engine, true).await? {
-        // The stopped containers of tasks stay, because they hold the logs of their services.
-        let may_go = container.service.is_empty() && may_prune(&container, &filters, until);
+    let mut containers = all(engine, true).await?;
+    // The stopped containers of tasks stay, because they hold the logs of their services.
+    containers.retain(|container| container.service.is_empty() && may_prune(container, &filters, until));
+    let remove = |container: ContainerView| async move {
         let request = pb::RemoveContainerRequest { name: container.id.to_string(), force: false, volumes: false };
         // Removal fails if another client has started the container in the meantime.
-        if may_go && engine.daemon.node(request, |mut c, r| async move { c.remove_container(r).await }).await.is_ok() {
-            freed += container.size_written;
-            gone.push(container.id.container_id());
-        }
-    }
+        engine.daemon.node(request, |mut c, r| async move { c.remove_container(r).await }).await.ok().map(|_| container)
+    };
+    let removed: Vec<_> = futures::stream::iter(containers).map(remove).buffered(CALLS_AT_ONCE).collect().await;
+    let gone = Vec::from_iter(removed.iter().flatten().map(|container| container.id.container_id()));
+    let freed: u64 = removed.iter().flatten().map(|container| container.size_written).sum();
     Ok(ok(Object::new().with("ContainersDeleted", some_or_null(&gone)).with("SpaceReclaimed", freed)))
 }
 

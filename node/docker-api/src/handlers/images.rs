@@ -7,14 +7,13 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::StatusCode;
 use http_body_util::BodyExt as _;
-use rswarm_api::container::ContainerView;
 use rswarm_api::{Reason, pb};
+use rswarm_client::selection::users;
 use rswarm_client::{Daemon, reference};
 use rswarm_types::sort::SortExt;
 use serde_json::Value;
 use tonic::{Code, Status, Streaming};
 
-use super::layers::Layers;
 use crate::answer::{ApiError, Response, empty, json, ok, stream as streamed};
 use crate::docker_json::{Step, find_image, fits_reference, go_arch, image, image_listed, image_name, parent, steps};
 use crate::filters::parse_filters;
@@ -30,11 +29,6 @@ const LAYER_LENGTH: usize = 12;
 /// Returns all images of this node.
 pub async fn all(engine: &Engine) -> Result<Vec<pb::Image>, ApiError> {
     Ok(engine.daemon.node(pb::Empty {}, |mut c, r| async move { c.list_images(r).await }).await?.images)
-}
-
-/// Returns the number of containers that use an image.
-pub fn users(containers: &[ContainerView], images: &[pb::Image], image: &pb::Image) -> usize {
-    containers.iter().filter(|c| find_image(images, &c.image).is_some_and(|found| found.id == image.id)).count()
 }
 
 fn find(images: &[pb::Image], name: &str) -> Result<pb::Image, ApiError> {
@@ -76,10 +70,21 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
     };
     let mut wanted: Vec<pb::Image> = images.iter().filter(passes).map(named).collect();
     wanted.order_by(|a, b| b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id)));
-    let layers = if asked.is("shared-size") { Some(Layers::read(engine, &images).await?) } else { None };
-    let shared = |image: &pb::Image| layers.as_ref().map(|layers| layers.shared(&image.id));
-    let listed = |image| image_listed(image, users(&containers, &images, image), shared(image));
+    let users = users(&containers);
+    let listed =
+        |image: &pb::Image| image_listed(image, users(image), asked.is("shared-size").then_some(image.shared_size));
     Ok(json(StatusCode::OK, &rows(&wanted, listed)))
+}
+
+async fn details(engine: &Engine, name: &str) -> Result<pb::ImageDetails, ApiError> {
+    // Docker also takes the beginning of an id after `sha256:`.
+    let own = name.strip_prefix("sha256:").unwrap_or(name);
+    let found = engine.daemon.node(reference(own), |mut c, r| async move { c.inspect_image(r).await }).await;
+    found.map_err(|status| match status.code() {
+        // `docker inspect` goes on to other kinds of objects only after this error.
+        Code::NotFound | Code::InvalidArgument | Code::PermissionDenied => no_such(name),
+        _ => status.into(),
+    })
 }
 
 /// Describes the image that a container with this image name would get. Compose uses the answer to decide whether to
@@ -87,12 +92,13 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
 pub async fn inspect(engine: &Engine, name: &str) -> Result<Response, ApiError> {
     // Ignore errors: the daemon logs them, and this node's own images decide.
     let _ = engine.daemon.node(reference(name), |mut c, r| async move { c.follow_image_name(r).await }).await;
-    let images = all(engine).await?;
-    let id = find(&images, name)?.id;
-    let details = engine.daemon.node(reference(&id), |mut c, r| async move { c.inspect_image(r).await }).await?;
+    let found = details(engine, name).await?;
     // An image from a registry may name a parent that this node does not have.
-    let parent = parent(&details).filter(|parent| images.iter().any(|image| image.id == *parent)).unwrap_or_default();
-    Ok(ok(image(&details).and(Object::new().with("Parent", parent).with("Metadata", Object::new()).into())))
+    let parent = match parent(&found) {
+        Some(id) if details(engine, &id).await.is_ok() => id,
+        _ => String::new(),
+    };
+    Ok(ok(image(&found).and(Object::new().with("Parent", parent).with("Metadata", Object::new()).into())))
 }
 
 pub async fn remove(engine: &Engine, asked: &Request, name: &str) -> Result<Response, ApiError> {
@@ -338,8 +344,7 @@ pub async fn tag(engine: &Engine, asked: &Request, name: &str) -> Result<Respons
 
 /// Returns the steps that created an image, latest first.
 pub async fn history(engine: &Engine, name: &str) -> Result<Response, ApiError> {
-    let id = find(&all(engine).await?, name)?.id;
-    let details = engine.daemon.node(reference(&id), |mut c, r| async move { c.inspect_image(r).await }).await?;
+    let details = details(engine, name).await?;
     let tags = details.image.as_ref().map(|image| rows(&image.tags, |tag| image_name(tag))).unwrap_or(Json::Null);
     let told = |step: Step| {
         Object::new()

@@ -65,7 +65,7 @@ pub async fn stats(engine: &Engine, asked: &Request, name: &str) -> Result<Respo
         // The container is not running. Docker's clients then show dashes.
         return Ok(ok(shown(&id, &name, &pb::ContainerUsage::default(), &pb::ContainerUsage::default())));
     }
-    let memory = engine.daemon.info().await?.memory;
+    let memory = engine.daemon.brief_info().await?.memory;
     let mut call = ContainerCall::open(&engine.daemon, &id, What::Usage(pb::UsageOrder {})).await?;
     let first = match next(&mut call, memory).await {
         Ok(usage) => usage,

@@ -7,7 +7,6 @@ pub mod files;
 pub mod image_from;
 pub mod images;
 pub mod inspect_running;
-mod layers;
 pub mod logs;
 pub mod networks;
 pub mod nodes;

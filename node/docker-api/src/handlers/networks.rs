@@ -141,7 +141,8 @@ pub async fn inspect(engine: &Engine, asked: &Request, name: &str) -> Result<Res
         return Ok(ok(shown.changing(&["Scope"], |_| "swarm".into())));
     }
     let found = find(engine, name, asked.option("scope")).await?;
-    let containers = engine.daemon.list_containers(pb::ContainersRequest { all: false, size: false }).await?;
+    let containers =
+        engine.daemon.list_containers(pb::ContainersRequest { all: false, size: false, ids: Vec::new() }).await?;
     let shown = match found {
         Found::Local(local) => docker_json::local_network(&local, &containers),
         Found::Cluster(mut network) => {

@@ -8,15 +8,14 @@ use base64::engine::general_purpose::URL_SAFE;
 use http::{HeaderValue, StatusCode};
 use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
+use rswarm_client::selection::users;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::layers::Layers;
 use super::usage;
 use crate::answer::{ApiError, Response, ok, text};
 use crate::docker_json::{self, container_listed, go_arch, image_listed};
 use crate::folded::field;
-use crate::handlers::images::users;
 use crate::json::{Json, Object, list};
 use crate::node_info::{PATIENCE, whole_info};
 use crate::request::{ENGINE_VERSION, Request, VERSION_MAX, VERSION_MIN};
@@ -29,7 +28,7 @@ const REGISTRY_PATIENCE: Duration = Duration::from_secs(5);
 
 pub async fn ping(engine: &Engine) -> Result<Response, ApiError> {
     let mut answer = text(StatusCode::OK, "OK");
-    let info = timeout(PATIENCE, engine.daemon.info()).await.ok().and_then(Result::ok);
+    let info = timeout(PATIENCE, engine.daemon.brief_info()).await.ok().and_then(Result::ok);
     let swarm = match info {
         None => "pending",
         Some(info) => match (info.swarm_state.as_str(), info.is_manager) {
@@ -53,7 +52,7 @@ pub async fn ping(engine: &Engine) -> Result<Response, ApiError> {
 }
 
 pub async fn version(engine: &Engine) -> Result<Response, ApiError> {
-    let info = engine.daemon.info().await?;
+    let info = engine.daemon.brief_info().await?;
     let arch = go_arch(&info.architecture);
     let (newest, oldest) = (format!("1.{VERSION_MAX}"), format!("1.{VERSION_MIN}"));
     let details = Object::new()
@@ -148,16 +147,22 @@ pub async fn disk_usage(engine: &Engine, asked: &Request) -> Result<Response, Ap
     }
     let is_wanted = |kind: &str| kinds.is_empty() || kinds.iter().any(|wanted| wanted == kind);
     let containers = super::containers::all(engine, is_wanted("container")).await?;
-    let images = daemon.node(pb::Empty {}, |mut c, r| async move { c.list_images(r).await }).await?.images;
-    let layers = Layers::read(engine, if is_wanted("image") { &images } else { &[] }).await?;
-    let mut shown = Object::new().with("LayersSize", layers.total());
+    let images = match is_wanted("image") {
+        true => daemon.node(pb::Empty {}, |mut c, r| async move { c.list_images(r).await }).await?,
+        false => pb::ImageList::default(),
+    };
+    let mut shown = Object::new().with("LayersSize", images.size);
     let mut add = |name: &'static str, kind: &str, all: Vec<Json>| {
         let all = if is_wanted(kind) { Json::List(all) } else { Json::Null };
         shown = std::mem::take(&mut shown).with(name, all);
     };
-    let listed = |image| image_listed(image, users(&containers, &images, image), Some(layers.shared(&image.id)));
-    add("Images", "image", images.iter().map(listed).collect());
-    add("Containers", "container", containers.iter().map(|container| container_listed(container, &images)).collect());
+    let users = users(&containers);
+    add(
+        "Images",
+        "image",
+        images.images.iter().map(|image| image_listed(image, users(image), Some(image.shared_size))).collect(),
+    );
+    add("Containers", "container", containers.iter().map(container_listed).collect());
     let volumes = match is_wanted("volume") {
         true => daemon.node(pb::Empty {}, |mut c, r| async move { c.measure_volumes(r).await }).await?.volumes,
         false => Vec::new(),

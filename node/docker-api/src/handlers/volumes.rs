@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bollard_stubs::models::VolumeCreateRequest;
+use futures::StreamExt as _;
 use http::StatusCode;
 use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
-use rswarm_client::reference;
+use rswarm_client::{CALLS_AT_ONCE, reference};
 use rswarm_types::conflict::VolumeInUse;
 use rswarm_types::parse::fits_name;
 use rswarm_types::parse::mount::LOCAL_DRIVER;
@@ -119,7 +120,6 @@ pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiErro
     let mut volumes =
         engine.daemon.node(pb::Empty {}, |mut c, r| async move { c.measure_volumes(r).await }).await?.volumes;
     let used = used(engine).await?;
-    let (mut gone, mut freed) = (Vec::new(), 0);
     // As in Docker, the volumes of plugins stay, because containers on other nodes may use them.
     volumes.retain(|volume| {
         !used.contains(&volume.name)
@@ -129,14 +129,14 @@ pub async fn prune(engine: &Engine, asked: &Request) -> Result<Response, ApiErro
     });
     let names: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let needed = needed(engine, names).await?;
-    for volume in volumes {
-        let may_go = !needed.contains(&volume.name);
+    volumes.retain(|volume| !needed.contains(&volume.name));
+    let remove = |volume: pb::Volume| async move {
         let request = pb::RemoveVolumeRequest { name: volume.name.clone(), force: false };
         // Removal fails if a container has started to use the volume in the meantime.
-        if may_go && engine.daemon.node(request, |mut c, r| async move { c.remove_volume(r).await }).await.is_ok() {
-            freed += volume.size.unwrap_or_default();
-            gone.push(volume.name);
-        }
-    }
+        engine.daemon.node(request, |mut c, r| async move { c.remove_volume(r).await }).await.ok().map(|_| volume)
+    };
+    let removed: Vec<_> = futures::stream::iter(volumes).map(remove).buffered(CALLS_AT_ONCE).collect().await;
+    let freed: u64 = removed.iter().flatten().filter_map(|volume| volume.size).sum();
+    let gone = Vec::from_iter(removed.into_iter().flatten().map(|volume| volume.name));
     Ok(ok(Object::new().with("VolumesDeleted", &gone).with("SpaceReclaimed", freed)))
 }

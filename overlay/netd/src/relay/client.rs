@@ -12,16 +12,15 @@ use futures::future::select_ok;
 use nix::sys::socket::{setsockopt, sockopt};
 use rswarm_types::TunnelKey;
 use rswarm_types::limits::GOSSIP_PORT;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::wire::{self, HEARTBEAT, MARK, Queue};
+use super::wire::{self, Frame, HEARTBEAT, MARK, Queue};
 use super::{Relay, RelayPlan};
 use crate::limits::{RELAY_DOUBT, RELAY_PAUSE, RELAY_QUEUE, RELAY_TIMEOUT};
-use crate::tunnel::SecretKey;
-use crate::tunnel::limits::DATAGRAM_BYTES_MAX;
+use crate::tunnel::{Outbox, SecretKey, receive};
 
 /// Room for a few batches from the tunnel, in bytes.
 const RECEIVE_BYTES: usize = 512 << 10;
@@ -66,16 +65,19 @@ impl Client {
         }
     }
 
-    fn take(&mut self, relay: u16, from: u16, content: &[u8], port: u16) {
-        let (now, Some(manager)) = (Instant::now(), self.managers.get_mut(&relay)) else { return };
+    /// Takes frames from one node.
+    fn take(&mut self, relay: u16, frames: &[Frame<'_>], port: u16) {
+        let (Some(manager), Some(&(from, content))) = (self.managers.get_mut(&relay), frames.last()) else { return };
+        let now = Instant::now();
         manager.heard_at = now;
         if from == HEARTBEAT {
             manager.nodes = content.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
         } else if let Some(peer) = self.peers.get(&from).filter(|peer| peer.paused_until <= now) {
             // The answer must not wait for the next heartbeat.
             manager.nodes.insert(from);
-            // A datagram that cannot be sent is lost, as on any path.
-            let _ = peer.socket.try_send_to(content, (Ipv4Addr::LOCALHOST, port).into());
+            let mut outbox = Outbox::new(&peer.socket);
+            frames.iter().for_each(|(_, datagram)| outbox.add((Ipv4Addr::LOCALHOST, port).into(), datagram));
+            outbox.flush();
         }
     }
 }
@@ -102,12 +104,18 @@ impl Relay {
             .client
             .peers
             .insert(node, Peer { socket: Arc::clone(&socket), sent_at: None, paused_until: Instant::now() });
-        let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+        setsockopt(&socket, sockopt::UdpGroSegment, &true)?;
+        let mut buffer = vec![0; usize::from(u16::MAX)];
         loop {
-            let (length, from) = socket.recv_from(&mut buffer).await?;
-            let mut state = self.lock();
-            if from.port() == state.plan.port {
-                state.client.send(node, &buffer[..length]);
+            let next = || receive(&*socket, &mut buffer).ok_or(io::ErrorKind::WouldBlock.into());
+            let (from, length, each) = socket.async_io(Interest::READABLE, next).await?;
+            if from.port() == self.lock().plan.port {
+                let client = &mut self.lock().client;
+                buffer[..length].chunks(each).for_each(|datagram| client.send(node, datagram));
+            }
+            if length > each {
+                // The writer must get its turn before its queue is full.
+                tokio::task::yield_now().await;
             }
         }
     }
@@ -124,9 +132,11 @@ impl Relay {
         let (queue, frames) = mpsc::channel(RELAY_QUEUE);
         let manager = Manager { queue, distance: began.elapsed(), heard_at: began, nodes: BTreeSet::new() };
         self.lock().client.managers.insert(number, manager);
-        let take = |from, content: &[u8]| {
+        let take = |frames: &[Frame<'_>]| {
             let state = &mut *self.lock();
-            state.client.take(number, from, content, state.plan.port);
+            frames
+                .chunk_by(|one, next| one.0 == next.0)
+                .for_each(|own| state.client.take(number, own, state.plan.port));
         };
         wire::exchange(stream, frames, Vec::new, take).await
     }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-use super::wire::{self, MARK, Queue};
+use super::wire::{self, Frame, MARK, Queue};
 use super::{Relay, RelayPlan};
 use crate::limits::{RELAY_QUEUE, RELAY_STRANGERS_MAX, RELAY_TIMEOUT};
 use crate::tunnel::SecretKey;
@@ -72,8 +72,11 @@ impl Relay {
         let (queue, frames) = mpsc::channel(RELAY_QUEUE);
         state.server.guests.insert(number, queue);
         state.server.tasks.spawn(async move {
-            let forward = |to, datagram: &[u8]| {
-                relay.lock().server.guests.get(&to).into_iter().for_each(|queue| wire::send(queue, number, datagram))
+            let forward = |frames: &[Frame<'_>]| {
+                let guests = &relay.lock().server.guests;
+                for (to, datagram) in frames {
+                    guests.get(to).into_iter().for_each(|queue| wire::send(queue, number, datagram));
+                }
             };
             let Err(error) = wire::exchange(stream, frames, || relay.present(), forward).await;
             tracing::debug!(number, %error, "a node has left the relay");

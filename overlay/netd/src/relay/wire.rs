@@ -7,13 +7,14 @@
 use std::convert::Infallible;
 use std::io;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::limits::{RELAY_PERIOD, RELAY_QUEUE, RELAY_TIMEOUT};
 use crate::tunnel::SecretKey;
+use crate::tunnel::limits::BATCH_DATAGRAMS_MAX;
 
 /// Replaces the length of a gossip packet at the start of a connection.
 pub(crate) const MARK: u32 = u32::MAX - 1;
@@ -21,6 +22,8 @@ pub(super) const HEARTBEAT: u16 = 0;
 const READ_BYTES: usize = 64 << 10;
 
 pub(super) type Queue = mpsc::Sender<Vec<u8>>;
+/// A node's number and a datagram.
+pub(super) type Frame<'a> = (u16, &'a [u8]);
 
 /// Returns a value that only the holders of these two keys can compute. Its comparison takes constant time.
 pub(super) fn proof(own: &SecretKey, other: rswarm_types::TunnelKey, relay: u16) -> blake3::Hash {
@@ -33,6 +36,14 @@ fn frame(node: u16, content: &[u8]) -> Vec<u8> {
     [&node.to_be_bytes()[..], &length.to_be_bytes(), &content[..usize::from(length)]].concat()
 }
 
+/// Takes the first frame from these bytes, if it is complete.
+fn next_frame<'a>(bytes: &mut &'a [u8]) -> Option<Frame<'a>> {
+    let (&[a, b, c, d], rest) = bytes.split_first_chunk()?;
+    let (content, rest) = rest.split_at_checked(u16::from_be_bytes([c, d]).into())?;
+    *bytes = rest;
+    Some((u16::from_be_bytes([a, b]), content))
+}
+
 /// Queues a datagram. A full queue drops it, like a router.
 pub(super) fn send(queue: &Queue, node: u16, datagram: &[u8]) {
     let _ = queue.try_send(frame(node, datagram));
@@ -43,23 +54,26 @@ pub(super) async fn exchange(
     mut stream: TcpStream,
     mut queue: mpsc::Receiver<Vec<u8>>,
     heartbeat: impl Fn() -> Vec<u8>,
-    take: impl Fn(u16, &[u8]),
+    take: impl Fn(&[Frame<'_>]),
 ) -> io::Result<Infallible> {
     stream.set_nodelay(true)?;
     // Without a limit, megabytes could wait in the socket, and delay heartbeats and pings for seconds.
     socket2::SockRef::from(&stream).set_tcp_notsent_lowat(READ_BYTES as u32)?;
-    let (from, mut to) = stream.split();
+    let (mut from, mut to) = stream.split();
     let reading = async {
-        let (mut from, mut content) = (BufReader::with_capacity(READ_BYTES, from), Vec::new());
+        let mut unread = Vec::with_capacity(2 * READ_BYTES);
         loop {
-            let next = async {
-                let node = from.read_u16().await?;
-                content.resize(usize::from(from.read_u16().await?), 0);
-                from.read_exact(&mut content).await.map(|_| node)
-            };
-            take(timeout(RELAY_TIMEOUT, next).await??, &content);
-            // The writers must get their turn before their queues are full.
-            tokio::task::coop::consume_budget().await;
+            if timeout(RELAY_TIMEOUT, from.read_buf(&mut unread)).await?? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            let mut rest = &unread[..];
+            let frames = Vec::from_iter(std::iter::from_fn(|| next_frame(&mut rest)));
+            for batch in frames.chunks(BATCH_DATAGRAMS_MAX) {
+                take(batch);
+                // The writers must get their turn before their queues are full.
+                tokio::task::yield_now().await;
+            }
+            unread.drain(..unread.len() - rest.len());
         }
     };
     let writing = async {

@@ -27,7 +27,9 @@ mod vnet;
 mod vxlan;
 
 pub use key::SecretKey;
+pub(crate) use outbox::Outbox;
 pub use ring::KeyRing;
 pub use tap::Tap;
+pub(crate) use threads::receive;
 pub use tunnels::{TunnelCounts, TunnelPeer, TunnelTable, Tunnels};
 pub use vxlan::VXLAN_PORT;

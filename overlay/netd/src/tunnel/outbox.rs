@@ -1,8 +1,8 @@
 //! Sends encrypted datagrams in batches, which the kernel splits (GSO).
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write as _};
 use std::net::{SocketAddr, UdpSocket};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use boringtun::noise::{Tunn, TunnResult};
 use nix::errno::Errno;
@@ -16,7 +16,7 @@ const OVERHEAD_BYTES: usize = 32;
 
 /// Batch of datagrams to one peer. All have the same size, except that the last one may be shorter.
 pub struct Outbox<'a> {
-    socket: &'a UdpSocket,
+    socket: BorrowedFd<'a>,
     buffer: Vec<u8>,
     to: Option<SocketAddr>,
     used: usize,
@@ -26,16 +26,27 @@ pub struct Outbox<'a> {
 }
 
 impl<'a> Outbox<'a> {
-    pub fn new(socket: &'a UdpSocket) -> Self {
+    pub fn new(socket: &'a impl AsFd) -> Self {
         let buffer = vec![0; BATCH_BYTES_MAX + HANDSHAKE_BYTES_MAX];
-        Self { socket, buffer, to: None, used: 0, datagrams: 0, datagram_bytes: 0, is_complete: false }
+        Self { socket: socket.as_fd(), buffer, to: None, used: 0, datagrams: 0, datagram_bytes: 0, is_complete: false }
     }
 
     /// Encrypts a packet and adds it to the batch. The batch is sent by [`Outbox::flush`] or when the next packet does
     /// not fit.
     pub fn seal(&mut self, to: SocketAddr, session: &mut Tunn, packet: &[u8]) {
         let length = packet.len() + OVERHEAD_BYTES;
-        if length > DATAGRAM_BYTES_MAX {
+        self.add_with(to, length, |room| {
+            matches!(session.encapsulate(packet, room), TunnResult::WriteToNetwork(sealed) if sealed.len() == length)
+        });
+    }
+
+    /// Like [`Outbox::seal`], for a datagram that is already encrypted.
+    pub fn add(&mut self, to: SocketAddr, datagram: &[u8]) {
+        self.add_with(to, datagram.len(), |mut room| room.write_all(datagram).is_ok());
+    }
+
+    fn add_with(&mut self, to: SocketAddr, length: usize, write: impl FnOnce(&mut [u8]) -> bool) {
+        if length == 0 || length > DATAGRAM_BYTES_MAX {
             return;
         }
         let fits = self.to == Some(to)
@@ -48,10 +59,7 @@ impl<'a> Outbox<'a> {
             self.to = Some(to);
             self.datagram_bytes = length;
         }
-        let room = &mut self.buffer[self.used..];
-        if let TunnResult::WriteToNetwork(sealed) = session.encapsulate(packet, room)
-            && sealed.len() == length
-        {
+        if write(&mut self.buffer[self.used..]) {
             self.used += length;
             self.datagrams += 1;
             self.is_complete = length < self.datagram_bytes;
@@ -81,12 +89,12 @@ impl<'a> Outbox<'a> {
 
 /// Sends a single datagram. It is lost if it cannot be sent.
 pub fn send_alone(socket: &UdpSocket, to: SocketAddr, datagram: &[u8]) {
-    if let Err(error) = send(socket, to, datagram, None) {
+    if let Err(error) = send(socket.as_fd(), to, datagram, None) {
         tracing::debug!(%to, error = %io::Error::from(error), "cannot send a datagram");
     }
 }
 
-fn send(socket: &UdpSocket, to: SocketAddr, bytes: &[u8], datagram_bytes: Option<usize>) -> Result<(), Errno> {
+fn send(socket: BorrowedFd<'_>, to: SocketAddr, bytes: &[u8], datagram_bytes: Option<usize>) -> Result<(), Errno> {
     let cut_at = datagram_bytes.map(|bytes| u16::try_from(bytes).unwrap_or(u16::MAX));
     let control = cut_at.as_ref().map(ControlMessage::UdpGsoSegments);
     let to = SockaddrStorage::from(to);

@@ -180,7 +180,7 @@ pub fn inwards(shared: &Shared, stopped: &PipeReader) {
 
 /// Receives a batch of datagrams from one peer. Returns the sender, the total length, and the length of each datagram
 /// except the last one.
-fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> Option<(SocketAddr, usize, usize)> {
+pub fn receive(socket: &impl AsRawFd, buffer: &mut [u8]) -> Option<(SocketAddr, usize, usize)> {
     let mut control = nix::cmsg_space!(i32);
     let mut parts = [IoSliceMut::new(buffer)];
     let flags = MsgFlags::MSG_DONTWAIT;

@@ -18,6 +18,7 @@ use crate::registry::{News, Purpose, Session};
 use crate::store::index::{LayerRecord, Record};
 use crate::store::make::{describe_blob, write_layer};
 use crate::store::{Activity, ImageStore, Inner, PullProgress, PullStep, Report};
+use crate::tarball::compression::Compression;
 
 /// The manifest or the index that was uploaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,6 +99,7 @@ impl ImageStore {
         })
         .await??;
         self.upload(&session, blobs, &name, report).await?;
+        let manifests: BTreeSet<Digest> = listed.iter().chain([&top]).map(|manifest| Digest::of(manifest)).collect();
         for manifest in listed {
             put(&session, None, manifest, report).await?;
         }
@@ -112,7 +114,7 @@ impl ImageStore {
                 Some(mut record) => {
                     record.repo_digests.insert(digested);
                     if let Some(tagged) = tagged {
-                        record.note_registry(&tagged);
+                        record.note_registry(&tagged, manifests.contains(&record.manifest));
                     }
                     inner.index.put(record, &inner.folders)
                 }
@@ -194,11 +196,11 @@ impl Inner {
         Ok(Upload { blobs, listed, top })
     }
 
-    /// Returns the manifest and the layers' blobs to push. Layers that a build created are compressed first, so the
-    /// manifest of a built image differs from the stored one.
+    /// Returns the manifest and the layers' blobs to push. Layers from a build or an archive are compressed first, so
+    /// the manifest of such an image differs from the stored one.
     fn for_registry(&self, image: &Record) -> Result<(Vec<u8>, Vec<Digest>), ImageError> {
         let blobs = image.layers.iter().map(|layer| self.compressed(layer)).collect::<Result<Vec<_>, _>>()?;
-        if !image.is_built() {
+        if blobs.iter().eq(image.layers.iter().map(|layer| &layer.blob)) {
             return Ok((self.folders.read(image.manifest)?, blobs));
         }
         let described = blobs.iter().map(|blob| describe_blob(&self.folders, *blob)).collect::<Result<Vec<_>, _>>()?;
@@ -208,7 +210,7 @@ impl Inner {
 
     /// Returns the blob to push for a layer. A compressed copy stays in the store until the next cleanup.
     pub(crate) fn compressed(&self, layer: &LayerRecord) -> Result<Digest, ImageError> {
-        if layer.tar_size.is_none() {
+        if layer.tar_size.is_none() && describe_blob(&self.folders, layer.blob)?.2 != Compression::None {
             return Ok(layer.blob);
         }
         let known = || self.compressed.lock().unwrap_or_else(PoisonError::into_inner);

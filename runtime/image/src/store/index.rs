@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rswarm_types::sort::SortExt;
 use serde::{Deserialize, Serialize};
@@ -73,7 +73,7 @@ impl Record {
 /// All image records.
 pub(crate) struct Index {
     records: PathBuf,
-    known: Mutex<BTreeMap<ImageId, Record>>,
+    known: Mutex<BTreeMap<ImageId, Arc<Record>>>,
     /// Held while a record is read, changed and written.
     change: Mutex<()>,
     changed: watch::Sender<()>,
@@ -100,12 +100,12 @@ impl Index {
             {
                 tracing::warn!(image = %record.id, %error, "cannot remove an image name that moved to another image");
             }
-            index.known().insert(record.id, record);
+            index.known().insert(record.id, Arc::new(record));
         }
         Ok(index)
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<ImageId, Record>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<ImageId, Arc<Record>>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -154,14 +154,14 @@ impl Index {
         // Write the new record first. If the daemon stops before the others are changed, `named` decides which image
         // has the tag.
         self.write_record(&record, folders)?;
-        for mut other in all.into_iter().filter(|other| other.id != record.id && !other.tags.is_disjoint(&record.tags))
-        {
+        for other in all.into_iter().filter(|other| other.id != record.id && !other.tags.is_disjoint(&record.tags)) {
+            let mut other = Arc::unwrap_or_clone(other);
             other.tags.retain(|tag| !record.tags.contains(tag));
             other.origins.keep_only(&other.tags);
             self.write_record(&other, folders)?;
-            self.known().insert(other.id, other);
+            self.known().insert(other.id, Arc::new(other));
         }
-        self.known().insert(record.id, record);
+        self.known().insert(record.id, Arc::new(record));
         self.changed.send_replace(());
         Ok(())
     }
@@ -181,24 +181,33 @@ impl Index {
     }
 
     pub(crate) fn by_id(&self, id: ImageId) -> Option<Record> {
-        self.known().get(&id).cloned()
+        self.known().get(&id).map(|record| Record::clone(record))
     }
 
     /// Finds an image by its name with a tag or a digest, such as `docker.io/library/nginx:latest`.
     pub(crate) fn by_name(&self, name: &str) -> Option<Record> {
         let known = self.known();
         let named = known.values().filter(|record| record.tags.contains(name) || record.repo_digests.contains(name));
-        named.max_by_key(|record| record.named).cloned()
+        named.max_by_key(|record| record.named).map(|record| Record::clone(record))
     }
 
     /// Finds images by the first hex digits of their id. Returns at most two, which is enough to detect that the prefix
     /// is ambiguous.
     pub(crate) fn by_prefix(&self, hex: &str) -> Vec<Record> {
-        self.known().values().filter(|record| record.id.0.hex().starts_with(hex)).take(2).cloned().collect()
+        self.known()
+            .values()
+            .filter(|record| record.id.0.hex().starts_with(hex))
+            .take(2)
+            .map(|record| Record::clone(record))
+            .collect()
     }
 
-    pub(crate) fn all(&self) -> Vec<Record> {
+    pub(crate) fn all(&self) -> Vec<Arc<Record>> {
         self.known().values().cloned().collect()
+    }
+
+    pub(crate) fn find(&self, is_it: impl Fn(&Record) -> bool) -> Option<Record> {
+        self.known().values().find(|record| is_it(record)).map(|record| Record::clone(record))
     }
 
     /// Returns whether the folder has a record that could not be read.

@@ -60,6 +60,8 @@ pub(crate) struct Inner {
     pub holds: Holds,
     /// Compressed blobs that a push has created, by the digest of the uncompressed layer.
     pub compressed: Mutex<HashMap<Digest, Digest>>,
+    /// The platforms of the images that the node has described. Each change of a name describes all of them again.
+    pub platforms: Mutex<BTreeMap<ImageId, rswarm_types::spec::Platform>>,
     /// Leads to the code that cleans the disk, if there is any.
     pub cleaner: std::sync::OnceLock<tokio::sync::mpsc::Sender<leftovers::RoomRequest>>,
     /// Lock file that prevents a second daemon from using the folder.
@@ -96,6 +98,8 @@ pub struct ImageSummary {
     pub created: Option<String>,
     /// Total size of the unpacked files in bytes.
     pub size: u64,
+    /// The part of `size` that other images have too. Only [`ImageStore::list`] sets it.
+    pub shared_size: u64,
 }
 
 /// Progress of a pull, load or push.
@@ -220,6 +224,7 @@ impl ImageStore {
                 documents: Documents::default(),
                 holds: Holds::default(),
                 compressed: Mutex::default(),
+                platforms: Mutex::default(),
                 cleaner: std::sync::OnceLock::new(),
                 _lock: lock,
             }),
@@ -242,7 +247,18 @@ impl ImageStore {
     pub fn list(&self) -> Vec<ImageSummary> {
         let mut records = self.inner.index.all();
         records.order_by_key(|record| std::cmp::Reverse(record.named));
-        records.iter().map(summary).collect()
+        let mut users: BTreeMap<Digest, usize> = BTreeMap::new();
+        records.iter().flat_map(|record| &record.layers).for_each(|layer| *users.entry(layer.chain).or_default() += 1);
+        let listed = |record: &Arc<Record>| {
+            let shared = record.layers.iter().filter(|layer| users.get(&layer.chain) > Some(&1));
+            ImageSummary { shared_size: shared.map(|layer| layer.size).sum(), ..summary(record) }
+        };
+        records.iter().map(listed).collect()
+    }
+
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.inner.index.all().len()
     }
 
     /// Returns the total size of all images in bytes. Shared layers count once. This call blocks.
@@ -384,7 +400,7 @@ impl Inner {
             let by_manifest = |record: &Record| {
                 record.manifest == digest || record.repo_digests.iter().any(|name| name.ends_with(&suffix))
             };
-            return self.index.all().into_iter().find(by_manifest).ok_or_else(unknown);
+            return self.index.find(by_manifest).ok_or_else(unknown);
         }
         let reference = Reference::parse(text)?;
         let name = match reference.digest() {
@@ -406,7 +422,7 @@ impl Inner {
                         || record.tags.iter().any(|tag| repository_of(tag) == repository)
                         || (record.tags.is_empty() && record.repo_digests.is_empty()))
             };
-            return self.index.all().into_iter().find(is_it).ok_or_else(unknown);
+            return self.index.find(is_it).ok_or_else(unknown);
         }
         if text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
             let mut found = self.index.by_prefix(text);
@@ -506,5 +522,6 @@ pub(crate) fn summary(record: &Record) -> ImageSummary {
         repo_digests: familiar(&record.repo_digests),
         created: record.created.clone(),
         size: record.layers.iter().map(|layer| layer.size).sum(),
+        shared_size: 0,
     }
 }

@@ -3,6 +3,7 @@
 //! Several nodes can have different images with one name. The cluster uses the image that got the name last.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rswarm_types::TimestampMs;
@@ -102,12 +103,12 @@ impl Record {
     }
 
     /// Records that the registry has the image under this complete tag.
-    pub(crate) fn note_registry(&mut self, tag: &str) {
+    pub(crate) fn note_registry(&mut self, tag: &str, has_same_manifest: bool) {
         if let Some(given) = self.origins.tags.get_mut(tag) {
             given.origin = Origin::Registry;
         }
-        // The registry has a built image with another manifest, so its own digest stays unknown there.
-        if !self.is_built() {
+        // With another manifest, the image's own digest stays unknown there.
+        if has_same_manifest {
             self.origins.repositories.remove(repository_of(tag));
         }
     }
@@ -157,7 +158,7 @@ impl Inner {
         record.origins.tags.remove(&tag);
         record.origins.tags.extend(origin.map(|origin| (tag.clone(), Given { at_ms, origin, is_of_build: false })));
         match origin {
-            Some(Origin::Registry) => record.note_registry(&tag),
+            Some(Origin::Registry) => record.note_registry(&tag, !record.is_built()),
             Some(_) => drop(record.origins.repositories.insert(repository_of(&tag).to_owned())),
             None => {}
         }
@@ -171,7 +172,9 @@ impl Inner {
     /// Returns the undamaged image with this manifest, if no registry has it.
     pub(crate) fn local(&self, manifest: Digest) -> Option<Record> {
         let mut records = self.index.all().into_iter();
-        records.find(|record| record.manifest == manifest && record.is_local() && self.image(record).is_ok())
+        records
+            .find(|record| record.manifest == manifest && record.is_local() && self.image(record).is_ok())
+            .map(Arc::unwrap_or_clone)
     }
 
     /// Records that an image is the copy of `reference`, which has a digest. With `naming`, the image also gets the
@@ -195,7 +198,7 @@ impl Inner {
     }
 
     /// Returns the images that other nodes may need: first those with a name, and the latest ones first.
-    fn shared(&self) -> Vec<Record> {
+    fn shared(&self) -> Vec<Arc<Record>> {
         let mut records = self.index.all();
         records.retain(|record| !record.tags.is_empty() || record.is_local());
         records.order_by_key(|record| (record.tags.is_empty(), std::cmp::Reverse(record.named)));
@@ -203,7 +206,12 @@ impl Inner {
     }
 
     fn held(&self, record: &Record) -> Option<HeldImage> {
-        let (config, _) = config::parse(&self.folders.read(record.id.0).ok()?).ok()?;
+        let platforms = || self.platforms.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = platforms().get(&record.id).cloned();
+        let platform = known.or_else(|| {
+            let (config, _) = config::parse(&self.folders.read(record.id.0).ok()?).ok()?;
+            Some(platforms().entry(record.id).or_insert(Platform { os: config.os, architecture: config.arch }).clone())
+        })?;
         let is_copy = |tag: &String| matches!(record.own_name(tag).origin, Some(Origin::Copy | Origin::UntrustedCopy));
         let naming = |(tag, given): (&String, &Given)| Naming {
             name: familiar_name(tag).to_owned(),
@@ -215,7 +223,7 @@ impl Inner {
             // Builds look for their cache on the nodes that list a name here, and a copy has no cache.
             names: record.tags.iter().filter(|tag| !is_copy(tag)).map(|tag| familiar_name(tag).to_owned()).collect(),
             digest: record.manifest.to_string(),
-            platform: Platform { os: config.os, architecture: config.arch },
+            platform,
             is_local: record.is_local(),
             namings: record.origins.tags.iter().map(naming).collect(),
         })
@@ -227,7 +235,7 @@ impl ImageStore {
     /// registry, and those with a digest in `needed`. This call blocks.
     #[must_use]
     pub fn held(&self, needed: &BTreeSet<String>) -> Vec<HeldImage> {
-        let is_listed = |(place, record): &(usize, Record)| {
+        let is_listed = |(place, record): &(usize, Arc<Record>)| {
             *place < HELD_IMAGES_MAX || needed.contains(&record.manifest.to_string())
         };
         let listed = self.inner.shared().into_iter().enumerate().filter(is_listed);
@@ -239,7 +247,7 @@ impl ImageStore {
     #[must_use]
     pub fn unlisted(&self) -> Vec<(String, Vec<String>)> {
         let names = |record: &Record| record.tags.iter().map(|tag| familiar_name(tag).to_owned()).collect();
-        let rest = self.inner.shared().into_iter().skip(HELD_IMAGES_MAX).filter(Record::is_local);
+        let rest = self.inner.shared().into_iter().skip(HELD_IMAGES_MAX).filter(|record| record.is_local());
         rest.map(|record| (record.manifest.to_string(), names(&record))).collect()
     }
 
@@ -248,7 +256,7 @@ impl ImageStore {
     pub fn held_as(&self, reference: &str) -> Vec<HeldImage> {
         let ImageName { name, digest } = ImageName::of(reference);
         let (tag, digest) = (complete(&name), digest.and_then(|digest| digest.parse::<Digest>().ok()));
-        let is_it = |record: &&Record| {
+        let is_it = |record: &&Arc<Record>| {
             digest == Some(record.manifest) || tag.as_ref().is_some_and(|tag| record.tags.contains(tag))
         };
         self.inner.shared().iter().filter(is_it).filter_map(|record| self.inner.held(record)).collect()

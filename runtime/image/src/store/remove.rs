@@ -1,8 +1,8 @@
 //! Removes images, and content that no image uses.
 
 use std::collections::BTreeSet;
-use std::sync::Weak;
 use std::sync::atomic::Ordering;
+use std::sync::{PoisonError, Weak};
 
 use crate::digest::{Digest, ImageId};
 use crate::error::ImageError;
@@ -48,6 +48,7 @@ impl ImageStore {
             removed.extend(gone.iter().map(|name| Removed::Untagged(familiar_name(name).to_owned())));
             if is_last && !is_needed {
                 inner.index.delete(&record)?;
+                inner.platforms.lock().unwrap_or_else(PoisonError::into_inner).remove(&record.id);
                 removed.push(Removed::Deleted(record.id.to_string()));
             } else {
                 let mut record = record;
@@ -112,7 +113,8 @@ impl Inner {
         let held: Vec<_> = holds.iter().filter_map(Weak::upgrade).collect();
         let records = self.index.all();
         let used = || records.iter().flat_map(|record| &record.layers).chain(held.iter().map(|held| &held.id.record));
-        let blobs: BTreeSet<_> = records.iter().flat_map(Record::blobs).chain(used().map(|layer| layer.blob)).collect();
+        let blobs: BTreeSet<_> =
+            records.iter().flat_map(|record| record.blobs()).chain(used().map(|layer| layer.blob)).collect();
         let layers: BTreeSet<_> = used().map(|layer| layer.chain).collect();
         self.folders.sweep(|blob| blobs.contains(&blob), |chain| layers.contains(&chain))
     }

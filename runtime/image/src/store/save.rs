@@ -149,7 +149,7 @@ impl Inner {
             let mut found = Vec::new();
             for record in self.index.all() {
                 let tags = record.tags.iter().filter(|tag| repository_of(tag) == repository);
-                found.extend(tags.map(|tag| (record.clone(), Some(tag.clone()))));
+                found.extend(tags.map(|tag| (Record::clone(&record), Some(tag.clone()))));
             }
             if !found.is_empty() {
                 return Ok(found);

@@ -113,6 +113,9 @@ async fn plain_archives_are_pushed_with_a_manifest_made_for_them() {
     sender.push(&name, None, |_| {}).await.unwrap();
     let image = pull(&store(to.path()), &name).await.unwrap();
     assert_eq!((content(&image), image.id.to_string()), ("saved".to_owned(), built.id()));
+    let manifest = sender.own_name(&name).unwrap().manifest;
+    assert!(!image.repo_digests[0].ends_with(&manifest.to_string()), "the registry has compressed layers");
+    assert!(sender.has_local(manifest), "other nodes still get the archive's image from this one");
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::logs::stream;
+use crate::logs::{Follow, stream};
 
 fn plan(driver: &str, options: &[(&str, &str)]) -> LogForward {
     LogForward {
@@ -145,7 +145,7 @@ async fn lines_wait_for_an_unreachable_server_and_are_sent_once() {
         let (plan, logs) = (plan.clone(), logs.clone());
         let open = {
             let logs = logs.clone();
-            move |source: LogSource| stream(vec![(source, logs)], true, |_| true)
+            move |source: LogSource| stream(vec![(source, logs)], Follow::InBatches, |_| true)
         };
         async move { forward(&plan, logs, open, || true, &CancellationToken::new()).await }
     };
@@ -236,7 +236,7 @@ async fn a_server_that_goes_away_again_and_again_gets_every_line() {
         let logs = dir.path().to_owned();
         let open = {
             let logs = logs.clone();
-            move |source: LogSource| stream(vec![(source, logs)], true, |_| true)
+            move |source: LogSource| stream(vec![(source, logs)], Follow::InBatches, |_| true)
         };
         forward(&plan, logs, open, || true, &CancellationToken::new()).await;
         let heard = timeout(Duration::from_secs(120), hearing).await.expect("the sender connects again").unwrap();

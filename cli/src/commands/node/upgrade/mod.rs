@@ -278,7 +278,7 @@ async fn upgrade(
 ///
 /// The connection breaks if the daemon ends, so a crash is an error even if systemd restarts the daemon.
 async fn daemon_problem(daemon: &Client, keys: &pb::UnlockKey) -> Result<Option<String>> {
-    let info = daemon.node(pb::Empty {}, async |mut c, r| c.info(r).await).await;
+    let info = daemon.info().await;
     let info = info.map_err(|_| Error::Failed("its daemon has ended, or the connection was lost".into()))?;
     if info.swarm_state == "locked" {
         unlock(daemon, keys).await?;

@@ -180,7 +180,7 @@ impl Catalog {
                 }
             }
         }
-        if changed.payloads {
+        if !changed.payloads.is_empty() {
             for (id, _) in self.readers.iter().filter(|(_, reader)| reader.own.has_files) {
                 hints.entry(*id).or_default().payloads = true;
             }
@@ -219,7 +219,7 @@ impl Catalog {
         for task in may_start_otherwise((old, new), changed).into_iter().chain(opened_or_closed((old, new), changed)) {
             hint(task.id, task.node);
         }
-        if changed.payloads || old.level() != new.level() {
+        if !changed.payloads.is_empty() || old.level() != new.level() {
             let logins =
                 |state: &State, own: &Service| [state.login_for(own, &own.spec), state.fallback_login(own, &own.spec)];
             for service in

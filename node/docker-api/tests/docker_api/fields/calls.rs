@@ -411,7 +411,7 @@ pub fn replies(call: &str) -> Vec<Vec<u8>> {
             let result = pb::BuildResult { id: image().id, ..Default::default() };
             encoded(&pb::BuildOutput { output: Some(pb::build_output::Output::Result(result)) })
         }
-        "NodeApi/ListImages" => encoded(&pb::ImageList { images: vec![image()] }),
+        "NodeApi/ListImages" => encoded(&pb::ImageList { images: vec![image()], size: 0 }),
         "NodeApi/InspectImage" => {
             encoded(&pb::ImageDetails { image: Some(image()), config: b"{}".to_vec().into(), ..Default::default() })
         }
