@@ -1,6 +1,6 @@
-//! Compares the throughput of a published port with and without a list of clients: `port_lists [ROUNDS]`.
+//! Compares the throughput with and without a port's list of clients, `allow_from` and `egress`: `port_lists [ROUNDS]`.
 //!
-//! The list has the most entries that are allowed, and the client's is the last one. Rounds alternate between both
+//! Each list has the most entries that are allowed, and the client's is the last one. Rounds alternate between both
 //! settings. This program needs root, iproute2 and nftables, and restarts itself in new namespaces.
 #![expect(clippy::unwrap_used, clippy::print_stdout, reason = "a benchmark")]
 
@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use fixture::{Cluster, tcp};
 use lab::{CLIENT, Host, converge_all, set_up, within};
+use rswarm_types::limits::FIREWALL_ENTRIES_MAX;
 use rswarm_types::spec::port_access::LIST_ENTRIES_MAX;
 use rswarm_types::spec::{Clients, PortAccess, PortRule, PublishMode};
 use traffic::{bulk, median};
@@ -56,5 +57,32 @@ fn main() {
         };
         let ratios = (0..rounds).map(|_| measure(&list) / measure(&PortAccess::default())).collect();
         println!("task on {place}: {:.2} of the throughput without a list", median(ratios));
+    }
+    firewall(&hosts, cluster, rounds);
+}
+
+/// Measures from one task to a task on the other node, and to a server outside.
+fn firewall(hosts: &[Host], mut cluster: Cluster, rounds: usize) {
+    let network = cluster.network("back");
+    let [api, db] = [("api", 0), ("db", 1)].map(|(name, node)| {
+        let service = cluster.service(name, &[network], &[]);
+        (hosts[node].sandbox(cluster.task(service, node)), cluster.tasks.len() - 1)
+    });
+    converge_all(hosts, &cluster);
+    let entries = |last: String| (1..FIREWALL_ENTRIES_MAX).map(|port| format!("10.9.9.9:{port}")).chain([last]);
+    let callers: Vec<_> = entries("api:5000".into()).map(|entry| entry.parse().unwrap()).collect();
+    let egress: Vec<_> = entries(format!("{CLIENT}:5000")).map(|entry| entry.parse().unwrap()).collect();
+    let (inner, outer) = (within(&db.0, || TcpListener::bind("0.0.0.0:5000")), TcpListener::bind((CLIENT, 5000)));
+    let of_db = cluster.tasks[db.1].task.attachments[0].addresses.v4.unwrap();
+    for (what, listener, address) in [("allow_from", inner.unwrap(), of_db), ("egress", outer.unwrap(), CLIENT)] {
+        let mut measure = |has_lists: bool| {
+            cluster.tasks[db.1].task.allow_from = if has_lists { callers.clone() } else { Vec::new() };
+            cluster.tasks[api.1].task.egress = if has_lists { egress.clone() } else { Vec::new() };
+            cluster.index += 1;
+            converge_all(hosts, &cluster);
+            bulk((lab::connect(&api.0, (address, 5000)).unwrap(), listener.accept().unwrap().0), BULK).0
+        };
+        let ratios = (0..rounds).map(|_| measure(true) / measure(false)).collect();
+        println!("{what}: {:.2} of the throughput without a list", median(ratios));
     }
 }

@@ -19,6 +19,9 @@ use crate::{Result, browser, docker, images, install, sh};
 
 /// Groups of rows, with the other systems that can be measured in each.
 const GROUPS: &[(&str, &[&str])] = &[
+    // Its cases need both daemons at once, so one program measures rswarm and Docker.
+    ("breadth", &[]),
+    ("scheduling", &["nomad"]),
     ("create", &["docker"]),
     ("update", &["docker"]),
     ("pull", &["docker"]),
@@ -29,7 +32,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("build", &["docker"]),
     ("density", &[]),
     ("containers", &["runc", "crun"]),
-    ("leader", &["docker", "etcd"]),
+    ("leader", &["docker", "etcd", "nomad"]),
     ("node", &["docker"]),
     ("address", &["keepalived"]),
     ("writes", &["etcd"]),
@@ -43,6 +46,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("dashboard", &[]),
     // rsync and restic need the same data as rswarm, so one program measures all three.
     ("volumes", &[]),
+    ("preview", &[]),
     ("scheduler", &[]),
     ("ageing", &[]),
 ];
@@ -78,9 +82,15 @@ pub fn run(args: &[&str]) -> Result<ExitCode> {
     }
     Rights::Hosts.require("the benchmark")?;
     install::ensure(&[install::DEMO, install::BENCH])?;
-    let versions = if has_peers { peers::unpack()? } else { Vec::new() };
-    if names.is_empty() || names.contains(&"build") || names.contains(&"up") {
+    let versions =
+        if has_peers || names.is_empty() || names.contains(&"breadth") { peers::unpack()? } else { Vec::new() };
+    let has = |groups: &[&str]| names.is_empty() || groups.iter().any(|group| names.contains(group));
+    if has(&["breadth", "build", "up"]) {
         docker::unpack_clients()?;
+    }
+    if has(&["breadth", "preview"]) {
+        install::ensure(&[install::VOLUME_BENCH])?;
+        crate::backup::unpack_restic()?;
     }
     images::build()?;
     if has_volumes {

@@ -12,7 +12,7 @@ const OF_DEBIAN: [(&str, &str); 4] = [
     ("haproxy", "sbin/haproxy"),
     ("nginx", "sbin/nginx"),
 ];
-const OF_CONDA: [&str; 5] = ["crun", "nginx", "rsync", "runc", "traefik"];
+const OF_CONDA: [&str; 6] = ["crun", "nginx", "nomad", "rsync", "runc", "traefik"];
 
 /// Returns the folder that comes first in the benchmark's `PATH`.
 pub fn folder() -> PathBuf {
@@ -28,7 +28,7 @@ pub fn unpack() -> Result<Vec<String>> {
     }
     std::fs::create_dir_all(folder())?;
     let conda = sh::target_dir().join("unpacked/peers-conda");
-    if sh::has("micromamba") && !conda.join("bin/traefik").exists() {
+    if sh::has("micromamba") && !conda.join("bin/nomad").exists() {
         let create = ["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"];
         sh::run(sh::command("micromamba", &create).arg(&conda).args(OF_CONDA))?;
     }
@@ -53,7 +53,7 @@ pub fn unpack() -> Result<Vec<String>> {
     let line = format!("env LD_LIBRARY_PATH='{libraries}' '{}/usr/sbin/keepalived'", root.display());
     write_script(&folder().join("keepalived"), &line)?;
     let script = "PATH=$0:$PATH; for line in 'crun -V' 'dnsmasq -v' 'etcd --version' 'haproxy -v' 'keepalived -v' \
-                  'nginx -v' 'rsync -V' 'runc -v' 'traefik version'; do echo $line: $($line 2>&1 | head -1); done";
+                  'nginx -v' 'nomad -v' 'rsync -V' 'runc -v' 'traefik version'; do echo $line: $($line 2>&1 | head -1); done";
     Ok(sh::output(sh::command("sh", &["-c", script]).arg(folder()))?.lines().map(str::to_owned).collect())
 }
 

@@ -1,44 +1,64 @@
-//! Small HTTP client for Docker's socket, with one request per connection.
+//! Small HTTP client for the APIs of the measured systems.
 
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 /// Time limit for a request. It is longer than the daemon's own limit.
-const TIMEOUT: Duration = Duration::from_secs(25);
+pub const TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Sends a request. The answer must be successful and contain JSON.
-pub fn ask(socket: &Path, method: &str, path: &str, body: Option<&Value>) -> Result<Value> {
-    match fetch(socket, method, path, body)?.trim_ascii() {
-        [] => Ok(Value::Null),
-        text => serde_json::from_slice(text).with_context(|| format!("{method} {path}: no JSON")),
-    }
+pub trait Stream: Read + Write {}
+
+impl<S: Read + Write> Stream for S {}
+
+/// Stays open as long as the answers name their length.
+pub struct Connection(pub BufReader<Box<dyn Stream>>);
+
+pub fn connect(socket: &Path) -> Result<Connection> {
+    let stream = UnixStream::connect(socket).with_context(|| format!("cannot connect to {}", socket.display()))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    Ok(Connection(BufReader::new(Box::new(stream))))
 }
 
-/// Like [`ask`], without parsing the answer.
+/// Like [`Connection::ask`], with a new connection.
+pub fn ask(socket: &Path, method: &str, path: &str, body: Option<&Value>) -> Result<Value> {
+    connect(socket)?.ask(method, path, body)
+}
+
+/// Like [`Connection::fetch`], with a new connection.
 pub fn fetch(socket: &Path, method: &str, path: &str, body: Option<&Value>) -> Result<Vec<u8>> {
-    let mut stream = UnixStream::connect(socket).with_context(|| format!("cannot connect to {}", socket.display()))?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    let body = body.map(Value::to_string).unwrap_or_default();
-    // With HTTP/1.0, the answer is not chunked and ends with the connection.
-    let head = format!(
-        "{method} {path} HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
-        body.len()
-    );
-    stream.write_all(&[head.as_bytes(), body.as_bytes()].concat())?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    let end = answer.windows(4).position(|part| part == b"\r\n\r\n").context("the answer ends within its head")?;
-    let head: String = answer.drain(..end).map(char::from).collect();
-    let status = head.split(' ').nth(1).unwrap_or_default();
-    if !status.starts_with('2') {
-        bail!("{method} {path}: {status}: {}", String::from_utf8_lossy(&answer).trim());
+    connect(socket)?.fetch(method, path, body)
+}
+
+impl Connection {
+    /// Sends a request. The answer must be successful and contain JSON.
+    pub fn ask(&mut self, method: &str, path: &str, body: Option<&Value>) -> Result<Value> {
+        match self.fetch(method, path, body)?.trim_ascii() {
+            [] => Ok(Value::Null),
+            text => serde_json::from_slice(text).with_context(|| format!("{method} {path}: no JSON")),
+        }
     }
-    Ok(answer)
+
+    /// Like [`Self::ask`], without parsing the answer.
+    pub fn fetch(&mut self, method: &str, path: &str, body: Option<&Value>) -> Result<Vec<u8>> {
+        let body = body.map(Value::to_string).unwrap_or_default();
+        // With HTTP/1.0, the answer is not chunked. Without a length, it ends with the connection.
+        let head =
+            "HTTP/1.0\r\nHost: docker\r\nConnection: keep-alive\r\nContent-Type: application/json\r\nContent-Length:";
+        self.0.get_mut().write_all(format!("{method} {path} {head} {}\r\n\r\n{body}", body.len()).as_bytes())?;
+        let lines = self.0.by_ref().lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
+        let head: Vec<String> = lines.map(|line| Ok(line?.to_ascii_lowercase())).collect::<Result<_>>()?;
+        let status = head.first().and_then(|line| line.split(' ').nth(1)).context("the server has not answered")?;
+        let length = head.iter().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
+        let mut answer = Vec::new();
+        self.0.by_ref().take(if status == "204" { 0 } else { length.unwrap_or(u64::MAX) }).read_to_end(&mut answer)?;
+        ensure!(status.starts_with('2'), "{method} {path}: {status}: {}", String::from_utf8_lossy(&answer).trim());
+        Ok(answer)
+    }
 }
 
 /// Encodes a value for the query of a URL.

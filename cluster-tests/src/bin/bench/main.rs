@@ -7,6 +7,7 @@
 
 mod address;
 mod ageing;
+mod breadth;
 mod build;
 mod containers;
 mod create;
@@ -23,11 +24,14 @@ mod http;
 mod idle;
 mod library;
 mod lists;
+mod nomad;
+mod preview;
 mod pull;
 mod registry;
 mod rswarm;
 mod samples;
 mod scale;
+mod scheduling;
 mod sites;
 mod stack;
 mod swarm;
@@ -46,6 +50,7 @@ use nix::unistd::Pid;
 
 use self::docker::Docker;
 use self::etcd::Etcd;
+use self::nomad::Nomad;
 use self::rswarm::Rswarm;
 
 /// Name of this project in the results.
@@ -58,9 +63,9 @@ const TAKES_TURNS: &str = "RSWARM_TAKES_TURNS";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: create, update, pull, stack, up, exec, lists, build, density, leader, node, address, writes, idle, growth, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
+    /// Group: breadth, scheduling, preview, create, update, pull, stack, up, exec, lists, build, density, leader, node, address, writes, idle, growth, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
     row: String,
-    /// System: rswarm, docker, etcd, runc, crun, dnsmasq, keepalived, nginx, haproxy or traefik, if the group supports it
+    /// System: rswarm, docker, nomad, etcd, runc, crun, dnsmasq, keepalived, nginx, haproxy or traefik, if the group supports it
     who: String,
     /// Number of containers for the group density
     #[arg(long, default_value_t = 500)]
@@ -77,6 +82,9 @@ struct Arguments {
     /// Number of tasks for the group ageing
     #[arg(long, default_value_t = 50_000)]
     tasks: usize,
+    /// Parts of the group breadth, e.g. logs,lists [default: all]
+    #[arg(long, value_delimiter = ',')]
+    parts: Vec<String>,
     #[command(flatten)]
     scale: scale::Sizes,
     #[command(flatten)]
@@ -101,6 +109,11 @@ fn run(arguments: &Arguments) -> Result<()> {
         bail!("a comparison needs the release build: cargo xtask bench");
     }
     match (row, who) {
+        ("breadth", "rswarm") => breadth::run(&arguments.parts),
+        ("scheduling", "rswarm") => scheduling::run(&Rswarm::new(3, 2)?),
+        ("scheduling", "nomad") => scheduling::run(&Nomad::new(2)?),
+        ("leader", "nomad") => failover::leader(&Nomad::new(0)?, 5),
+        ("preview", "rswarm") => preview::run(),
         ("density", "rswarm") => density::run(&Rswarm::new(1, 0)?, arguments.containers),
         ("create", "rswarm") => create::run(&Rswarm::new(1, 0)?),
         ("create", "docker") => create::run(&Docker::new(1, 0)?),
