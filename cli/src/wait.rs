@@ -104,6 +104,8 @@ pub const UP_WATCHES: Duration = Duration::from_secs(1);
 pub const COMPOSE_WATCHES: Duration = Duration::from_millis(500);
 /// How often the progress on a terminal is redrawn.
 const REDRAW: Duration = Duration::from_secs(1);
+/// Maximum number of messages between two looks at all services.
+const MESSAGES_AT_ONCE: usize = 1_024;
 /// Maximum number of services in the message for users who wait.
 const SERVICES_TOLD: usize = 5;
 /// Maximum number of warnings about ports that do not answer.
@@ -175,7 +177,7 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
         None => prefix(services, index),
     };
     let streams = services.iter().enumerate().map(|(index, s)| messages(client.clone(), index, s.id.clone()));
-    let mut incoming = stream::select_all(streams);
+    let mut incoming = stream::select_all(streams).ready_chunks(MESSAGES_AT_ONCE);
     let mut trackers: Vec<Option<Tracker>> = services.iter().map(|_| None).collect();
     // The command's services come first, then the dependencies that they wait for.
     let mut watched: Vec<String> = services.iter().map(|service| service.name.clone()).collect();
@@ -189,7 +191,7 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
             .map(|tracker| tracker.as_mut().map_or((Frame::default(), Verdict::Wait(None)), |t| t.look(&nodes, now())))
             .unzip();
         for name in weigh(&watched, &trackers, services.len(), &mut verdicts) {
-            incoming.push(messages(client.clone(), watched.len(), name.clone()));
+            incoming.get_mut().push(messages(client.clone(), watched.len(), name.clone()));
             watched.push(name);
             trackers.push(None);
         }
@@ -225,8 +227,8 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
             Outcome::Wait(wake) => wake,
         };
         tokio::select! {
-            message = incoming.next() => match message {
-                Some((index, progress)) => {
+            messages = incoming.next() => {
+                for (index, progress) in messages.ok_or_else(|| Error::NoManager("lost the connection to the managers".into()))? {
                     let progress = progress?;
                     learn_names(client, &progress, &mut nodes).await;
                     if let Some(tracker) = trackers.get_mut(index) {
@@ -235,8 +237,7 @@ pub async fn converge_tasks(client: &Client, services: &[Awaited], flags: &WaitF
                         tracker.get_or_insert_with(|| Tracker::after(version).until(goal)).take(progress);
                     }
                 }
-                None => return Err(Error::NoManager("lost the connection to the managers".into())),
-            },
+            }
             () = sleep_until(wake) => {}
             () = tokio::time::sleep_until(end.unwrap_or(began)), if end.is_some() => {}
             // A terminal also shows the elapsed time.

@@ -30,8 +30,9 @@ use tower::{Service, ServiceExt as _};
 /// Calls that need no token, because they lead to one or have a signature.
 pub const SIGN_IN_CALLS: [&str; 3] =
     ["/rswarm.v1.ControlApi/GetSignInOptions", "/rswarm.v1.ControlApi/SignIn", "/rswarm.v1.ControlApi/SendWebhook"];
-/// Maximum number of calls and streams that one token has open at one service of a socket.
-const OPEN_CALLS_MAX: usize = 1_000;
+/// Maximum number of calls and streams that one token has open at one service of a socket. A deploy watches each
+/// of its services.
+const OPEN_CALLS_MAX: usize = 3_000;
 const CLIENTS: [&str; 3] = ["rswarm", "docker", "dashboard"];
 /// Maximum time to look up a user's name, which may need a directory server. The user's number is used after that.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);

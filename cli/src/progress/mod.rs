@@ -317,7 +317,9 @@ impl Tracker {
         // After a scale to 0, the next command may need the data, so a task that still runs gets the monitor period too.
         let is_empty = total == 0 && self.present.tasks.iter().all(|task| task.status.state != TaskState::Running);
         let is_proven = |slot: &SlotView<'_>| slot.task.status.is_checked || slot.condition == Condition::Done;
-        let brief = self.brief_watch(&view.service.spec).filter(|_| total > 0);
+        let is_old = |task: &Task| task.status.state == TaskState::Running && !is_present(&view.service, task);
+        let brief =
+            self.brief_watch(&view.service.spec).filter(|_| total > 0 && !self.present.tasks.iter().any(is_old));
         let watched_until = since.after(match brief {
             _ if is_empty => Duration::ZERO,
             Some(_) if !is_placed_anew && slots.values().all(is_proven) => Duration::ZERO,

@@ -1,6 +1,6 @@
 //! Describes this node and its containers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rswarm_api::container::{ContainerState, ContainerView};
@@ -148,7 +148,8 @@ impl LocalApi {
         let Some(worker) = self.worker_of_containers().await? else { return Ok(pb::ContainerList::default()) };
         let mut containers = worker.containers().await;
         containers.retain(|container| request.all || container.state.is_alive());
-        containers.retain(|container| request.ids.is_empty() || request.ids.contains(&container.id.to_string()));
+        let ids = BTreeSet::from_iter(request.ids);
+        containers.retain(|container| ids.is_empty() || ids.contains(&container.id.to_string()));
         self.complete_views(&worker, &mut containers).await;
         if request.size {
             let daemon = Arc::clone(&self.daemon);

@@ -95,7 +95,12 @@ impl LocalApi {
 /// managers do not answer, because the container may exist.
 async fn elsewhere(managers: &Daemon, container: &str) -> Result<Option<Arc<ServiceSpec>>, Status> {
     let mut control = managers.control();
-    let listing = rswarm_client::lists::services(control.clone(), tonic::Request::new(Default::default()));
+    let request = pb::ListServicesRequest {
+        labels: vec![rswarm_types::spec::COMPOSE_LABEL.into()],
+        skips_counts: true,
+        ..Default::default()
+    };
+    let listing = rswarm_client::lists::services(control.clone(), tonic::Request::new(request));
     // A node that has no cluster, or may not ask its managers, knows only its own containers.
     let Some(mut services) = look_up(container, listing).await? else { return Ok(None) };
     let task = look_up(container, control.get_task(pb::Ref { name: container.to_owned() })).await?;

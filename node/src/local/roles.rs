@@ -307,6 +307,9 @@ impl LocalApi {
             let used = names.iter().filter_map(|name| self.daemon.images.get(name));
             let used: BTreeSet<String> = used.map(|image| image.id.to_string()).collect_tree();
             list.images.retain(|image| used.contains(&image.id));
+            // These sizes tell about the images of others.
+            list.size = list.images.iter().map(|image| image.size).sum();
+            list.images.iter_mut().for_each(|image| image.shared_size = 0);
             // Several stacks may use one image, so no role for a stack opens its labels.
             list.images.iter_mut().for_each(|image| hide_labels(&mut image.labels, &visitor.rights));
         }
@@ -322,8 +325,7 @@ impl LocalApi {
         if visitor.rights.is_admin() {
             return self.volume(request).await;
         }
-        let mut all = self.volumes_for(visitor, pb::Empty {}).await?.volumes.into_iter();
-        let found = all.find(|volume| volume.name == request.name);
+        let found = self.volume(request.clone()).await.ok().and_then(|volume| shown_volume(&visitor.rights, volume));
         found.ok_or_else(|| status::from_refusal(&Refusal::not_found("volume", request.name.as_str())))
     }
 

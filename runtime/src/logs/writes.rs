@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 
 struct Watcher {
     inotify: OwnedFd,
-    /// The followers that wait for each watch.
-    waiting: Mutex<BTreeMap<i32, Vec<Weak<Notify>>>>,
+    /// The followers that wait for each watch, by their addresses.
+    waiting: Mutex<BTreeMap<i32, BTreeMap<usize, Weak<Notify>>>>,
 }
 
 static WATCHER: LazyLock<Option<Arc<Watcher>>> = LazyLock::new(|| {
@@ -27,9 +27,12 @@ pub(super) fn notify_of_next(logs: &Path, follower: &Arc<Notify>) {
     // A watch for one event costs nothing while its followers are busy, or after they have left.
     let flags = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::ONESHOT;
     if let Ok(watch) = inotify::add_watch(&watcher.inotify, logs, flags) {
-        let (followers, own) = (waiting.entry(watch).or_default(), Arc::downgrade(follower));
-        followers.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&own));
-        followers.push(own);
+        let followers = waiting.entry(watch).or_default();
+        if followers.insert(Arc::as_ptr(follower).addr(), Arc::downgrade(follower)).is_none()
+            && followers.len().is_power_of_two()
+        {
+            followers.retain(|_, other| other.strong_count() > 0);
+        }
     }
 }
 
@@ -51,7 +54,11 @@ impl Watcher {
                 Err(error) => return tracing::warn!(%error, "followers of logs get new lines late"),
             };
             let followers = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&watch);
-            followers.iter().flatten().filter_map(Weak::upgrade).for_each(|follower| follower.notify_one());
+            followers
+                .iter()
+                .flat_map(BTreeMap::values)
+                .filter_map(Weak::upgrade)
+                .for_each(|follower| follower.notify_one());
         }
     }
 }

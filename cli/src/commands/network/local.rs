@@ -76,7 +76,7 @@ pub async fn check_name(client: &Client, name: &str) -> Result<()> {
 }
 
 pub async fn is_in_swarm(client: &Client) -> Result<bool> {
-    let info = client.info().await?;
+    let info = client.brief_info().await?;
     Ok(!info.cluster.is_empty())
 }
 

@@ -35,6 +35,7 @@ mod scheduling;
 mod sites;
 mod stack;
 mod swarm;
+mod tunnels;
 mod update;
 mod volumes;
 mod wake;
@@ -63,7 +64,7 @@ const TAKES_TURNS: &str = "RSWARM_TAKES_TURNS";
 #[derive(Parser)]
 #[command(name = "bench")]
 struct Arguments {
-    /// Group: breadth, scheduling, preview, create, update, pull, stack, up, exec, lists, build, density, leader, node, address, writes, idle, growth, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
+    /// Group: breadth, scheduling, preview, tunnels, create, update, pull, stack, up, exec, lists, build, density, leader, node, address, writes, idle, growth, samples, containers, dns, edge, sites, wake, dashboard, volumes, ageing, scale or disk
     row: String,
     /// System: rswarm, docker, nomad, etcd, runc, crun, dnsmasq, keepalived, nginx, haproxy or traefik, if the group supports it
     who: String,
@@ -114,6 +115,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         ("scheduling", "nomad") => scheduling::run(&Nomad::new(2)?),
         ("leader", "nomad") => failover::leader(&Nomad::new(0)?, 5),
         ("preview", "rswarm") => preview::run(),
+        ("tunnels", "rswarm") => tunnels::run(),
         ("density", "rswarm") => density::run(&Rswarm::new(1, 0)?, arguments.containers),
         ("create", "rswarm") => create::run(&Rswarm::new(1, 0)?),
         ("create", "docker") => create::run(&Docker::new(1, 0)?),

@@ -59,9 +59,7 @@ impl Copying<'_> {
     /// Returns the data that the stack's services keep, without `copy.source` if the source has no match.
     pub fn items(&self) -> Vec<Item> {
         let (state, mut all) = (self.state, Vec::new());
-        let paths = state.data_of_stack(self.from).into_iter().flat_map(|data| &data.paths);
-        let mut sources: BTreeSet<String> = paths.flat_map(|path| state.volumes_behind(path)).collect();
-        sources.retain(|name| !state.belongs_elsewhere(name, self.from));
+        let mut sources = self.sources();
         let mut add = |volume: String, wanted: Option<String>, mount: &Mount, folder: Option<ProjectFolder>| {
             // One snapshot cannot fill two volumes from the same folder.
             let source = wanted.and_then(|name| sources.take(&name)).unwrap_or_default();
@@ -89,6 +87,12 @@ impl Copying<'_> {
             }
         }
         all
+    }
+
+    fn sources(&self) -> BTreeSet<String> {
+        let paths = self.state.data_of_stack(self.from).into_iter().flat_map(|data| &data.paths);
+        let all = paths.flat_map(|path| self.state.volumes_behind(path));
+        all.filter(|name| !self.state.belongs_elsewhere(name, self.from)).collect()
     }
 
     fn renamed(&self, volume: &str) -> Option<String> {
@@ -170,8 +174,8 @@ impl Copying<'_> {
         let (state, from) = (self.state, self.from);
         let (mut chosen, mut notes) = (Vec::new(), Vec::new());
         let is_first = state.data_of_stack(self.stack).is_empty();
-        let mut items = self.items();
-        if let Some(live) = items.iter().find(|item| !self.replaces && item.copy.source == item.copy.volume) {
+        let (mut items, sources) = (self.items(), self.sources());
+        if let Some(live) = items.iter().find(|item| !self.replaces && sources.contains(&item.copy.volume)) {
             self.check_source()?;
             return Err(Refusal::Conflict(format!(
                 "{} would be no copy, but the live data of stack {from}\n       \

@@ -8,15 +8,16 @@ use super::Problem;
 
 pub(super) fn in_state(state: &State, service: &Service) -> Vec<Problem> {
     let start = service.spec.stack().map(|stack| format!("{stack}_")).unwrap_or_default();
+    let find = |name: &str| {
+        state.service_named(name).filter(|own| start.is_empty() || own.spec.stack() == service.spec.stack())
+    };
     let problem = |name: &String| {
         let in_stack = format!("{start}{name}");
         // Deployers must not learn which services other stacks have.
         let text = if name.starts_with(&start) {
-            state.service_named(name).is_none().then(|| format!("allows {name}, but no service has that name"))
+            find(name).is_none().then(|| format!("allows {name}, but there is no such service"))
         } else {
-            state
-                .service_named(&in_stack)
-                .map(|_| format!("allows {name}, which is not {in_stack}; write the full name"))
+            find(&in_stack).map(|_| format!("allows {name}, which is not {in_stack}; write the full name"))
         };
         Some(Problem { subject: name.clone(), ..Problem::of_subject(service, &text?) })
     };
@@ -43,7 +44,7 @@ mod tests {
             warnings(&Lab::new(1), deploy(&[api.clone(), db.clone()], &[]))
         };
         assert!(warned("api").contains(&format!("allows api, which is not {}", api.name)));
-        assert!(warned(&format!("{}s", api.name)).contains("no service has that name"));
+        assert!(warned(&format!("{}s", api.name)).contains("there is no such service"));
         assert!(!warned(&api.name).contains("allows") && !warned("other_api").contains("allows"));
     }
 }

@@ -2,7 +2,7 @@
 //! tasks share are stored only once.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Read as _};
 use std::sync::Arc;
 
 use rswarm_api::Encoded as _;
@@ -13,8 +13,6 @@ use rswarm_types::level::version_of;
 use rswarm_types::limits::FEATURE_LEVEL;
 use rswarm_types::spec::ServiceSpec;
 
-/// Maximum size of a record in bytes. Real objects are much smaller.
-const RECORD_BYTES_MAX: usize = 16 << 20;
 /// Number of bytes that are collected for one write. Most records are so small that a checksum for each would be slow.
 const WRITE_BYTES: usize = 64 << 10;
 
@@ -140,11 +138,11 @@ fn read_one(input: &mut dyn io::Read) -> io::Result<Option<pb::Record>> {
             break;
         }
     }
-    if length > RECORD_BYTES_MAX {
-        return Err(bad(format!("a snapshot record has {length} bytes; the limit is {RECORD_BYTES_MAX}")));
+    // The buffer grows with the data, so a damaged length costs no memory.
+    let mut bytes = Vec::new();
+    if io::Read::take(input, length as u64).read_to_end(&mut bytes)? < length {
+        return Err(bad("a snapshot record is incomplete"));
     }
-    let mut bytes = vec![0; length];
-    input.read_exact(&mut bytes)?;
     pb::Record::from_bytes(bytes.into()).map(Some).map_err(|e| bad(e.to_string()))
 }
 

@@ -295,10 +295,15 @@ fn check_bound(change: &StackChange, level: u32) -> Result<(), Status> {
         );
         return Err(refuse(Refusal::invalid("stack", text)));
     }
-    // Each service is one record of a snapshot.
-    if let Some(large) = change.services.iter().find(|own| own.spec.to_pb().size() > BATCH_BYTES_MAX) {
-        let text = format!("has more than {BATCH_BYTES_MAX} bytes of settings; put large values into configs");
-        return Err(refuse(Refusal::invalid(format!("service {}", large.spec.name), text)));
+    // Lists and orders must have room for each object.
+    let sizes = change.services.iter().map(|own| (&own.spec.name, own.spec.to_pb().size()));
+    let sizes = sizes.chain(change.networks.iter().map(|own| (&own.spec.name, own.spec.to_pb().size())));
+    let mut sizes =
+        sizes.chain(change.payloads.iter().map(|own| (&own.spec.name, prost::Message::encoded_len(&own.spec.to_pb()))));
+    if let Some((name, _)) = sizes.find(|(_, bytes)| *bytes > BATCH_BYTES_MAX) {
+        let text =
+            format!("has more than {BATCH_BYTES_MAX} bytes of settings; put large values into the content of configs");
+        return Err(refuse(Refusal::invalid(name, text)));
     }
     Ok(())
 }

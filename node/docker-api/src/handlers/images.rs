@@ -63,13 +63,13 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
             && (!filters.has("reference") || image.tags.iter().any(|tag| is_meant(tag)))
             && filters.labels("label", &image.labels)
     };
-    let containers = super::containers::all(engine, false).await?;
     let named = |image: &pb::Image| {
         let tags = image.tags.iter().filter(|tag| is_meant(tag)).cloned().collect();
         pb::Image { tags, ..image.clone() }
     };
     let mut wanted: Vec<pb::Image> = images.iter().filter(passes).map(named).collect();
     wanted.order_by(|a, b| b.created_at.cmp(&a.created_at).then_with(|| a.id.cmp(&b.id)));
+    let containers = if wanted.is_empty() { Vec::new() } else { super::containers::all(engine, false).await? };
     let users = users(&containers);
     let listed =
         |image: &pb::Image| image_listed(image, users(image), asked.is("shared-size").then_some(image.shared_size));
@@ -77,14 +77,19 @@ pub async fn list(engine: &Engine, asked: &Request) -> Result<Response, ApiError
 }
 
 async fn details(engine: &Engine, name: &str) -> Result<pb::ImageDetails, ApiError> {
-    // Docker also takes the beginning of an id after `sha256:`.
-    let own = name.strip_prefix("sha256:").unwrap_or(name);
-    let found = engine.daemon.node(reference(own), |mut c, r| async move { c.inspect_image(r).await }).await;
-    found.map_err(|status| match status.code() {
+    let ask = async |name: &str| {
+        engine.daemon.node(reference(name), |mut c, r| async move { c.inspect_image(r).await }).await
+    };
+    match ask(name).await {
+        Ok(found) => Ok(found),
+        // The list also knows `sha256:` with the beginning of an id, and shows which images the caller may know of.
+        Err(status) if name.starts_with("sha256:") || status.code() == Code::PermissionDenied => {
+            Ok(ask(&find(&all(engine).await?, name)?.id).await?)
+        }
         // `docker inspect` goes on to other kinds of objects only after this error.
-        Code::NotFound | Code::InvalidArgument | Code::PermissionDenied => no_such(name),
-        _ => status.into(),
-    })
+        Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Err(no_such(name)),
+        Err(status) => Err(status.into()),
+    }
 }
 
 /// Describes the image that a container with this image name would get. Compose uses the answer to decide whether to
@@ -183,18 +188,21 @@ pub async fn push(engine: &Engine, asked: &Request, name: &str) -> Result<Respon
     // The `tag` option replaces the tag in the name.
     let repository =
         name.rsplit_once(':').filter(|(_, end)| !end.contains('/')).map_or(name, |(repository, _)| repository);
-    let images = all(engine).await?;
     let mut names: Vec<String> = match (tag, has_tag(name)) {
         // Docker's clients leave out the tag to push all tags.
         ("", false) => {
-            let names = images.iter().flat_map(|image| image.tags.iter().cloned());
+            let names = all(engine).await?.into_iter().flat_map(|image| image.tags);
             let wanted = image_name(name);
             names.filter(|one| image_name(one).rsplit_once(':').is_some_and(|(own, _)| own == wanted)).collect()
         }
         ("", true) => vec![name.to_owned()],
         _ => vec![format!("{repository}:{tag}")],
     };
-    names.retain(|name| find_image(&images, name).is_some());
+    if let [only] = &names[..]
+        && details(engine, only).await.is_err_and(|error| error.code == StatusCode::NOT_FOUND)
+    {
+        names.clear();
+    }
     names.order();
     let missing =
         || ApiError::not_found(format!("An image does not exist locally with the tag: {}", image_name(repository)));

@@ -69,7 +69,9 @@ async fn of_cluster(engine: &Engine) -> Result<Vec<Network>, ApiError> {
 /// Finds a network by name, id, or a unique beginning of the id.
 async fn find(engine: &Engine, name: &str, scope: &str) -> Result<Found, ApiError> {
     let local = if matches!(scope, "" | "local") { local(engine).await? } else { Vec::new() };
-    let of_cluster = if matches!(scope, "" | "swarm") { of_cluster(engine).await? } else { Vec::new() };
+    // A whole name or id of this node needs no managers.
+    let is_own = local.iter().any(|own| own.network.spec.name == name || own.network.id.to_string() == name);
+    let of_cluster = if matches!(scope, "" | "swarm") && !is_own { of_cluster(engine).await? } else { Vec::new() };
     let all = || {
         let local = local.iter().map(|one| Found::Local(Box::new(one.clone())));
         local.chain(of_cluster.iter().map(|one| Found::Cluster(Box::new(one.clone()))))

@@ -101,7 +101,8 @@ pub async fn init(engine: &Engine, mut asked: Request) -> Result<Response, ApiEr
     let is_locked = given.get("AutoLockManagers").and_then(Value::as_bool) == Some(true);
     let given: SwarmInitRequest = typed(given)?;
     // A node that is in no cluster creates a new one, with or without `ForceNewCluster`.
-    let is_forced = given.force_new_cluster == Some(true) && engine.daemon.info().await?.swarm_state != "inactive";
+    let is_forced =
+        given.force_new_cluster == Some(true) && engine.daemon.brief_info().await?.swarm_state != "inactive";
     let given_flags = given_settings(&given, is_locked);
     let is_locked = given_flags.iter().any(|flag| flag == "autolock");
     // Docker's client always sends "active". With `ForceNewCluster`, this must not change the node's availability.
@@ -274,7 +275,7 @@ pub async fn unlock(engine: &Engine, mut asked: Request) -> Result<Response, Api
     })?;
     // Clients expect the node to be active now. It stays pending while most of the other managers are locked.
     let active = async {
-        while engine.daemon.info().await.is_ok_and(|info| info.swarm_state == "pending") {
+        while engine.daemon.brief_info().await.is_ok_and(|info| info.swarm_state == "pending") {
             tokio::time::sleep(ACTIVE_POLL).await;
         }
     };
