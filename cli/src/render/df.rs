@@ -170,9 +170,9 @@ mod tests {
 
     #[test]
     fn unused_objects_count_as_reclaimable() {
-        let image = |tag: &str, size| pb::Image { tags: vec![tag.into()], size, ..Default::default() };
+        let image = |tag: &str, size| pb::Image { id: tag.into(), size, ..Default::default() };
         let container =
-            |image: &str, state| ContainerView { image: image.into(), state, size_written: 500, ..Default::default() };
+            |image: &str, state| ContainerView { image_id: image.into(), state, size_written: 500, ..Default::default() };
         let volume = |name: &str| pb::Volume {
             name: name.into(),
             driver: "local".into(),
@@ -181,8 +181,8 @@ mod tests {
         };
         let usage = Usage {
             containers: vec![
-                container("docker.io/library/nginx:1.22@sha256:00", ContainerState::Running),
-                container("redis", ContainerState::Exited),
+                container("nginx:1.22", ContainerState::Running),
+                container("redis:latest", ContainerState::Exited),
             ],
             images: vec![image("nginx:1.22", 3_000), image("redis:latest", 1_000), image("busybox:1", 4_000)],
             volumes: vec![volume("db"), volume("old")],

@@ -23,7 +23,7 @@ pub fn ports(path: &str, node: &Node, origins: &mut Origins, report: &mut Report
     let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for item in report.list(path, node) {
         if report.ports > PORTS_MAX {
-            break;
+            return Vec::new();
         }
         let mut more = item_of(path, item, report);
         report.ports += more.len();
