@@ -520,6 +520,7 @@ mod tests {
             ("bind /srv//exports/:ro", "/srv/exports:ro"),
             ("cap cap_net_admin", "NET_ADMIN"),
             ("config site.conf", "site.conf"),
+            ("data-from shop", "shop"),
             ("default-cpus 0.50", "0.5"),
             ("default-memory 1.5GiB", "1536m"),
             ("device nvidia.com/gpu=0", "nvidia.com/gpu=0"),
