@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::aside::{aside, is_large};
+use crate::cluster::changes::feed::Inbox;
 use crate::cluster::consensus::{Consensus, ProposeError};
 use crate::cluster::core::Core;
 use crate::cluster::edge::keep_certificates;
@@ -275,6 +276,7 @@ async fn rotate_gossip_keys(consensus: &Consensus, term: u64) {
 async fn go_round(consensus: &Consensus, liveness: &Liveness, term: u64) {
     let mut timetable = schedule::Timetable::default();
     let mut backups = rswarm_reconcile::volumes::backups::Timetable::default();
+    let (stacks, mut answered) = (consensus.subscribe_if(|changed| !changed.stacks.is_empty()), None);
     while reigns(consensus, term) {
         raise_level(consensus).await;
         change_root(consensus).await;
@@ -285,7 +287,24 @@ async fn go_round(consensus: &Consensus, liveness: &Liveness, term: u64) {
         if !changes.is_empty() {
             commit(consensus, changes).await;
         }
-        tokio::time::sleep(in_step(ROUND_PERIOD)).await;
+        tokio::select! {
+            biased;
+            () = backup_asked(consensus, &stacks, &mut answered) => {}
+            () = tokio::time::sleep(in_step(ROUND_PERIOD)) => {}
+        }
+    }
+}
+
+/// Waits until a stack needs a save point, or has asked for a round of backups after the log index `answered`.
+async fn backup_asked(consensus: &Consensus, stacks: &Inbox, answered: &mut Option<u64>) {
+    loop {
+        let (changed, state) = (stacks.changed().await, consensus.local().state);
+        let changed = || changed.stacks.iter().filter_map(|name| state.stack(name));
+        let asked = changed().filter_map(|stack| stack.round_asked).max();
+        if asked > *answered || changed().any(|stack| stack.open_save_point().is_some()) {
+            *answered = asked.max(*answered);
+            return;
+        }
     }
 }
 

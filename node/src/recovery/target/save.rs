@@ -14,7 +14,7 @@ use rswarm_reconcile::cluster_backup::{self, LocalImage, Watch};
 use rswarm_runtime::blocking;
 use rswarm_types::NodeId;
 use rswarm_types::command::Body;
-use rswarm_types::volume::{BackupResult, BackupTarget, CHECK_REPOSITORY, Retention, VolumeChange};
+use rswarm_types::volume::{BackupResult, BackupTarget, CHECK_REPOSITORY, EntryId, Retention, VolumeChange};
 use rswarm_worker::ImageUse;
 use rswarm_worker::backup::{Files, Repository, ResticError};
 use tokio::time::sleep;
@@ -34,19 +34,39 @@ pub async fn save_to_targets(daemon: Arc<Daemon>, stop: CancellationToken) {
     remove_folder(daemon.data.join(WORK)).await;
     let mut watch = Watch::default();
     let looking = async {
+        let (mut pause, mut known) = (Duration::ZERO, Vec::new());
         loop {
-            sleep(rswarm_manager::in_step(LOOK)).await;
+            tokio::select! {
+                () = sleep(pause + rswarm_manager::in_step(LOOK)) => {}
+                () = new_run(&daemon, &mut known) => {}
+            }
             if let Some((node, consensus)) = manager(&daemon)
                 && consensus.peek(|snapshot| snapshot.state.backup_targets().next().is_some())
             {
                 // A look compares all settings with those in the last backup, which takes longer in a large cluster.
-                let pause = LOOK * (consensus.peek(|snapshot| snapshot.state.size_factor()) - 1);
+                pause = LOOK * (consensus.peek(|snapshot| snapshot.state.size_factor()) - 1);
                 Box::pin(look(&daemon, node, consensus, &mut watch)).await;
-                sleep(pause).await;
             }
         }
     };
     let _: Option<()> = stop.run_until_cancelled(looking).await;
+}
+
+/// Waits until the log assigns a backup to this manager that is not among the `known` ones.
+async fn new_run(daemon: &Daemon, known: &mut Vec<EntryId>) {
+    let runs = |at: &Snapshot, own| {
+        let all = at.state.backup_targets().filter_map(|target| target.cluster.running.as_ref());
+        all.filter(|run| run.node == own).map(|run| run.entry).collect::<Vec<_>>()
+    };
+    let has_targets = |at: &Snapshot| at.state.backup_targets().next().is_some();
+    let watched = manager(daemon).filter(|(_, consensus)| consensus.peek(has_targets));
+    if let Some((own, mut news)) = watched.map(|(own, consensus)| (own, consensus.watch()))
+        && let Ok(at) = news.wait_for(|at| runs(at, own).iter().any(|run| !known.contains(run))).await
+    {
+        *known = runs(&at, own);
+        return;
+    }
+    std::future::pending().await
 }
 
 /// Returns this node and its access to the log, if it is a manager with a leader.
