@@ -30,7 +30,7 @@ pub const ANSWER_MAX: u64 = 256 << 10;
 pub const LAYERS_MAX: usize = 499;
 /// Maximum number of layers that Linux before 6.5 can mount, because all their names must fit into one page.
 pub const OLD_KERNEL_LAYERS_MAX: usize = 200;
-/// Maximum number of files and folders in a built layer that are synced one by one. Each one can cost a write of the
+/// Maximum number of files and folders in a new layer that are synced one by one. Each one can cost a write of the
 /// journal, so a larger layer syncs its whole file system instead.
 pub const SYNCED_ENTRIES_MAX: usize = 200;
 /// Maximum number of files in an archive for `image load`. Docker's oldest layout has four files per layer, so this is

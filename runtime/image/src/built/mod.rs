@@ -5,7 +5,6 @@
 
 mod archive;
 mod bundle;
-mod durable;
 mod images;
 mod mount_points;
 mod platforms;
@@ -180,7 +179,7 @@ impl ImageStore {
             return Ok(layer);
         }
         // After a power failure, the layer must be either complete or missing.
-        durable::sync(folder).map_err(ImageError::io("sync", folder))?;
+        crate::store::durable::sync(folder).map_err(ImageError::io("sync", folder))?;
         match renameat_with(CWD, folder, CWD, layer.folder(), RenameFlags::NOREPLACE) {
             Ok(()) | Err(Errno::EXIST) => layer.folder().parent().map_or(Ok(()), sync_folder).map(|()| layer),
             // The folder is on another disk than the store.

@@ -157,9 +157,8 @@ impl Folders {
         let max = layer_max.unwrap_or_else(|| self.disk().size());
         let bytes = unpack::unpack(&self.blob(digest), diff_id, into.path(), max)
             .map_err(|source| ImageError::layer(reference, digest, source))?;
-        // A single `syncfs` covers all files, so that after a power failure the layer is either complete or missing.
-        let folder = File::open(into.path()).map_err(ImageError::io("open the folder", into.path()))?;
-        rustix::fs::syncfs(&folder).map_err(|errno| ImageError::io("sync", into.path())(errno.into()))?;
+        // After a power failure, the layer is either complete or missing.
+        super::durable::sync(into.path()).map_err(ImageError::io("sync", into.path()))?;
         let layer = self.layer(chain);
         fs::rename(into.path(), &layer).map_err(ImageError::io("store the layer", &layer))?;
         sync_folder(&self.layer_folder())?;

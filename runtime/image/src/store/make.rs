@@ -1,11 +1,13 @@
 //! Creates images without a build: from the changes of a container, or from an archive of files.
 
 use std::fs::File;
-use std::io::{BufWriter, Read as _, Write};
+use std::io::{self, Read as _, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use flate2::write::GzEncoder;
+use gzp::ZWriter as _;
+use gzp::deflate::Gzip;
+use gzp::par::compress::ParCompressBuilder;
 use rswarm_types::spec::ServiceSpec;
 use serde_json::{Map, Value, json};
 use tokio::io::AsyncRead;
@@ -24,6 +26,8 @@ use crate::store::{Activity, Arrived, ImageStore, Inner, LayerPlan};
 use crate::tarball::compression::{Bounded, Compression, TooLong, decoder};
 
 const WRITE_BUFFER: usize = 256 << 10;
+/// Threads that compress one layer, at most. More would wait for the thread that reads the files.
+const COMPRESSORS_MAX: usize = 4;
 
 /// Options for a new image.
 #[derive(Clone, Debug, Default)]
@@ -287,15 +291,33 @@ pub(crate) fn write_layer(
     let unfinished = folders.unfinished("layer");
     let path = unfinished.path();
     let file = File::create(path).map_err(ImageError::io("make", path))?;
-    let blob = Sealing::new(BufWriter::with_capacity(WRITE_BUFFER, file));
-    let mut tar = Sealing::new(GzEncoder::new(blob, level));
+    let failed = |error| ImageError::io("compress", path)(io::Error::other(error));
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(COMPRESSORS_MAX);
+    let gzip = ParCompressBuilder::<Gzip>::new().compression_level(level).num_threads(threads).map_err(failed)?;
+    let gzip = gzip.buffer_size(WRITE_BUFFER).map_err(failed)?;
+    let mut tar = Sealing::new(gzip.from_writer(LateError(Ok(Sealing::new(file)))));
     pack(&mut tar)?;
     let diff_id = tar.digest();
-    let mut blob = tar.inner.finish().map_err(ImageError::io("write", path))?;
-    blob.flush().map_err(ImageError::io("write", path))?;
+    let blob = tar.inner.finish().map_err(failed)?.0.map_err(ImageError::io("write", path))?;
     let blob = blob.digest();
     if !folders.has_blob(blob) {
         folders.adopt(path, blob)?;
     }
     Ok(Written { blob, diff_id })
+}
+
+/// Keeps a writer's first error for the end, because the compressor panics if it is dropped over a writer that fails.
+struct LateError<W>(io::Result<W>);
+
+impl<W: Write> Write for LateError<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Ok(Err(error)) = self.0.as_mut().map(|inner| inner.write_all(bytes)) {
+            self.0 = Err(error);
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

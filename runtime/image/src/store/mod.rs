@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod blobs;
 pub(crate) mod disk;
+pub(crate) mod durable;
 pub(crate) mod index;
 pub(crate) mod layout;
 pub(crate) mod leftovers;

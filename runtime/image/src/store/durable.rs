@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::limits::SYNCED_ENTRIES_MAX;
 
 /// Returns when a folder and everything in it are on the disk.
-pub(super) fn sync(folder: &Path) -> io::Result<()> {
+pub(crate) fn sync(folder: &Path) -> io::Result<()> {
     match few_files(folder)? {
         Some(paths) => paths.iter().try_for_each(|path| File::open(path)?.sync_all()),
         None => Ok(rustix::fs::syncfs(File::open(folder)?)?),
