@@ -153,7 +153,12 @@ pub fn local(
     let incoming = UnixListenerStream::new(listener).map_ok(|stream| Box::new(stream) as Box<dyn Accepted>);
     let incoming = futures::stream::select(incoming, ReceiverStream::new(remote).map(Ok));
     let routes = Routes::new(Entrance::new(api, socket)).add_service(Entrance::new(gateway, socket));
-    let server = grpc::serve(Server::builder(), routes, Box::pin(incoming), stop.clone());
+    let server = grpc::serve(
+        Server::builder().max_frame_size(rswarm_client::FRAME_BYTES),
+        routes,
+        Box::pin(incoming),
+        stop.clone(),
+    );
     let shown = place.0.display().to_string();
     tasks.spawn(
         async move {

@@ -69,6 +69,8 @@ struct Log {
     gap: Gap,
     waiting: usize,
     buffer: [u8; CARRY + RECORD_OVERHEAD],
+    /// Holds the output of a container without a log. A client's socket accepts this much in one piece.
+    passing: [u8; 4 * CARRY],
 }
 
 // Initialized with zeros, so that they need no space in the file, and no memory until they are used.
@@ -85,6 +87,7 @@ static mut LOG: Log = Log {
     gap: Gap::None,
     waiting: 0,
     buffer: [0; CARRY + RECORD_OVERHEAD],
+    passing: [0; 4 * CARRY],
 };
 
 /// # Safety
@@ -206,7 +209,8 @@ fn watch(init: i32, streams: &mut [Stream; 2], log: &mut Log, readers: &mut Read
 impl Stream {
     /// Reads once, forwards the data to clients, and logs complete lines.
     fn pump(&mut self, log: &mut Log, readers: &mut Readers) {
-        let got = read(self.fd, &mut self.carry[self.held..]);
+        let into = if log.files == 0 { &mut log.passing[..] } else { &mut self.carry[self.held..] };
+        let got = read(self.fd, into);
         if got == EAGAIN || got == EINTR {
             return;
         }
@@ -217,9 +221,11 @@ impl Stream {
             self.fd = -1;
             return;
         }
-        let now = now_ns();
-        let end = self.held + got as usize;
-        readers.give(self.letter, &self.carry[self.held..end]);
+        readers.give(self.letter, &into[..got as usize]);
+        if log.files == 0 {
+            return;
+        }
+        let (now, end) = (now_ns(), self.held + got as usize);
         let mut start = 0;
         for i in self.held..end {
             if self.carry[i] == b'\n' {

@@ -171,8 +171,12 @@ mod tests {
     #[test]
     fn unused_objects_count_as_reclaimable() {
         let image = |tag: &str, size| pb::Image { id: tag.into(), size, ..Default::default() };
-        let container =
-            |image: &str, state| ContainerView { image_id: image.into(), state, size_written: 500, ..Default::default() };
+        let container = |image: &str, state| ContainerView {
+            image_id: image.into(),
+            state,
+            size_written: 500,
+            ..Default::default()
+        };
         let volume = |name: &str| pb::Volume {
             name: name.into(),
             driver: "local".into(),

@@ -19,10 +19,14 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// Bytes that the daemon may send ahead in all calls together. Each call that is read slowly, such as a flooded
 /// terminal, holds up to 2 MiB of them, so three would use up the default and block all other calls.
 const CONNECTION_WINDOW_BYTES: u32 = 512 << 20;
+/// Size of HTTP/2's frames to and from a daemon. With the default of 16 KiB, streams spend their time on system calls.
+pub const FRAME_BYTES: u32 = 256 << 10;
 
 /// Returns the settings of a connection to a daemon. The function that opens the connection ignores the address.
 pub fn endpoint() -> Endpoint {
-    Endpoint::from_static("http://rswarm").initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+    Endpoint::from_static("http://rswarm")
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES)
 }
 
 /// Creates a connection to a daemon. It is opened on first use, and again after it was lost.

@@ -12,7 +12,7 @@ use crate::daemon::{Daemon, unreadable};
 use crate::retry::{Attempts, Next};
 
 /// Maximum number of bytes of input in one message.
-pub const INPUT_BYTES: usize = 32 * 1_024;
+pub const INPUT_BYTES: usize = 64 * 1_024;
 /// Maximum number of queued messages, each with up to [`INPUT_BYTES`] bytes.
 const QUEUE: usize = 4;
 

@@ -45,7 +45,7 @@ pub mod volume;
 
 pub use behalf::Behalf;
 pub use build_cache::{add_cache_export, add_cache_import};
-pub use connection::{channel, endpoint, in_process, socket_channel};
+pub use connection::{FRAME_BYTES, channel, endpoint, in_process, socket_channel};
 pub use container::{ContainerStream, INPUT_BYTES, message};
 pub use daemon::{Control, Daemon, Node, reference};
 pub use events::{EventStream, Scope, now_ns};

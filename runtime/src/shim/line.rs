@@ -5,12 +5,12 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 
-use crate::enter::{Answer, EnterOrder, HEAD_BYTES, Inward, Outward, length};
+use crate::enter::{Answer, EnterOrder, FRAME_BYTES_MAX, HEAD_BYTES, Inward, Outward, length};
 
 /// Maximum number of bytes that are queued for the daemon. When the queue is full, no more output is read from the
 /// process.
 const WAITING_MAX: usize = 128 * 1_024;
-const READ_BYTES: usize = 32 * 1_024;
+const READ_BYTES: usize = HEAD_BYTES + FRAME_BYTES_MAX;
 
 /// Sends and receives frames. Blocks unless [`Line::set_nonblocking`] has been called.
 pub(super) struct Line {
@@ -63,7 +63,9 @@ impl Line {
             return Ok(None);
         }
         self.heard.drain(..HEAD_BYTES);
-        Ok(Some((head[0], self.heard.drain(..length).collect())))
+        let mut bytes = vec![0; length];
+        self.heard.read_exact(&mut bytes)?;
+        Ok(Some((head[0], bytes)))
     }
 
     /// Returns the next message if it has arrived completely.
@@ -96,7 +98,7 @@ impl Line {
     pub fn say(&mut self, answer: &Answer) {
         let mut text = Vec::new();
         answer.write(&mut text);
-        self.waiting.extend(text);
+        self.waiting.extend(&text);
         self.flush();
     }
 

@@ -12,7 +12,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions};
 
 use super::attach::CLOSE_INPUT;
 use super::line::Line;
-use crate::enter::{Answer, Inward, Outward};
+use crate::enter::{Answer, FRAME_BYTES_MAX, Inward, Outward};
 use crate::state::RawExit;
 use crate::sys;
 
@@ -22,7 +22,6 @@ const GRACE: Duration = Duration::from_secs(10);
 const LAST_WORDS: Duration = Duration::from_millis(500);
 /// Interval between checks of a process that was killed.
 const LATE_STEP: Duration = Duration::from_millis(20);
-const READ_BYTES: usize = 32 * 1_024;
 
 /// This process's ends of the streams to the process or port in the container.
 #[derive(Default)]
@@ -303,7 +302,7 @@ enum Event {
 /// Reads once from a stream, and sends the data to the caller.
 fn read(line: &mut Line, stream: &mut Option<File>, answer: fn(Vec<u8>) -> Outward) {
     let Some(file) = stream else { return };
-    let mut buffer = [0; READ_BYTES];
+    let mut buffer = [0; FRAME_BYTES_MAX];
     match file.read(&mut buffer) {
         Ok(got @ 1..) => {
             if !line.is_over {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use rswarm_api::container::ContainerView;
 use rswarm_api::pb;
 use rswarm_types::TaskId;
+use rswarm_types::id::SHORT_ID_LENGTH;
 use rswarm_types::standalone::{RunEnd, StopOrder};
 use rswarm_types::task::Switch;
 use tokio::sync::oneshot;
@@ -53,6 +54,16 @@ impl Worker {
         matches!(self.matches(text).await, Ok(Matches::Beginnings(ids)) if !ids.is_empty())
     }
 
+    /// Returns the only task in this node's orders whose id begins with a short id.
+    async fn task_with_short_id(&self, text: &str) -> Option<TaskId> {
+        if text.len() != SHORT_ID_LENGTH {
+            return None;
+        }
+        let tasks = self.table_tasks().await;
+        let mut named = tasks.iter().map(|task| task.id).filter(|id| id.is_named_by(text));
+        named.next().filter(|_| named.next().is_none())
+    }
+
     async fn matches(&self, given: &str) -> Result<Matches, CallError> {
         let long = TaskId::from_container_id(given.trim_start_matches('/')).map(|id| id.to_string());
         let text = long.as_deref().unwrap_or(given);
@@ -64,10 +75,11 @@ impl Worker {
             return Ok(Matches::Whole(record.id));
         }
         // The name of a task's container ends with its id.
-        let id = name.rsplit('.').next().and_then(|last| last.parse().ok());
+        let short = self.task_with_short_id(text).await;
+        let id = short.or_else(|| name.rsplit('.').next()?.parse().ok());
         if let Some(id) = id
             && let Some(Standing { container: Some(container), record, .. }) = self.standing(id).await
-            && (record.name() == name || id.to_string() == text && container.is_running())
+            && (record.name() == name || (short.is_some() || id.to_string() == text) && container.is_running())
         {
             return Ok(Matches::Whole(id));
         }

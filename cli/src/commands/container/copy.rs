@@ -19,7 +19,7 @@ use crate::output::{note, write};
 use crate::patience::hush;
 
 /// Size of the chunks in which an archive is sent, in bytes.
-const CHUNK_BYTES: usize = 32 * 1_024;
+const CHUNK_BYTES: usize = 64 * 1_024;
 /// Maximum number of chunks in the queue.
 const QUEUE: usize = 4;
 

@@ -24,8 +24,8 @@ fn project(arena: &Arena, count: usize, more: impl Fn(usize) -> Value) -> Result
 pub fn compose(arena: &Arena) -> Result<()> {
     for count in [2, 20] {
         project(arena, count, |_| json!({"pull_policy": "never", "environment": ["A"]}))?;
+        arena.race(&format!("{count} services"), Rounds(ALL, 5, 0), "compose config => $C config")?;
         arena.race(&format!("{count} services"), Rounds(ALL, 1, 8), &format!("
-            compose config => $C config
             compose up -d => $C up -d
             compose ps => $C ps
             compose ls => $C ls
