@@ -72,7 +72,7 @@ cargo xtask COMMAND
                       measure three managers with N hollow workers [default: 5000] and 30
                       tasks for each; the phases after the join are start, idle, lists,
                       latency, update, kill, restart, cut, starve and check [default: all]
-  bench ageing        run 50,000 short tasks, and check that memory, descriptors and disk use
+  bench ageing        run some 60,000 short tasks, and check that memory, descriptors and disk use
                       level off
   bench [NAME…] [--peer] [--scale=N] [--files=N] [--sparse-gb=N] [--library=N]
                       measure the release build [default: all groups of measurements];

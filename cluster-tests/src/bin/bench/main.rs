@@ -80,8 +80,8 @@ struct Arguments {
     /// Number of services, with ten tasks each, for the group lists
     #[arg(long, default_value_t = 1_000)]
     services: usize,
-    /// Number of tasks for the group ageing
-    #[arg(long, default_value_t = 50_000)]
+    /// Maximum number of tasks for the group ageing
+    #[arg(long, default_value_t = 150_000)]
     tasks: usize,
     /// Parts of the group breadth, e.g. logs,lists [default: all]
     #[arg(long, value_delimiter = ',')]
