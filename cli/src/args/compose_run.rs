@@ -134,6 +134,11 @@ impl Run {
 /// Run one command in a new container with the settings of a stack's service
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm stack run --rm shop web ./manage.py migrate")]
+#[command(mut_args(|arg| match arg.get_id().as_str() {
+    // These flags need a project's files, or other services to start.
+    "build" | "pull" | "remove_orphans" | "no_deps" => arg.hide(true),
+    _ => arg,
+}))]
 pub struct StackRun {
     /// Name of the stack
     #[arg(value_name = "STACK")]

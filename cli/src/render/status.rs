@@ -46,7 +46,12 @@ pub fn text(
     });
     // Additional tasks, such as canaries, must not hide those that another service lacks.
     let (running, desired) = go_on.fold((0, 0), |(r, d), view| (r + view.running.min(view.desired), d + view.desired));
-    let summary = format!("{}, {running} of {desired} tasks run", services.len());
+    let stopped = match super::stack::stopped(services)[..] {
+        [] => String::new(),
+        [name] => format!("; stack {} is stopped", one_line(name)),
+        ref names => format!("; {} stacks are stopped", names.len()),
+    };
+    let summary = format!("{}, {running} of {desired} tasks run{stopped}", services.len());
     let others = found.iter().filter(|finding| !is_told_by_service(finding));
     let others = others.map(|finding| finding.problem.strip_prefix("service ").unwrap_or(&finding.problem).to_owned());
     let own =

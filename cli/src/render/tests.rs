@@ -186,6 +186,17 @@ fn stack_ls_counts_services() {
     assert_eq!(show(super::stack::listing(&all)), "NAME      SERVICES\nshop      2\n");
 }
 
+#[test]
+fn a_stack_is_shown_as_stopped_once_all_its_services_are() {
+    let mut all = [service(1, "a", |_| ()), service(2, "b", |_| ())];
+    let status = |all: &[ServiceView]| status::text(&[], all, &std::collections::BTreeMap::new(), &[], false);
+    all[0].service.run_state.is_stopped = true;
+    assert!(!status(&all).contains("is stopped") && !show(super::stack::listing(&all)).contains("STATE"));
+    all[1].service.run_state.is_stopped = true;
+    assert!(status(&all).contains("tasks run; stack shop is stopped"), "{}", status(&all));
+    assert_eq!(show(super::stack::listing(&all)), "NAME      SERVICES   STATE\nshop      2          stopped\n");
+}
+
 /// Creates a task with this number, slot, state, age in seconds, desired state and error.
 fn task(number: u8, slot: u64, state: u32, age: u64, desired: i32, error: &str) -> Task {
     let at = 1_000_000 - age * 1_000;

@@ -139,7 +139,8 @@ fn effect(effects: &pb::TaskEffects, service: &Service) -> String {
     let parts = counts.into_iter().filter(|(_, count, _)| *count > 0);
     let mut parts: Vec<String> = parts.map(|(verb, count, pace)| format!("{verb} {}{pace}", tasks(count))).collect();
     if parts.is_empty() {
-        return "No task changes".to_owned();
+        let is_waiting = service.spec.schedule.is_some() && service.is_idle_job() && !service.removing;
+        return if is_waiting { "Waits for its schedule" } else { "No task changes" }.to_owned();
     }
     parts.extend((effects.kept > 0).then(|| format!("keeps {}", effects.kept)));
     parts.extend(service.canary().map(|_| "old tasks stay until the canaries are promoted".to_owned()));

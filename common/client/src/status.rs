@@ -145,6 +145,7 @@ pub fn replicas(view: &ServiceView) -> String {
     match (view.service.spec.mode, view.service.spec.task.placement.max_replicas_per_node) {
         _ if view.service.is_stopped() => format!("{counts} (stopped)"),
         _ if view.service.skips_run => format!("{counts} (not run after rollback)"),
+        _ if view.service.is_idle_job() => format!("{counts} (waits for its schedule)"),
         (ServiceMode::ReplicatedJob { completions, .. }, _) => {
             format!("{counts} ({completed}/{completions} completed)")
         }
@@ -175,5 +176,16 @@ mod tests {
             ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 1 };
         view.service.skips_run = true;
         assert_eq!(replicas(&view), "0/0 (not run after rollback)");
+    }
+
+    #[test]
+    fn a_cron_job_lacks_no_completions_before_its_first_run() {
+        let mut view = ServiceView::default();
+        let spec = std::sync::Arc::make_mut(&mut view.service.spec);
+        spec.mode = ServiceMode::ReplicatedJob { completions: 1, max_concurrent: 1 };
+        spec.schedule = Some(Default::default());
+        assert_eq!(replicas(&view), "0/0 (waits for its schedule)");
+        view.service.last_run.0 = 1;
+        assert_eq!(replicas(&view), "0/0 (0/1 completed)");
     }
 }
