@@ -354,7 +354,7 @@ async fn a_member_refuses_a_second_bootstrap_a_large_command_and_a_foreign_folde
     assert_eq!(again.to_string(), "this manager already belongs to a cluster");
     let large = Bytes::from(vec![0; rswarm_raft::COMMAND_BYTES + 1]);
     let refused = member.raft.propose(large).await.unwrap_err();
-    assert_eq!(refused.to_string(), "the command has 2097153 bytes; the maximum is 2097152");
+    assert_eq!(refused.to_string(), "the command has 16777217 bytes; the maximum is 16777216");
     member.raft.shutdown().await;
     let refused = member.raft.propose(Bytes::from_static(b"late")).await.unwrap_err();
     assert_eq!(refused.to_string(), "raft has stopped on this manager: it was shut down");
