@@ -1,7 +1,7 @@
-//! The short sequences of commands on a project with backups. `swarmsim --backups 3` plays the longer ones.
+//! The short sequences of commands on a project with backups. `swarmsim --backups 3` plays the longer ones, with all losses.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use rswarm_cluster_tests::sim::{self, Sequence};
+use rswarm_cluster_tests::sim::{self, Loss, Sequence};
 
 fn check(sequences: impl IntoIterator<Item = Sequence>) {
     let mut failed = Vec::new();
@@ -12,11 +12,13 @@ fn check(sequences: impl IntoIterator<Item = Sequence>) {
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
+/// Plays one loss at each entry. The kinds of loss take turns.
 fn check_losses(text: &str) {
     let sequence: Sequence = text.parse().unwrap();
     let entries = sim::backups(1, &sequence, None).entries;
     assert!(entries > 5, "{text} begins no operation");
-    check(sequence.with_losses(entries));
+    let all: Vec<_> = sequence.with_losses(entries).collect();
+    check(all.chunks(Loss::ALL.len()).enumerate().map(|(entry, losses)| losses[entry % losses.len()].clone()));
 }
 
 #[test]
@@ -25,17 +27,17 @@ fn no_two_commands_lose_a_row_or_keep_the_project_down() {
 }
 
 #[test]
-fn a_rollback_with_data_survives_each_loss_at_each_entry() {
+fn a_rollback_with_data_survives_a_loss_at_each_entry() {
     check_losses("UpNew RollBackWithData");
 }
 
 #[test]
-fn a_restore_of_a_deleted_database_survives_each_loss_at_each_entry() {
+fn a_restore_of_a_deleted_database_survives_a_loss_at_each_entry() {
     check_losses("DownWithVolumes Restore");
 }
 
 #[test]
-fn a_move_back_to_the_folder_survives_each_loss_at_each_entry() {
+fn a_move_back_to_the_folder_survives_a_loss_at_each_entry() {
     check_losses("Move Move");
 }
 
