@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use rswarm_store::State;
 use rswarm_types::command::StackChange;
-use rswarm_types::edge::{domain, guards};
+use rswarm_types::edge::{domain, guards, rule};
 use rswarm_types::service::Service;
+use rswarm_types::shell;
 
 /// Adds the allow lists and logins from `service update` to the domains of a deploy. Returns a warning for each domain.
 pub fn inherit(state: &State, change: &mut StackChange) -> Vec<String> {
@@ -26,14 +27,22 @@ pub fn inherit(state: &State, change: &mut StackChange) -> Vec<String> {
             all.extend(domain::with_options(&new.spec.labels).into_iter().map(|(one, options)| (one, (options, at))));
         }
         let Some((serving, (options, at))) = guards::serving(&all, &place).cloned() else { continue };
-        let undo = if serving.meets(&place) { "--domain-add" } else { "--domain-rm" };
+        let undo = if serving.meets(&place) {
+            let of_file = rule::join([place.to_string()].into_iter().chain(options.clone()));
+            format!("--domain-add {}", shell::word(&of_file))
+        } else {
+            format!("--domain-rm {}", shell::word(&place.to_string()))
+        };
         let Some(text) = guard.remedy(&(serving, options), &cluster.spec.edge.rules) else { continue };
         let spec = Arc::make_mut(&mut change.services[at].spec);
         domain::remove(&mut spec.labels, |one| one.meets(&place));
-        domain::add(&mut spec.labels, &text);
+        // Another spelling of the same domain would count as a change of the service.
+        let mut present = state.service_named(&spec.name).into_iter().flat_map(|old| domain::labels(&old.spec.labels));
+        let same = present.find(|(_, old)| domain::parse(old).ok() == domain::parse(&text).ok());
+        domain::add(&mut spec.labels, same.map_or(&text, |(_, old)| old));
         warnings.push(format!(
             "domain {place} keeps its allow list or login from service update, which the compose file lacks\n         \
-             write it into the file; or run this, and deploy again: rswarm service update {undo} {place} {}",
+             write it into the file; or run this, and deploy again: rswarm service update {undo} {}",
             spec.name
         ));
     }
@@ -55,13 +64,17 @@ mod tests {
         texts.split_whitespace().for_each(|text| domain::add(&mut spec.labels, text));
     }
 
-    /// Returns the service's domains after a deploy, and whether the deploy has warned.
-    fn deploy(lab: &mut Lab, texts: &str) -> (String, bool) {
+    fn files(texts: &str) -> StackChange {
         let mut spec = replicated("shop_web", 1);
         spec.labels.insert(STACK_LABEL.into(), "shop".into());
         set_domains(&mut spec, texts);
         let services = vec![StackService { id: ServiceId(50), spec: Arc::new(spec), auth: Default::default() }];
-        let mut change = StackChange { name: "shop".into(), services, ..StackChange::default() };
+        StackChange { name: "shop".into(), services, ..StackChange::default() }
+    }
+
+    /// Returns the service's domains after a deploy, and whether the deploy has warned.
+    fn deploy(lab: &mut Lab, texts: &str) -> (String, bool) {
+        let mut change = files(texts);
         let warnings = inherit(&lab.state, &mut change);
         lab.run(Body::DeployStack(Box::new(change))).unwrap();
         let labels = domain::labels(&lab.service(ServiceId(50)).spec.labels);
@@ -73,6 +86,7 @@ mod tests {
         for (first, typed, next, expected) in [
             ("a.org", "a.org,allow=1.0.0.1,auth=pw", "a.org", "a.org,allow=1.0.0.1,auth=pw"),
             ("a.org", "a.org,allow=1.0.0.1", "a.org:81,rate=5", "a.org,rate=5,port=81,allow=1.0.0.1"),
+            ("a.org:81", "a.org:81,auth=pw", "a.org:81", "a.org:81,auth=pw"),
             ("a.org", "a.org a.org/admin,auth=pw", "a.org", "a.org a.org/admin,auth=pw"),
             ("a.org,auth=pw", "a.org,auth=pw,allow=1.0.0.1", "a.org", "a.org,allow=1.0.0.1"),
             ("a.org", "a.org,allow=1.0.0.1", "a.org,allow=1.0.0.2", "a.org,allow=1.0.0.2"),
@@ -86,6 +100,15 @@ mod tests {
                 assert_eq!(deploy(&mut lab, next), (expected.into(), next != expected), "{typed}");
             }
         }
+    }
+
+    #[test]
+    fn the_advice_repeats_the_port_and_options_of_the_file() {
+        let mut lab = Lab::new(1);
+        deploy(&mut lab, "a.org:81,rate=5");
+        lab.update(ServiceId(50), |spec| set_domains(spec, "a.org:81,rate=5,auth=pw"));
+        let said = inherit(&lab.state, &mut files("a.org:81,rate=5")).concat();
+        assert!(said.ends_with("--domain-add a.org,rate=5,port=81 shop_web"), "{said}");
     }
 
     #[test]
