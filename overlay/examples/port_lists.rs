@@ -61,6 +61,9 @@ fn main() {
     firewall(&hosts, cluster, rounds);
 }
 
+/// Numbers of entries in the lists `allow_from` and `egress`.
+const LENGTHS: [usize; 3] = [1, 10, FIREWALL_ENTRIES_MAX];
+
 /// Measures from one task to a task on the other node, and to a server outside.
 fn firewall(hosts: &[Host], mut cluster: Cluster, rounds: usize) {
     let network = cluster.network("back");
@@ -69,20 +72,26 @@ fn firewall(hosts: &[Host], mut cluster: Cluster, rounds: usize) {
         (hosts[node].sandbox(cluster.task(service, node)), cluster.tasks.len() - 1)
     });
     converge_all(hosts, &cluster);
-    let entries = |last: String| (1..FIREWALL_ENTRIES_MAX).map(|port| format!("10.9.9.9:{port}")).chain([last]);
-    let callers: Vec<_> = entries("api:5000".into()).map(|entry| entry.parse().unwrap()).collect();
-    let egress: Vec<_> = entries(format!("{CLIENT}:5000")).map(|entry| entry.parse().unwrap()).collect();
     let (inner, outer) = (within(&db.0, || TcpListener::bind("0.0.0.0:5000")), TcpListener::bind((CLIENT, 5000)));
     let of_db = cluster.tasks[db.1].task.attachments[0].addresses.v4.unwrap();
-    for (what, listener, address) in [("allow_from", inner.unwrap(), of_db), ("egress", outer.unwrap(), CLIENT)] {
+    let paths = [("allow_from", inner.unwrap(), of_db), ("egress", outer.unwrap(), CLIENT)];
+    for (count, (what, listener, address)) in
+        LENGTHS.iter().flat_map(|count| paths.iter().map(move |path| (count, path)))
+    {
+        // Each entry has its own port, and only the last one matches.
+        let entries =
+            |other: &'static str, last: String| (1..*count).map(move |port| format!("{other}:{port}")).chain([last]);
+        let callers: Vec<_> = entries("api", "api:5000".into()).map(|entry| entry.parse().unwrap()).collect();
+        let egress: Vec<_> =
+            entries("10.9.9.9", format!("{CLIENT}:5000")).map(|entry| entry.parse().unwrap()).collect();
         let mut measure = |has_lists: bool| {
             cluster.tasks[db.1].task.allow_from = if has_lists { callers.clone() } else { Vec::new() };
             cluster.tasks[api.1].task.egress = if has_lists { egress.clone() } else { Vec::new() };
             cluster.index += 1;
             converge_all(hosts, &cluster);
-            bulk((lab::connect(&api.0, (address, 5000)).unwrap(), listener.accept().unwrap().0), BULK).0
+            bulk((lab::connect(&api.0, (*address, 5000)).unwrap(), listener.accept().unwrap().0), BULK).0
         };
         let ratios = (0..rounds).map(|_| measure(true) / measure(false)).collect();
-        println!("{what}: {:.2} of the throughput without a list", median(ratios));
+        println!("{what} with {count} entries: {:.2} of the throughput without a list", median(ratios));
     }
 }
