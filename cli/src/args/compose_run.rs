@@ -135,7 +135,7 @@ impl Run {
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  rswarm stack run --rm shop web ./manage.py migrate")]
 #[command(mut_args(|arg| match arg.get_id().as_str() {
-    // These flags need a project's files, or other services to start.
+    // `stack run` reads no compose file and starts no dependencies, so its help hides the flags for these.
     "build" | "pull" | "remove_orphans" | "no_deps" => arg.hide(true),
     _ => arg,
 }))]

@@ -36,7 +36,7 @@ pub fn inherit(state: &State, change: &mut StackChange) -> Vec<String> {
         let Some(text) = guard.remedy(&(serving, options), &cluster.spec.edge.rules) else { continue };
         let spec = Arc::make_mut(&mut change.services[at].spec);
         domain::remove(&mut spec.labels, |one| one.meets(&place));
-        // Another spelling of the same domain would count as a change of the service.
+        // The label keeps its present text if that means the same, or the deploy would report a changed service.
         let mut present = state.service_named(&spec.name).into_iter().flat_map(|old| domain::labels(&old.spec.labels));
         let same = present.find(|(_, old)| domain::parse(old).ok() == domain::parse(&text).ok());
         domain::add(&mut spec.labels, same.map_or(&text, |(_, old)| old));
